@@ -1,20 +1,20 @@
-"""What a linked database remembers. :mod:`nuntwist.links` explains the terms, and does the work.
+"""The durable state of a linked database. :mod:`nuntwist.links` defines the terms and uses it.
 
-All of it is in hidden keys, which replicate and are saved like any others. This module parses them,
-and keeps the indexes that spare a scan:
+The state is stored in hidden keys, which are logged and snapshotted like any other key. This module
+parses those keys, and maintains indexes over them so that no lookup needs a scan.
 
-====================== =====================================================================
-``$$link_family``      the family, followed by `` open`` until data has crossed a link
-``$$link_site``        the id of this site
-``$$link_own_ORIGIN``  the first log index at which this site has written under that origin
-``$$link_seen_ORIGIN`` the highest index that it has seen of an origin
-``$$link_note_NUMBER`` a note, which the records of many keys may name
-``$$link_peer_SITE``   another site, and the position in its log
-``$$link_dial_URLS``   a link for which this site dials: the user, and the sealed token
-``$$link_lag_LINK``    since when a link has been behind, in milliseconds since 1970
-``$$link_ids_KEY``     the record of a key: one letter for its :class:`RecordKind`, then its entries
-``$$link_due_KEY``     when an entry of a key expires, if that is not when its lifetime ends
-====================== =====================================================================
+========================== ===================================================================
+``$$link_family``          the lineage id, followed by `` open`` while it can still be replaced
+``$$link_site``            the id of this site
+``$$link_own_REPLICA_ID``  the first log index that this site wrote under that replica id
+``$$link_seen_REPLICA_ID`` one element of the version vector
+``$$link_note_NUMBER``     a context, to which the records of many keys may refer
+``$$link_peer_SITE``       the position up to which the log of another site was merged
+``$$link_dial_URLS``       an outgoing link: the user name and the sealed token
+``$$link_lag_LINK``        the time since which a link has lagged, in milliseconds since 1970
+``$$link_ids_KEY``         the record of a key: its :class:`RecordKind`, then its entries
+``$$link_due_KEY``         when an entry of a key expires, if the key's lifetime differs
+========================== ===================================================================
 """
 
 from __future__ import annotations
@@ -40,35 +40,37 @@ DUE_PREFIX: Final = LINK_PREFIX + b"due_"
 OPEN: Final = b" open"
 
 VersionVector: TypeAlias = dict[str, int]
-"""For each origin, the highest index of its writes that has been seen."""
+"""For each replica id, the highest index of its writes that a site has made or merged."""
 
 
 class RecordKind(bytes, Enum):
-    """What the record of a key holds."""
+    """The first byte of a stored record, which allows it to be indexed without decoding it."""
 
     VALUE = b"v"
     CONFLICT = b"c"
-    """A value, and other values that have lost against it."""
+    """A winning value and its concurrent siblings."""
     TOMBSTONE = b"r"
-    """The removal of a counter, or of a key that the rules look up."""
+    """A removed counter, or a removed key that the access rules look up."""
     CONTEXT_ONLY = b"n"
-    """Nothing but the number of a note."""
+    """No entries, only a reference to the key's own version vector (its context)."""
 
 
 class LinkState:
-    """The hidden keys of one database, parsed.
+    """The hidden link keys of one database, parsed.
 
-    :ivar size: how many of them there are.
-    :ivar lineage_id: empty while the database forgets its links.
-    :ivar is_open: whether the family may still be given up for another one.
-    :ivar own: the origins of this site, by their first index.
-    :ivar vector: lacks the origin under which this site is writing.
-    :ivar peers: the stored text by site; so is ``dials``, by URLs.
-    :ivar lags: by the name of a link, when its lag began, in seconds since 1970.
-    :ivar conflicts: the keys that have losers.
+    :ivar size: the number of these keys.
+    :ivar lineage_id: empty while the keys of an unlinked database are being removed.
+    :ivar is_open: whether the database can still adopt the lineage id of another site.
+    :ivar own: the replica ids of this site, by their first log index.
+    :ivar vector: the version vector, without the replica id that this site currently writes under.
+    :ivar contexts: the version vectors of single keys, by their number.
+    :ivar peers: the unparsed ``$$link_peer_`` values, by site id.
+    :ivar dials: the unparsed ``$$link_dial_`` values, by URLs.
+    :ivar lags: for each link name, when its lag began, in seconds since 1970.
+    :ivar conflicts: the keys that have siblings.
     :ivar valueless: the keys that have a record and no value.
-    :ivar context_only: those of them whose record holds no entries.
-    :ivar due: the keys of which a part expires, each after its deadline in milliseconds since 1970.
+    :ivar context_only: the valueless keys whose record has no entries.
+    :ivar due: (deadline in milliseconds since 1970, key) for each key with an expiring entry.
     """
 
     def __init__(self) -> None:
@@ -88,11 +90,11 @@ class LinkState:
         self._firsts: list[int] = []
 
     def replica_id_at(self, index: int) -> str:
-        """Return the origin under which this site has made the write with a log index."""
+        """Return the replica id under which this site wrote the log entry with an index."""
         return self.own[self._firsts[bisect_right(self._firsts, index) - 1]]
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """Take the change of a hidden key; None stands for no value."""
+        """Apply the change of a hidden key. None means that the key does not exist."""
         self.size += (new is not None) - (old is not None)
         if key.startswith(RECORD_PREFIX):
             if (old or b"v")[:1] != (new or b"v")[:1]:

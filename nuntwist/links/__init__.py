@@ -1,49 +1,58 @@
-"""Leaderless replication: a database is linked between sites, and each of them takes writes.
+"""Leaderless replication: a database is linked between sites, and every site accepts writes.
 
-A *site* is a node or a replica set with its own log. A *link* joins the databases of one name at
-two sites; links may form a chain, a star or a mesh. Only the primary of a site serves its links.
-What it merges goes into its log like any write, so its secondaries know nothing of links.
+A *site* is a node or a replica set with its own log. A *link* connects the databases of the same
+name at two sites; links may form a chain, a star or a mesh. Only the primary of a site runs its
+links. It logs merged changes like any other write, so its secondaries need no code for links.
 
 Terms:
 
-- An *origin* is a random name that a site draws each time a node becomes its primary. The id of a
-  write is its origin and its log index. So no id is used twice, even if the log goes back.
-- *Seen* gives for each origin the highest index that a site has seen.
-- An *entry* is what a write leaves in a key: a value, the share of an origin in a counter, or the
-  removal of a counter or of a key that the rules look up. Concurrent values all stay until the next
-  write. Clients read the *winner*; the others are *losers*, and the key is a *conflict*.
-- The *record* of a key holds its entries. A key that was last set at this site needs none.
-- In a *round* a site sends the keys that have changed since a *position* in its log, in *pages*.
-  For a position that its log does not have, a *full round* lists all keys.
-- A *pass* sends one class of keys. Those that the rules look up go ahead of each page of others.
-- A *bookmark* says where an interrupted round goes on. Its receiver logs it with each page.
-- A *note* holds what a site has seen of one key beyond its seen. The seen of the other site counts
-  for all keys only at the end of a round, so the keys that are merged before that need a note.
-- The *family* is a random id that linked databases share. It keeps unrelated data apart.
+- A *replica id* is a random id that a site generates each time a node becomes its primary.
+- A *dot* identifies a write by its replica id and its log index. Dots are never reused, even if a
+  site loses the end of its log, because the next primary has a new replica id.
+- A *version vector* maps each replica id to the highest index that a site has written or merged.
+  The vector *covers* a dot if the index of the dot is not higher.
+- An *entry* (not to be confused with a log entry) is the state that one write leaves in a key: a
+  value, the PN-counter total of one replica id, or a tombstone.
+- Concurrent values are all kept until the next write. Clients read the *winner*; the other values
+  are its *siblings* (``losers`` in JSON), and the key is a *conflict*.
+- The *record* of a key is a hidden key that stores its entries. A key that was last set at this
+  site normally needs no record, because its log entry implies the dot.
+- A *looked-up key* is a key whose existence the access rules test, such as ``members/ann``.
+- In a *sync*, a site sends the keys that have changed since a *position* in its log, in *chunks*.
+  If its log does not contain that position, it sends a *full listing* of all keys.
+- A *pass* sends one class of keys. Looked-up keys are sent ahead of each chunk of other keys.
+- A *bookmark* marks where an interrupted sync resumes. The receiver logs it with each chunk.
+- A *context* is the version vector of a single key. A key that is merged during a sync needs one,
+  because the vector of the database advances only when the sync is complete.
+- The *lineage id* (``family`` in JSON and on the wire) is a random id that linked databases share.
+  It prevents unrelated databases from being merged.
+- An *exchange* is the conversation between two sites over one connection.
 
-The life of a link::
+The life cycle of a link::
 
-    dial ──▶ log in ──▶ hello: agree on the family ──▶ start: name the position ──▶ rounds
-      ▲                                                                                │
-      └──────────────── back-off ◀── lost, silent, refused or malformed ◀──────────────┘
+    dial ──▶ log in ──▶ hello: agree on the lineage id ──▶ start: send the position ──▶ syncs
+      ▲                                                                                   │
+      └───────────────── back-off ◀── lost, silent, refused or malformed ◀────────────────┘
 
-- ``entries``   the rules for values, conflicts and counters; pure
-- ``counts``    counted fields, which stay at their site
-- ``tombstones`` the limit on the remembered removals of looked-up keys
-- ``offers``    the losers of a key, as arbiters get them
-- ``site``      the ids in one database: it records local writes, and merges those of other sites
-- ``messages``  what two sites send each other, and its checks
-- ``passes``    the classes of keys, by what the rules look up
-- ``rounds``    which keys a round sends, in which order, and how it resumes
-- ``transfers`` the pages that were on their way when a connection broke
-- ``exchange``  the rounds in both directions over one connection
-- ``status``    the lag and the last problem of a link
-- ``dialer``    keeps a connection to another site
-- ``service``   all links of a node, while it is primary
+Read the modules in this order:
 
-Read them in this order. :mod:`nuntwist.database.link_state` lists what is stored.
+- ``entries``             the CRDT for values, conflicts and counters, as pure functions
+- ``counts``              counted fields, which each site computes for itself
+- ``messages``            the messages between two sites, and their validation
+- ``passes``              divides the keys into classes, by what the access rules look up
+- ``site``                one linked database: records local writes, and merges remote ones
+- ``registry``            the linked databases of a node, for the epoch that it leads
+- ``tombstones``          deletes tombstones that are too old or too many
+- ``sync``                which keys a sync sends, in which order, and how it resumes
+- ``interrupted_chunks``  the chunks that were in flight when a connection broke
+- ``status``              the lag and the last problem of a link
+- ``exchange``            runs the syncs in both directions over one connection
+- ``dialer``              maintains an outgoing connection to another site
+- ``service``             starts and stops all links of a node
+
+:mod:`nuntwist.database.link_state` lists the hidden keys.
 
 The merge is that of an observed-remove set without tombstones (Bieniusa et al., "An Optimized
-Conflict-free Replicated Set", 2012). tests/simulation has a model of all rules, with a
+Conflict-free Replicated Set", 2012). tests/simulation/sites has a model of the algorithm, with a
 counterexample for each rule that is left out. Change a rule only together with that model.
 """

@@ -1,8 +1,9 @@
 """Counted fields in a linked database.
 
-A field that the rules count follows from other keys, so it is no part of a write. Entries hold a
-value without the counted fields of the site that wrote it. Each site fills in its own counts, by
-its own rules, when it stores the winner. So a recount changes no entry, and is never a conflict.
+A counted field is a JSON field in which the access rules keep the number of certain other keys,
+such as the votes for a card. It is derived data, so it is not replicated: entries store values
+without counted fields, and each site inserts its own counts when it stores the winning value. A
+recount therefore changes no entry, and never causes a conflict.
 """
 
 from __future__ import annotations
@@ -22,24 +23,25 @@ def _rule_with_counts(database: Database, key: bytes) -> KeyRule | None:
 
 
 def without_counts(database: Database, key: bytes, value: bytes | None) -> bytes | None:
-    """Return the value of a key as other sites get it."""
+    """Return a value without its counted fields, which is the form that is sent to other sites."""
     rule = _rule_with_counts(database, key)
     return value if rule is None or value is None else value_checks.without_counts(rule, value)
 
 
 def with_counts(database: Database, key: bytes, value: bytes) -> bytes:
-    """Return a value of a key as clients read it. :func:`can_count` must hold."""
+    """Return a value with this site's counts inserted. :func:`can_count` must be true."""
     rule = _rule_with_counts(database, key)
     return value if rule is None else value_checks.with_counts(rule, database, key, value)
 
 
 def can_count(database: Database) -> bool:
-    """Whether the counts of a database can be computed now, which needs the order of its keys."""
+    """Whether counted fields can be computed now. Counting requires the keys to be sorted."""
     return database.order.is_complete or (rules := rules_of(database)) is None or not rules.counting
 
 
 def recounted(database: Database, came_or_went: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return the keys whose counts are outdated by some keys, each with its new value."""
+    """Return the keys whose counts changed because the given keys were created or removed, each
+    with its new value."""
     rules, found = rules_of(database), []
     if rules is not None and rules.counting:
         for key in {one: None for other in came_or_went for one in rules.counting_keys(other)}:

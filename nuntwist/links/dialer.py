@@ -1,4 +1,4 @@
-"""Keeps a connection to another site: it tries the URLs in turn, logs in, and runs an exchange."""
+"""Maintains a connection to another site: tries its URLs in turn, logs in, and runs an exchange."""
 
 from __future__ import annotations
 
@@ -18,27 +18,29 @@ from nuntwist.links.status import LinkStatus
 
 FIRST_DELAY: Final = 0.1
 LONGEST_DELAY: Final = 5.0
-"""The bounds, in seconds, of the wait before the next attempt. It doubles each time."""
+"""The minimum and maximum delay before reconnecting, in seconds. Each failure doubles the delay."""
 LONGEST_AFTER_REFUSAL: Final = 60.0
-"""The longest wait after a refusal, which only an admin of one of the sites can end."""
+"""The maximum delay after the link was refused, which usually lasts until an admin intervenes."""
 STEADY_SECONDS: Final = 0.25
-"""After an exchange that has carried frames for so long, the same URL is tried first, after a short
-wait. On a line that keeps breaking, a long round needs many connections, and loses each wait."""
+"""If a connection carried frames for this long, the dialer retries the same URL with the minimum
+delay. On an unreliable network a long sync needs many connections, and every delay slows it down.
+"""
 QUICK_ATTEMPTS: Final = 100
-"""How often the wait stays short when the other site accepts the login but is not ready for the
-link. With workers or a load balancer, it is chance whether a connection reaches the primary."""
+"""How many times to retry with the minimum delay when the other site accepts the login but not the
+link. Behind workers or a load balancer, a connection reaches the primary only by chance."""
 LONGEST_MESSAGE: Final = 1 << 20
-"""Bytes of a message of the other site; a frame is much shorter."""
+"""The maximum size of a message from the other site, in bytes. A valid frame is much smaller."""
 MOST_UNANSWERED: Final = 8 * MOST_IN_FLIGHT
-"""Frames that the other site may leave unanswered. A correct one leaves far fewer."""
+"""The maximum number of frames that the other site may leave unanswered. A correct site stays far
+below this limit."""
 NOT_OPENED: Final = "its token was sealed with another secret; add the link again"
 
 Dial: TypeAlias = Callable[[Settings], Connection]
-"""Makes the core of a client on some network, and does not start it."""
+"""Creates a connection of the Python client on a real or simulated network, without starting it."""
 
 
 def no_network(settings: Settings) -> Connection:
-    """Stands for :data:`Dial` in a node that has no network.
+    """The :data:`Dial` function of a node that has no network.
 
     :raise NuntwistError: always.
     """
@@ -46,10 +48,11 @@ def no_network(settings: Settings) -> Connection:
 
 
 class Dialer:
-    """One link for which this site dials.
+    """One outgoing link.
 
-    :param stored: the stored text of the link; a link with another text needs another dialer.
-    :param token: fires with the token of ``status.user``; with None if it cannot be unsealed.
+    :param stored: the stored user and sealed token of the link. If they change, the dialer is
+        replaced.
+    :param token: fires with the token of ``status.user``, or with None if it cannot be unsealed.
     :ivar exchange: None while there is no connection.
     """
 
@@ -74,7 +77,7 @@ class Dialer:
         token.addCallback(self._unsealed)
 
     def stop(self) -> None:
-        """End the connection, and dial no more."""
+        """Close the connection, and do not reconnect."""
         self._has_stopped = True
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
@@ -88,7 +91,8 @@ class Dialer:
             self._connect()
 
     def _connect(self) -> None:
-        # This class decides when to try again, so each attempt has a client of its own.
+        # Each attempt uses a new connection object, so that this class controls the retries instead
+        # of the client library.
         settings = Settings(
             self._urls[0],
             self.site.database.name.decode(),
@@ -154,13 +158,14 @@ class Dialer:
         was_steady = exchange is not None and exchange.seconds_connected >= STEADY_SECONDS
         self._urls.rotate(0 if was_steady else -1)
         self.status.failed(str(reason))
-        # Two connections that replace each other both work for a moment, and must still back off.
+        # Reset the back-off only after real progress, and never after a refusal: two connections
+        # that keep replacing each other both work briefly, and must still back off.
         if (was_steady or self.status.successes > self._successes) and not reason.is_refusal:
             self._failures = self._misses = 0
         self._successes = self.status.successes
         longest = LONGEST_AFTER_REFUSAL if reason.is_refusal else LONGEST_DELAY
         self._failures += 1
-        # Only the primary of a set takes a link, so all URLs are tried before the wait grows.
+        # Only the primary of a set accepts a link, so try all URLs before increasing the delay.
         cycles, tried = divmod(self._failures, len(self._urls))
         delay = FIRST_DELAY if tried else min(longest, FIRST_DELAY * 2 ** min(cycles, 16))
         if is_miss and self._misses < QUICK_ATTEMPTS:

@@ -1,6 +1,6 @@
-"""The rules for the entries of one key: what clients read, what a write leaves, and the merge.
+"""The CRDT of one key: the value that clients read, the effect of a local write, and the merge.
 
-All functions are pure. Two sites with the same entries show the same value, whatever their order.
+All functions are pure. Two sites that hold the same entries, in any order, show the same value.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ HexId: TypeAlias = Annotated[str, Meta(min_length=16, max_length=16)]
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=_HIGHEST)]
 Total: TypeAlias = Annotated[int, Meta(ge=_LOWEST, le=_HIGHEST)]
 Cut: TypeAlias = tuple[HexId, Count, Count, Total]
-"""The origin, the run, the index and the total of a share, as a set or a removal has seen it."""
+"""A counter total that a set or a removal has cancelled: its replica id, run, index and amount."""
 Dot: TypeAlias = tuple[HexId, Count]
-"""The origin and the index of a write."""
+"""Identifies a write: its replica id and its log index."""
 
 
 class Kind(IntEnum):
@@ -31,23 +31,25 @@ class Kind(IntEnum):
 
     VALUE = 0
     TOTAL = 1
-    """The total of the increments of one origin."""
+    """The sum of the increments made under one replica id, as in a PN-counter."""
     REMOVAL = 2
-    """The removal of a counter, or of a key that rules look up. Other removals leave nothing."""
+    """The tombstone of a counter or of a key that the rules look up. Other keys need none."""
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):
-    """What one write has left in a key.
+    """The state that one write has left in a key.
 
-    :ivar replica_id: with ``index``, the id of the write.
-    :ivar stamp: when it was made, by the clock of its site.
-    :ivar value: None for other kinds, and where the reader of a message or a record has it already.
+    :ivar replica_id: together with ``index``, the dot of the write.
+    :ivar stamp: the timestamp of the write, by the clock of its site. The highest stamp wins.
+    :ivar value: None unless the kind is ``VALUE``. Messages and records also omit a value that
+        their reader already has.
     :ivar expires: wall time in milliseconds since 1970 at which the write expires; 0 for never.
-    :ivar cuts: the shares that a value or a removal has cancelled.
-    :ivar run: of a share, the index of the increment with which its total began.
-    :ivar renews: of a share, the entries that expire with it, because one of its increments has
-        given the whole counter a new deadline. In a share of release 1.0.0 it is None, which stands
-        for all earlier entries.
+    :ivar cuts: the counter totals that this value or tombstone has cancelled.
+    :ivar run: for a total, the index of its first increment. A replica starts a new run from zero
+        after its total was cancelled completely.
+    :ivar renews: for a total, the dots of the entries that expire together with it, because one of
+        its increments set a new deadline for the whole counter. Release 1.0.0 wrote None, which
+        means all entries with a lower stamp.
     """
 
     replica_id: HexId
@@ -66,7 +68,7 @@ Entries: TypeAlias = Sequence[Entry]
 
 
 class Shown(NamedTuple):
-    """What clients read.
+    """The value of a key as clients read it.
 
     :ivar expires: when the last of the writes that make up the value expires; 0 for never.
     """
@@ -76,12 +78,12 @@ class Shown(NamedTuple):
 
 
 def join(one: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
-    """Return what two sites have seen together."""
+    """Return the element-wise maximum of two version vectors."""
     return {**one, **beyond(other, one)}
 
 
 def beyond(vector: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
-    """Return the part of a context that is not seen yet."""
+    """Return the elements of ``vector`` that are higher than those of ``other``."""
     return {
         replica_id: index
         for replica_id, index in vector.items()
@@ -90,12 +92,14 @@ def beyond(vector: Mapping[str, int], other: Mapping[str, int]) -> VersionVector
 
 
 def covers(vector: Mapping[str, int], entry: Entry) -> bool:
-    """Whether a site with this context has seen an entry. It holds it, or has replaced it."""
+    """Whether a version vector covers the dot of an entry. If so, the site with that vector either
+    holds the entry or has replaced it."""
     return vector.get(entry.replica_id, 0) >= entry.index
 
 
 def ranked(entries: Entries) -> list[Entry]:
-    """Return the winner, and then the losers. A value that equals an earlier one is left out."""
+    """Return the entry of the winning value, followed by its siblings. Duplicate values are
+    omitted."""
     values = sorted((one for one in entries if one.kind is Kind.VALUE), key=_rank, reverse=True)
     distinct: dict[bytes | None, Entry] = {}
     for one in values:
@@ -104,10 +108,10 @@ def ranked(entries: Entries) -> list[Entry]:
 
 
 def shown(entries: Entries) -> Shown | None:
-    """Return what clients read; None if there is no such key.
+    """Return the value that clients read, or None if the key does not exist.
 
-    That is the winner, plus all increments that no set or removal has seen. Increments beside a
-    winner that is no number are not shown.
+    The result is the winning value plus all increments that no set or removal has cancelled. If the
+    winning value is not a number, the increments are ignored.
     """
     if len(entries) == 1 and entries[0].kind is Kind.VALUE:
         return Shown(entries[0].value or b"", entries[0].expires)
@@ -120,17 +124,18 @@ def shown(entries: Entries) -> Shown | None:
 
 
 def next_deadline(entries: Entries) -> int:
-    """Return when the first of some entries expires, as in :class:`Entry`; 0 if none does."""
+    """Return the earliest expiry time of the entries, in milliseconds since 1970; 0 for none."""
     if not any(one.expires for one in entries):
         return 0
     return min(filter(None, _deadlines(entries).values()), default=0)
 
 
 def after_write(held: Entries, write: Entry) -> Entries:
-    """Return the entries after a local set or removal, which replaces all that the site holds.
+    """Return the entries after a local set or removal, which replaces all values that the site
+    holds.
 
-    Shares stay, and the write records their totals. An origin goes on adding to its total, so
-    without that record the cancelled part would count again.
+    Counter totals are kept, and the write records their current amounts as cuts. Other sites keep
+    adding to their totals, so without the cuts the cancelled increments would be counted again.
     """
     totals = [one for one in held if one.kind is Kind.TOTAL]
     if not totals:
@@ -143,17 +148,18 @@ def after_write(held: Entries, write: Entry) -> Entries:
 def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     """Return the entries after a local increment.
 
-    :param write: gives the id, the stamp and the deadline of the increment. A deadline other than
-        the one that is shown applies to all that is shown, as it does in a database without links.
+    :param write: supplies the dot, the stamp and the deadline of the increment. If its deadline
+        differs from the key's current one, it applies to the whole visible value, as it does in a
+        database without links.
     """
     own = next(
         (one for one in held if one.kind is Kind.TOTAL and one.replica_id == write.replica_id), None
     )
-    # After its total was cancelled wholly, an origin begins a new one. Otherwise the old part would
-    # count again at a site that has forgotten the removal.
+    # If this replica's total was cancelled completely, start a new run from zero. Otherwise the old
+    # amount would be counted again at a site that has already deleted the tombstone.
     run, total = (own.run, own.total) if own in _uncancelled(held) and own else (write.index, 0)
-    # The latest renewal of an entry decides its deadline, so this one must not lose against a fast
-    # clock.
+    # The renewal with the highest stamp decides the deadline of an entry. Exceed all existing
+    # stamps, so that this increment does not lose to a site with a fast clock.
     stamp = min(_HIGHEST, max([write.stamp, *(one.stamp + 1 for one in held)]))
     total = _wrapped(total + by)
     others, before = [one for one in held if one is not own], shown(held)
@@ -164,22 +170,23 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     new = Entry(
         write.replica_id, write.index, stamp, None, write.expires, Kind.TOTAL, (), run, total
     )
-    # Without any deadline there is nothing to renew, and the share stays short.
+    # If no entry has a deadline, leave the list of renewed dots empty to save space.
     has_deadline = write.expires or any(one.expires for one in others)
     renews = tuple(sorted(dots_of(renewed))) if has_deadline else ()
     return [*others, structs.replace(new, renews=renews)]
 
 
 def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
-    """Return the entries without the writes whose deadline has passed. All other writes stay.
+    """Return the entries without the writes whose deadline has passed.
 
-    :param removal: gives the id and the stamp under which expired increments are cancelled.
+    :param removal: supplies the dot and the stamp of the tombstone that cancels expired increments.
     :param now: wall time in milliseconds since 1970.
     """
     expired = {one for one, deadline in _deadlines(held).items() if 0 < deadline <= now}
     values = [one for one in held if one.kind is Kind.VALUE and one not in expired]
     totals, best = [one for one in held if one.kind is Kind.TOTAL], _best_cuts(held)
-    # The removal takes over the cuts of the entries that go, or cancelled increments would return.
+    # The tombstone inherits the cuts of the entries that are dropped. Otherwise the increments that
+    # they cancelled would be counted again.
     best |= {(one.replica_id, one.run): (one.index, one.total) for one in totals if one in expired}
     runs = sorted(best.keys() & {(one.replica_id, one.run) for one in totals})
     if not runs:
@@ -191,9 +198,11 @@ def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
 def merged(
     mine: Entries, known: Mapping[str, int], theirs: Entries, context: Mapping[str, int]
 ) -> Entries:
-    """Merge the entries of two sites. One stays if both hold it, or if the other has not seen it.
+    """Merge the entries of two sites. An entry is kept if both sites hold it, or if the version
+    vector of the site that lacks it does not cover it.
 
-    :param known: what this site has seen of the key; ``context`` is that of the other site.
+    :param known: this site's version vector for the key.
+    :param context: the other site's version vector for the key.
     """
     both = dots_of(theirs)
     kept = [one for one in mine if (one.replica_id, one.index) in both or not covers(context, one)]
@@ -201,13 +210,13 @@ def merged(
 
 
 def dots_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:
-    """Return the ids of entries."""
+    """Return the dots of the entries."""
     return {(one.replica_id, one.index) for one in entries}
 
 
 def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
-    """Return the value that clients read, and the entries that make it up: the winner, the values
-    that equal it, and the shares that are added. Without such entries the key does not exist."""
+    """Return the value that clients read and the entries that contribute to it: the winner, equal
+    values, and the uncancelled counter totals. If there are none, the key does not exist."""
     values = [one for one in entries if one.kind is Kind.VALUE]
     value = (max(values, key=_rank).value or b"") if values else b"0"
     base = whole_number(value, _LOWEST, _HIGHEST)
@@ -219,7 +228,7 @@ def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
 
 
 def _deadlines(entries: Entries) -> dict[Entry, int]:
-    """Return when each value and each share that still counts expires; 0 for never."""
+    """Return the expiry time of each value and of each uncancelled total; 0 for never."""
     live = [*(one for one in entries if one.kind is Kind.VALUE), *_uncancelled(entries)]
     renewing = [one for one in entries if one.kind is Kind.TOTAL and one.renews != ()]
     if not any(one.expires for one in entries):
@@ -237,7 +246,7 @@ def _is_renewed(entry: Entry, total: Entry) -> bool:
 
 
 def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
-    """Return for each origin and run the latest index and total that were cancelled."""
+    """For each replica id and run, return the index and the amount of the latest cancelled total."""
     cuts: dict[tuple[str, int], tuple[int, int]] = {}
     for one in entries:
         for replica_id, run, index, total in one.cuts:
@@ -246,7 +255,8 @@ def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
 
 
 def _uncancelled(entries: Entries) -> dict[Entry, int]:
-    """Return the shares with increments that no set or removal has seen, and the sum of these."""
+    """Return the counter totals that contain uncancelled increments, each with the sum of those
+    increments."""
     cuts, found = _best_cuts(entries), {}
     for one in entries:
         index, total = cuts.get((one.replica_id, one.run), _NOT_CUT)
@@ -260,5 +270,6 @@ def _rank(entry: Entry) -> tuple[int, str, int]:
 
 
 def _wrapped(number: int) -> int:
-    """Bring a sum into 64 bits. Each site keeps its own sum in range, but not the sum of all."""
+    """Wrap a sum into the signed 64-bit range. Each site checks its own increments for overflow,
+    but concurrent increments can still overflow together."""
     return (number - _LOWEST) % 2**64 + _LOWEST

@@ -1,11 +1,13 @@
-"""The rounds between two sites, in both directions, over one connection.
+"""Runs the syncs between two sites, in both directions, over one connection.
 
-Each side runs two flows. One sends a round whenever the database has changed, and the other merges
-the pages that come. Both take one page a turn, so clients hardly wait for them. A sender has at
-most ``WINDOW`` pieces on their way, so a slow line or a slow disk costs no memory.
+Each site runs two coroutines. One sends a sync whenever the database has changed, and the other
+merges incoming chunks. Both handle one chunk per reactor turn, so they barely delay clients. A
+chunk is split into *pieces* that fit into a message. At most ``MOST_IN_FLIGHT`` pieces are
+unacknowledged, so a slow network or disk does not increase memory use.
 
-An exchange may end at any moment. The position and the seen of a round are logged only with its
-last page, and a bookmark with each other page. The next exchange goes on from there.
+An exchange may be interrupted at any time. The receiver logs the new position and version vector
+only with the last chunk of a sync, and a bookmark with every other chunk. The next exchange resumes
+from there.
 """
 
 from __future__ import annotations
@@ -51,22 +53,23 @@ from nuntwist.watches.order_cache import OrderCache
 from nuntwist.watches.resume import ChangeHistory
 
 PIECE_BYTES: Final = 32 << 10
-"""Bytes of a piece. A line of 16 kbit/s still carries one before it counts as silent."""
+"""The maximum size of a piece. Even at 16 kbit/s, a piece arrives within ``SILENCE_SECONDS``."""
 MOST_IN_FLIGHT: Final = 16
-"""Pieces that may be on their way."""
+"""The maximum number of unacknowledged pieces."""
 PAUSE_SECONDS: Final = 0.005
-"""The least time between two rounds, so that the writes of a busy site share one."""
+"""The minimum time between two syncs, so that a busy site batches its writes."""
 HEARTBEAT_SECONDS: Final = 10.0
-"""After this time without a change, a round is sent all the same."""
+"""If the database does not change for this long, an empty sync is sent as a heartbeat."""
 SILENCE_SECONDS: Final = 30.0
-"""After this time without a frame, the exchange ends."""
+"""The exchange is closed if no frame arrives for this long."""
 RETRY_SECONDS: Final = 0.1
-"""When to merge again while the log takes no writes."""
+"""The interval at which a merge is retried while the log refuses writes."""
 STRIDE: Final = 1_000
-"""How far an empty round must move the position for that to be logged. If each one were logged, two
-sites would tell each other of it for ever; if none were, the position would fall out of the log."""
+"""An empty sync is logged only if it advances the position by this many indexes. Logging every one
+would make two sites trigger each other forever. Logging none would leave the stored position so old
+that the sender's log no longer contains it."""
 MOST_SITES: Final = 1_000
-"""Other sites that one database remembers."""
+"""The maximum number of other sites for which one database stores a position."""
 UNRELATED: Final = (
     "the two databases hold unrelated data; to replace one of them, link an empty database"
 )
@@ -77,9 +80,9 @@ _logger = Logger()
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What an exchange uses of its node.
+    """The components of the node that an exchange uses.
 
-    :ivar limit: bytes that a message to this node may have.
+    :ivar limit: the maximum size of a message to this node, in bytes.
     """
 
     sites: Sites
@@ -91,9 +94,9 @@ class Parts:
 
 
 def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
-    """Return the family that two sites share from now on. Both come to the same result.
+    """Return the lineage id that two sites share from now on. Both sites compute the same result.
 
-    :raise LinkEnded: if they must not be linked.
+    :raise LinkEnded: if the sites have the same site id, or hold unrelated data.
     """
     if mine.site == theirs.site:
         raise LinkEnded(SAME_SITE, is_refusal=True)
@@ -104,9 +107,9 @@ def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
 
 
 def check_room(known: Collection[str], site: str) -> None:
-    """Check that a database can remember a site beside those that it knows.
+    """Check that adding a site to the known ones does not exceed ``MOST_SITES``.
 
-    :raise LinkEnded: if it cannot.
+    :raise LinkEnded: if it does.
     """
     if site not in known and len(known) >= MOST_SITES:
         why = f"a database may have {MOST_SITES} links; remove those that are not used"
@@ -114,11 +117,11 @@ def check_room(known: Collection[str], site: str) -> None:
 
 
 class Exchange:
-    """One connection of a link. It begins by sending hello.
+    """One connection of a link.
 
     :param send: sends a frame; it may raise LinkEnded.
-    :param user: as whom the other site has logged in; empty if this one has dialled.
-    :ivar ended: fires with a LinkEnded, which says why.
+    :param user: the user name with which the other site logged in; empty if this site dialled.
+    :ivar ended: fires with a LinkEnded that gives the reason.
     """
 
     def __init__(
@@ -131,33 +134,35 @@ class Exchange:
         self._inbox: deque[tuple[str, bytes]] = deque()
         self._heard_at = self._seconds()
         self._connected_at: float | None = None
-        # For each piece on its way, the id of the page that it completes, or an empty text.
+        # One item per piece in flight: the id of the chunk that the piece completes, or "".
         self._unacknowledged: deque[str] = deque()
         self._their_start: Start | None = None
         self._piece_bytes = PIECE_BYTES
         self._lineage_id = ""
-        # The log index before the batch with the change that has ended a quiet time.
+        # The last log index before the batch whose change woke the idle sender.
         self._quiet_until = 0
-        # What the other site has seen, by its start or its last page.
+        # The version vector of the other site, from its start message or its latest chunk.
         self._known: VersionVector = {}
-        # The log entries after the first index, up to the second, repeat what the other site sent.
+        # The range (after, last] of log indexes that contains only changes merged from the other
+        # site. These need not be sent back.
         self._copied = (0, 0)
         self._has_sent_sync = self._has_merged_sync = self._has_ended = False
-        # What the two flows are waiting for. Those that wait for news are woken by `_wake`.
+        # The Deferreds that the two coroutines are awaiting, so that `end` can cancel them. `_wake`
+        # fires those in `_sleepers`, which wait for a frame or a local change.
         self._waits: dict[Deferred[Any], None] = {}
         self._sleepers: list[Deferred[None]] = []
 
     @property
     def seconds_connected(self) -> float:
-        """The time from the agreement of the two sites to the last frame of the other one."""
+        """The seconds from the end of the handshake to the latest frame from the other site."""
         return 0.0 if self._connected_at is None else self._heard_at - self._connected_at
 
     def start(self) -> None:
-        """Begin the exchange."""
+        """Start the handshake by sending ``hello``."""
         self._run(self._receive_all())
 
     def received(self, text: str) -> None:
-        """Take a frame of the other site."""
+        """Handle a frame from the other site."""
         if self._has_ended:
             return
         self._heard_at = self._seconds()
@@ -183,16 +188,17 @@ class Exchange:
         self._wake()
 
     def check(self) -> None:
-        """End the exchange if it is silent or no longer served. Call this about once a second."""
+        """End the exchange if the other site has timed out, this node is no longer primary, or the
+        database was unlinked. Call this about once a second."""
         if not self._parts.sites.is_current(self.site):
             self.end(LinkEnded(NO_LONGER_SERVED))
         elif self._seconds() > self._heard_at + SILENCE_SECONDS:
             self.end(LinkEnded(f"the other site was silent for {SILENCE_SECONDS:.0f} seconds"))
 
     def end(self, reason: LinkEnded, notify_peer: bool = True) -> None:
-        """End the exchange, unless it has ended.
+        """End the exchange. Further calls do nothing.
 
-        :param notify_peer: whether the other site is told of a refusal.
+        :param notify_peer: if the reason is a refusal, whether to send it to the other site.
         """
         if self._has_ended:
             return
@@ -221,7 +227,8 @@ class Exchange:
             self.end(LinkEnded("internal error: see the log of the node", is_refusal=True))
 
     async def _wait(self, done: Deferred[Any]) -> None:
-        """Wait, and raise if the exchange cannot go on afterwards. All waits go through here."""
+        """Await a Deferred, then raise LinkEnded if the exchange has become invalid meanwhile. The
+        coroutines must wait only through this method."""
         self._waits[done] = None
         if self._has_ended:
             done.cancel()
@@ -252,7 +259,8 @@ class Exchange:
 
     def _wake_soon(self) -> None:
         self._quiet_until = self._before_batch()
-        # A write is under way, and a round must not see half of a transaction.
+        # This is called in the middle of a write. Wake the sender in the next reactor turn, so that
+        # a sync never reads half of a transaction.
         self._call_later(0.0, self._wake)
 
     def _before_batch(self) -> int:
@@ -277,9 +285,9 @@ class Exchange:
         return word, payload
 
     async def _take_message(self, last: str) -> bytearray:
-        """Take the pieces of a message, and acknowledge all but the last one.
+        """Receive and join the pieces of a message, and acknowledge all but the last one.
 
-        :param last: the word of the last piece.
+        :param last: the frame type of the last piece.
         """
         data, words = bytearray(), ("piece", last, *["begin"] * (last == "end"))
         while True:
@@ -296,13 +304,14 @@ class Exchange:
             self._send(frame("ack"))
 
     async def _greet(self) -> None:
-        """Agree on the family, and learn what the other site has of this one."""
+        """Do the handshake: agree on the lineage id, and exchange positions and version vectors."""
         site, links, journal = self.site, self.site.links, self._journal
 
         def hello() -> Hello:
             return Hello(links.site, links.lineage_id, links.is_open, self._parts.limit)
 
-        # A failover must not lose the ids that the other site is about to learn.
+        # Wait until the site id and the lineage id are committed, so that a failover cannot lose
+        # them after the other site has received them.
         await self._wait(journal.when_committed(journal.index))
         self._send(frame("hello", msgpack.encode(hello())))
         theirs = decode((await self._take("hello"))[1], Hello)
@@ -341,7 +350,8 @@ class Exchange:
     async def _merge(self, chunk: Chunk) -> None:
         site, self._known = self.site, chunk.vector
         await self._sleep()
-        # A site that has seen nothing has removed nothing.
+        # In a full listing, a missing key may have been removed. A sender with an empty version
+        # vector cannot have removed any key, so the check is skipped for it.
         if chunk.listed is not None and chunk.vector:
             await self._merge_unlisted(chunk, *chunk.listed)
         await self._until_writable()
@@ -354,7 +364,7 @@ class Exchange:
             self._copied = (after if last == before else before, self._journal.index)
 
     def _store_progress(self, chunk: Chunk) -> None:
-        """Log how far the other site has come, in the batch that has merged its page."""
+        """Store the sender's new position or bookmark, in the same batch as the merged chunk."""
         name = self.status.site
         old = self.site.peer(name)
         if chunk.finish is not None:
@@ -370,7 +380,8 @@ class Exchange:
             self.site.set_peer(name, structs.replace(old, bookmark=chunk.bookmark))
 
     async def _merge_unlisted(self, chunk: Chunk, low: bytes, high: bytes) -> None:
-        """Merge as empty the keys in the range of a page that the other site does not hold."""
+        """Find the local keys in the chunk's range that the sender did not list, and merge each
+        with an empty row. This removes the keys that the sender has removed."""
         listed = {*chunk.others, *(row.key for row in chunk.rows)}
         while True:
             await self._until_writable()
@@ -399,11 +410,12 @@ class Exchange:
         assert self._their_start is not None
         position = await self._resume(self._their_start)
         if position.index >= status.sync_end and position == self._position(position.index):
-            # On a line that keeps breaking, no round may begin and end within one connection.
+            # The other site has the last sync of an earlier connection, so reset the lag. On an
+            # unreliable network, no sync may ever start and finish within a single connection.
             await self._until(lambda: not self._unacknowledged)
             status.sync_confirmed()
         while True:
-            # The round begins in a turn of its own, when the last batch is complete.
+            # Start the sync in a new reactor turn, when the current batch is complete.
             await self._sleep()
             status.sync_began(self._journal.index)
             site.on_change[status.changed] = None
@@ -414,13 +426,13 @@ class Exchange:
             self._report()
             await self._sleep(PAUSE_SECONDS)
             if not status.has_unsent:
-                # What other databases log meanwhile need not be read.
+                # Skip the log entries that other databases write while this one is idle.
                 position = self._position(await self._until_changed())
 
     async def _until_changed(self) -> int:
-        """Wait for a change, or for the time of the next heartbeat.
+        """Wait until the database changes, or until the next heartbeat is due.
 
-        :return: the log index up to which nothing has changed.
+        :return: the log index up to which the database has not changed.
         """
         self.site.on_change[self._wake_soon] = None
         timer = self._call_later(HEARTBEAT_SECONDS, self._wake)
@@ -452,9 +464,9 @@ class Exchange:
         return sync.Sync(self.site, self._journal, self._parts.history, callbacks)
 
     async def _resume(self, theirs: Start) -> Position:
-        """Complete the page and the round that the last exchange has left unfinished.
+        """Finish sending the chunk and the sync that the previous connection left incomplete.
 
-        :return: the position from which the next round begins.
+        :return: the position from which the next sync starts.
         """
         position, bookmark, interrupted = theirs.position, theirs.bookmark, self.status.interrupted
         chunk_id, received = theirs.partial
@@ -472,8 +484,8 @@ class Exchange:
         if len(data) > LONGEST_CHUNK:
             raise too_long(chunk.rows[-1].key)
         self._fix_lineage_id(chunk)
-        # Send only what no failover can take back. Such a write is repeated by its session, and an
-        # increment would count twice if the first one returned from another site.
+        # Send only committed writes. A client retries a write that a failover has lost, so an
+        # increment would be counted twice if the lost one came back from another site.
         journal, index = self._journal, self._journal.index
         await self._wait(journal.when(lambda: index <= min(journal.visible, journal.committed)))
         if len(data) <= self._piece_bytes:
@@ -485,15 +497,15 @@ class Exchange:
             await self._sleep()
 
     async def _send_kept(self, chunk_id: str, chunk: SentChunk, first: int) -> None:
-        """Send a page from one of its bytes on, and keep it until it is acknowledged."""
+        """Send a chunk from byte offset ``first``, and keep it in memory until it is acknowledged."""
         self.status.interrupted.sent[chunk_id] = chunk
         await self._send_piece("begin", chunk_id.encode())
         await self._send_pieces(chunk.data[first:], "end", chunk_id)
 
     async def _send_pieces(self, data: bytes, last: str, chunk_id: str = "") -> None:
-        """Send a message.
+        """Split a message into pieces and send them.
 
-        :param last: the word of its last piece.
+        :param last: the frame type of the last piece.
         """
         size = self._piece_bytes
         final = (len(data) - 1) // size * size

@@ -1,9 +1,9 @@
-"""The pages that were on their way when a connection broke.
+"""Keeps the chunks that were in flight when a connection broke.
 
-A page with a long value may take longer than any connection of a bad line lasts. So both sites keep
-such a page in memory, and the next connection carries only the pieces that are missing. The sender
-keeps the bytes that it has encoded, so the page is completed even if its key keeps changing. After
-a restart or a failover of either site, the round resumes at the beginning of that page.
+On an unreliable network, a chunk with a large value may take longer to send than any connection
+lasts. Both sites therefore keep such a chunk in memory, and the next connection sends only the
+missing pieces. The sender keeps the encoded bytes, so the chunk can be completed even if its key
+keeps changing. After a restart or a failover of either site, the whole chunk is sent again.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 from nuntwist.links.messages import Bookmark, Finish
 
 KEPT_SECONDS: Final = 3_600.0
-"""How long unfinished pages are kept without a connection."""
+"""How long incomplete chunks are kept while the link is disconnected."""
 
 
 class SentChunk(NamedTuple):
-    """An encoded page, and where its round goes on after it."""
+    """An encoded chunk, with the bookmark or the end-of-sync marker that it contains."""
 
     data: bytes
     bookmark: Bookmark | None
@@ -25,10 +25,10 @@ class SentChunk(NamedTuple):
 
 
 class InterruptedChunks:
-    """The unfinished pages of one link. Only a page of several pieces has an id, and is kept.
+    """The incomplete chunks of one link. Only chunks of several pieces get an id and are kept.
 
-    :ivar sent: the pages that the other site has not acknowledged, by id; one window at most.
-    :ivar incoming: the id of the page of which ``received`` is the beginning; empty for none.
+    :ivar sent: the chunks that the other site has not acknowledged yet, by id.
+    :ivar incoming: the id of the chunk whose first bytes are in ``received``; empty for none.
     """
 
     def __init__(self) -> None:
@@ -37,13 +37,14 @@ class InterruptedChunks:
         self._used_at = 0.0
 
     def receive(self, chunk_id: str) -> bytearray:
-        """Return the buffer for the pieces of a page. It holds those that have come before."""
+        """Return the receive buffer for a chunk, with any bytes that an earlier connection
+        delivered. An empty id discards the buffer."""
         if chunk_id != self.incoming or not chunk_id:
             self.incoming, self.received = chunk_id, bytearray()
         return self.received
 
     def review(self, now: float, is_connected: bool) -> None:
-        """Free the pages of a link that has been down for long. Call this about once a second."""
+        """Free the chunks if the link has been down for ``KEPT_SECONDS``. Call this once a second."""
         if is_connected:
             self._used_at = now
         elif now > self._used_at + KEPT_SECONDS:

@@ -1,17 +1,17 @@
-"""What two sites send each other. Both send the same kinds of frames, whichever has dialled.
+"""The messages between two sites. Both sites send the same frame types, whichever one dialled.
 
-A frame is a word, a space, and bytes in base64. The site that has dialled sends each as the JSON
-method ``link``, and gets each as an ``event``.
+A frame is text: its type, a space, and its payload in base64. The dialling site sends frames with
+the JSON-RPC method ``link``, and receives them as ``event`` notifications.
 
 =========== =======================================================================================
-``hello``   a :class:`Hello`; the site that has dialled goes first
-``start``   a :class:`Start`; the other site then begins its rounds
-``begin``   the id of a :class:`Chunk` of several pieces; those that the receiver has are left out
-``piece``   a part of a page or a start, because these may be longer than a message may be
-``end``     the last part of a page
-``ack``     a ``begin`` or a piece was taken; after an ``end``, its page is merged and in the log.
-            It may carry the wall time of its sender: milliseconds since 1970, 8 bytes, big-endian
-``refused`` why the sender ends the exchange, as text
+``hello``   a :class:`Hello`; the dialling site sends it first
+``start``   a :class:`Start`; its receiver then begins to send syncs
+``begin``   the id of a :class:`Chunk` of several pieces; pieces already received are skipped
+``piece``   a part of a chunk or of a start, which may exceed the size limit of a message
+``end``     the last part of a chunk
+``ack``     acknowledges a ``begin``, ``piece`` or ``end``, the last after the chunk was logged.
+            It may carry the sender's wall time: milliseconds since 1970, 8 bytes, big-endian
+``refused`` the reason why the sender ends the exchange, as text
 =========== =======================================================================================
 
 A receiver ignores fields that it does not know, so a release may append a field with a default. Any
@@ -30,15 +30,15 @@ from nuntwist.links.entries import Count, Entry, HexId, Kind, dots_of
 from nuntwist.storage.backups.entries import WrongEntry, check, printable
 
 VERSION: Final = 2
-"""Of all messages. ``tests/unit/test_message_shapes.py`` pins their shapes."""
+"""The version of the link protocol. ``tests/unit/test_message_shapes.py`` pins the schemas."""
 MOST_ROWS: Final = 1_000
-"""Keys of a page."""
+"""The maximum number of keys in a received chunk."""
 MOST_PASSES: Final = 4
-"""Passes of a round."""
+"""The maximum number of passes in a sync."""
 MOST_ENTRIES: Final = 100_000
-"""Entries and origins of a page together."""
+"""The maximum number of entries and version vector elements in a chunk, counted together."""
 LONGEST_CHUNK: Final = 32 << 20
-"""Bytes of a page. A page is short unless one key has many long values."""
+"""The maximum size of a chunk, in bytes. Only a key with many large siblings comes near it."""
 _ID: Final = re.compile(r"[0-9a-f]{16}")
 _WIRE_NAMES: Final = {"lineage_id": "family", "vector": "seen", "contexts": "notes"}
 """The fields whose encoded names differ from their names in the code."""
@@ -46,9 +46,9 @@ _Message = TypeVar("_Message")
 
 
 class LinkEnded(Exception):
-    """An exchange has ended; the text says why, for the operator.
+    """An exchange has ended. The message gives the reason, for the operator.
 
-    :ivar is_refusal: whether it will most likely end so again, until an admin changes something.
+    :ivar is_refusal: whether a retry will probably fail too, until an admin changes something.
     """
 
     def __init__(self, reason: str, is_refusal: bool = False) -> None:
@@ -62,16 +62,16 @@ def malformed(why: object) -> LinkEnded:
 
 
 def too_long(key: bytes) -> LinkEnded:
-    """Return the error for a key whose values do not fit into a page."""
+    """Return the error for a key whose values do not fit into a chunk."""
     why = f"the values of {printable(key).decode()} have over {LONGEST_CHUNK >> 20} MiB together"
     return LinkEnded(f"{why}; remove the key, or give it a shorter value", is_refusal=True)
 
 
 class Hello(Struct, rename=_WIRE_NAMES):
-    """Who a site is.
+    """The first message of the handshake, which identifies a site.
 
-    :ivar is_open: whether it may give its family up.
-    :ivar limit: bytes that a message to it may have.
+    :ivar is_open: whether the site can still adopt another lineage id, because it has no data yet.
+    :ivar limit: the maximum size of a message to the site, in bytes.
     """
 
     site: HexId
@@ -82,25 +82,25 @@ class Hello(Struct, rename=_WIRE_NAMES):
 
 
 class _AnyHello(Struct):
-    """What the hellos of all versions have in common. Release 1.0.0 names no version."""
+    """The part of ``Hello`` that all protocol versions share. Release 1.0.0 sends no version."""
 
     version: Count = 1
 
 
 class Position(Struct, frozen=True, array_like=True):
-    """A place in the log of a site: an index, and the random origin of its epoch as text."""
+    """A position in the log of a site: the random part of the epoch, in hex, and a log index."""
 
     epoch: Annotated[str, Meta(pattern=r"\A[0-9a-f]{0,16}\Z")] = ""
     index: Count = 0
 
 
 class Cursor(Struct, frozen=True, array_like=True):
-    """How far a pass of a round has come.
+    """The progress of one pass of a sync.
 
     :ivar until: the position up to which the pass sends changes.
-    :ivar index: the log index up to which it has sent them; 0 if the pass lists all its keys.
-    :ivar key: the next key, in the listing or in the block of the log that follows ``index``. It is
-        ``END`` when the pass is complete.
+    :ivar index: the log index up to which changes were sent; 0 if the pass lists all its keys.
+    :ivar key: the next key to send, from the listing or from the block of log entries after
+        ``index``. It is ``END`` when the pass is complete.
     """
 
     until: Position
@@ -109,10 +109,11 @@ class Cursor(Struct, frozen=True, array_like=True):
 
 
 class Bookmark(Struct, array_like=True):
-    """Where an unfinished round goes on. The receiver only stores it, and returns it.
+    """The point at which an interrupted sync resumes. The receiver stores it without interpreting
+    it, and returns it in the next handshake.
 
-    :ivar passes: the digest of the passes, of which each has a cursor.
-    :ivar vector: what the sender had seen when the round began.
+    :ivar passes: the digest of the sync's passes. There is one cursor per pass.
+    :ivar vector: the sender's version vector at the start of the sync.
     """
 
     passes: HexId
@@ -121,11 +122,11 @@ class Bookmark(Struct, array_like=True):
 
 
 class Start(Struct, rename=_WIRE_NAMES):
-    """The family that the sender has agreed on, and what it has of the other site.
+    """The second message of the handshake, which tells the other site where to start sending.
 
-    :ivar position: up to which it has the log of the other site.
-    :ivar bookmark: of the last page that it has merged, unless that page has ended a round.
-    :ivar partial: the id of a page of which it has only the beginning, and the bytes that it has.
+    :ivar position: the position in the other site's log up to which this site has merged.
+    :ivar bookmark: the bookmark of the last merged chunk; None if that chunk completed a sync.
+    :ivar partial: the id of a partly received chunk, and the number of bytes received.
     """
 
     lineage_id: HexId
@@ -138,7 +139,7 @@ class Start(Struct, rename=_WIRE_NAMES):
 class Row(Struct, array_like=True, gc=False):
     """The state of one key.
 
-    :ivar context_number: the place of its note among those of the page, from 1; 0 for none.
+    :ivar context_number: the 1-based index of the key's context in ``Chunk.contexts``; 0 for none.
     """
 
     key: bytes
@@ -147,20 +148,21 @@ class Row(Struct, array_like=True, gc=False):
 
 
 class Finish(Struct, rename=_WIRE_NAMES):
-    """The end of a round: where the log was when it began, and what the site had seen then."""
+    """Marks the end of a sync. It holds the sender's position and version vector from its start."""
 
     position: Position
     vector: dict[HexId, Count]
 
 
 class Chunk(Struct, omit_defaults=True, rename=_WIRE_NAMES):
-    """Some keys of a site, as they were at one moment.
+    """A batch of keys, all read from the sender's database at the same moment.
 
-    :ivar vector: what the site had seen at that moment.
-    :ivar listed: in a full round, the range in which the site holds no other keys. The first bound
-        belongs to it, and the second does not.
-    :ivar finish: is given in the last page of a round, and ``bookmark`` in all others.
-    :ivar others: the keys of the listed range that the site holds too, and sends in another pass.
+    :ivar vector: the sender's version vector at that moment.
+    :ivar contexts: the per-key version vectors that the rows refer to.
+    :ivar listed: in a full listing, the half-open key range that this chunk describes. The sender
+        has no keys in it except those in ``rows`` and ``others``.
+    :ivar finish: is set in the last chunk of a sync; all other chunks have a ``bookmark``.
+    :ivar others: the sender's keys in the listed range that belong to another pass.
     """
 
     vector: dict[HexId, Count]
@@ -173,14 +175,14 @@ class Chunk(Struct, omit_defaults=True, rename=_WIRE_NAMES):
 
 
 def frame(word: str, payload: bytes = b"") -> str:
-    """Make a frame."""
+    """Encode a frame of the type ``word``."""
     return f"{word} {binascii.b2a_base64(payload, newline=False).decode()}"
 
 
 def parse_frame(text: str) -> tuple[str, bytes]:
-    """Return the word and the bytes of a frame.
+    """Return the type and the payload of a frame.
 
-    :raise LinkEnded: if it is none.
+    :raise LinkEnded: if the payload is not valid base64.
     """
     word, _, payload = text.partition(" ")
     try:
@@ -190,9 +192,9 @@ def parse_frame(text: str) -> tuple[str, bytes]:
 
 
 def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
-    """Decode a message, and check all that can be checked without the state of the database.
+    """Decode a message, and run all checks that do not need the state of the database.
 
-    :raise LinkEnded: if it is malformed, or the hello of another version.
+    :raise LinkEnded: if it is malformed, or if it is a ``hello`` of another protocol version.
     """
     try:
         if kind is Hello:
@@ -209,7 +211,7 @@ def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
 
 def _check_version(theirs: int) -> None:
     if theirs != VERSION:
-        # Both sites log this text, so it must not say "here".
+        # Both sites show this message to their operators, so it must be true from either side.
         older, newer = sorted((theirs, VERSION))
         why = f"the sites speak versions {older} and {newer} of the link protocol"
         raise LinkEnded(f"{why}; upgrade the site with the older nuntwist", is_refusal=True)
@@ -224,7 +226,8 @@ def _check_chunk(chunk: Chunk) -> None:
     vectors = [chunk.vector, *chunk.contexts, chunk.finish.vector if chunk.finish else {}]
     vectors += [chunk.bookmark.vector] if chunk.bookmark else []
     entries = [entry for row in chunk.rows for entry in row.entries]
-    # The receiver joins each note with the seen of the page, so that counts once for each note.
+    # The receiver joins every context with the chunk's version vector, so the size of that vector
+    # is counted once per context.
     size = sum(map(len, vectors)) + len(chunk.contexts) * len(chunk.vector)
     if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MOST_ENTRIES:
         raise ValueError(f"a page may have {MOST_ENTRIES} entries")

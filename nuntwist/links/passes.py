@@ -1,16 +1,17 @@
-"""Divides the keys of a database into the passes of a round, by what its rules look up.
+"""Divides the keys of a database into the passes of a sync, by what its access rules look up.
 
-A key that a condition looks up with ``exists`` or ``not exists`` decides who may read other keys.
-So its change must reach another site no later than the values that were written after it. The
-looked-up keys have values too, so the changes that can end a right go first among them:
+A key that a rule tests with ``exists`` or ``not exists`` decides who may read other keys. A change
+of such a *looked-up key* must therefore reach another site no later than the values written after
+it. Looked-up keys can hold protected values too, so changes that revoke access are sent first:
 
 1. the looked-up keys that were removed,
 2. the keys that ``not exists`` looks up,
 3. the keys that only ``exists`` looks up,
 4. all other keys.
 
-Each key belongs to exactly one of the last three passes, whatever its state. A removal therefore
-travels twice, which is cheap because it has no value. Without such conditions there is one pass.
+Each key belongs to exactly one of the last three passes, whether or not it exists. A removal is
+therefore sent twice, which is cheap because it has no value. If the rules look up no keys, there is
+only one pass.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from nuntwist.database.ranges import EVERYTHING, Ranges, range_of, union
 class Pass(NamedTuple):
     """The keys of one pass.
 
-    :ivar ranges: hold all of its keys, and perhaps others.
-    :ivar takes: tells whether a key belongs to the pass.
-    :ivar only_removed: whether the pass leaves out the keys that exist.
+    :ivar ranges: key ranges that contain all keys of the pass, and possibly others.
+    :ivar takes: returns whether a key belongs to the pass.
+    :ivar only_removed: whether the pass skips keys that currently exist.
     """
 
     ranges: Ranges
@@ -40,10 +41,10 @@ class Pass(NamedTuple):
 
 
 class Passes:
-    """The passes for some rules.
+    """The passes that follow from the access rules of a database.
 
-    :ivar in_order: the passes, the most urgent one first.
-    :ivar digest: is the same for all rules that give the same passes.
+    :ivar in_order: the passes, in the order in which they are sent.
+    :ivar digest: a hash that is equal for all rules that result in the same passes.
     """
 
     def __init__(self, rules: Rules | None) -> None:
@@ -60,7 +61,7 @@ class Passes:
         self.in_order = [*(one for one in ahead if one.ranges), others]
 
     def is_looked_up(self, key: bytes) -> bool:
-        """Whether a condition can look a key up."""
+        """Whether an ``exists`` or ``not exists`` condition of the rules can refer to a key."""
         return self._matches(key) is not None
 
 

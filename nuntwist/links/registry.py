@@ -22,7 +22,7 @@ _logger = Logger()
 class Sites:
     """The linked databases of a node, while it is primary.
 
-    :param random_bytes: gives so many random bytes.
+    :param random_bytes: returns the given number of random bytes.
     """
 
     _state: StateMachine
@@ -33,23 +33,23 @@ class Sites:
     _is_torn = False
 
     def new_id(self) -> str:
-        """Draw an origin, or the id of a site or a family."""
+        """Generate a random replica id, site id or lineage id."""
         return self._random_bytes(8).hex()
 
     def lead(self) -> None:
-        """This node has become primary, and has logged nothing in its epoch yet."""
+        """Start a new epoch. Call this when the node becomes primary, before it logs anything."""
         self._sites = {}
         self._began = self._journal.index
-        # A log that has just begun without an epoch follows on snapshots alone, which are of no
-        # single moment. Seen may claim writes that are missing, and a round would remove them
-        # everywhere.
+        # An empty log without an epoch means that the node was loaded from snapshots alone, which
+        # are not consistent at any single index. The version vector may then cover writes that are
+        # missing, and a sync would delete those writes at all other sites.
         oplog = self._journal.oplog
         self._is_torn = oplog.last == LogPosition(NO_EPOCH, oplog.base)
 
     def of(self, database: Database) -> Site | None:
-        """Return the site of a database; None if it is not linked.
+        """Return the Site of a database, or None if the database is not linked.
 
-        :raise CommandError: if this is its first use in the epoch, and the node takes no writes.
+        :raise CommandError: if this is the first call for it in the epoch, and writes are refused.
         """
         site, links = self._sites.get(database), database.links
         if links is None or not links.lineage_id:
@@ -66,17 +66,17 @@ class Sites:
                 name=database.name.decode(),
             )
             return None
-        # The last origin may have written more than the log still has. Those writes must not count
-        # as seen, so that they return from the other sites.
+        # Record the previous replica id as known only up to the end of the surviving log. Any later
+        # writes under that id were lost here, and must be accepted when other sites send them back.
         for replica_id in [one for one in links.own.values() if one not in links.vector]:
             site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % self._began)
         self._sites[database] = site
         return site
 
     def join(self, database: Database, lineage_id: str, site_id: str) -> Site:
-        """Make a plain database a linked one. Its keys must be sorted.
+        """Turn an unlinked database into a linked one. Its keys must be sorted.
 
-        :raise CommandError: if the node takes no writes.
+        :raise CommandError: if the node refuses writes.
         """
         has_data = not is_empty(database)
         self._state.change(database, SET, LINEAGE_KEY, lineage_id.encode() + OPEN * (not has_data))
@@ -87,13 +87,13 @@ class Sites:
         return site
 
     def is_current(self, site: Site) -> bool:
-        """Whether this node still leads the epoch of a site, and its database is still linked."""
+        """Whether this node is still primary in the site's epoch, and the database is still linked."""
         return self._sites.get(site.database) is site and self._journal.not_primary is None
 
     def forget(self, number: int) -> None:
-        """The database with an id was dropped or replaced, or is no longer linked.
+        """Discard the Site of a database that was dropped, replaced or unlinked.
 
-        Its rounds must stop at once. The memory of a dropped database is freed, and a round that
-        went on would tell the other sites that its keys were removed.
+        Its syncs must stop immediately. A dropped database is emptied to free its memory, so a sync
+        that continued would report all of its keys to the other sites as removed.
         """
         self._sites = {one: site for one, site in self._sites.items() if one.number != number}

@@ -1,9 +1,9 @@
-"""All links of a node, while it is primary: those that it dials, and those of sites that dial in.
+"""Runs all links of a node while it is primary, both outgoing and incoming ones.
 
-The stored state says what should run. :meth:`Links.review` makes it so, after each command and once
-a second; a node without linked databases has no timer. It also starts the work that nobody waits
-for: it drops expired losers, needless notes and old counters, and the ids of a database that is no
-longer linked.
+The hidden keys of the databases define which links should run. :meth:`Links.review` reconciles the
+running links with them after each admin command and once a second; a node without linked databases
+has no timer. The review also starts background cleanup of expired siblings, redundant contexts, old
+tombstones, and the hidden keys of unlinked databases.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from nuntwist.sessions.session import Session
 
 REVIEW_SECONDS: Final = 1.0
 STORED_LAG_SECONDS: Final = 1.0
-"""A connected link stores only a longer lag, so that a healthy one logs nothing for it."""
+"""A connected link stores its lag only above this value, so a healthy link adds no log entries."""
 HORIZON_CHECK_SECONDS: Final = 3_600.0
-"""How often removed counters are checked against the horizon."""
+"""The interval between searches for tombstones that are old enough to be deleted."""
 AT_ONCE: Final = 200
-"""Keys that background work handles in one turn."""
+"""The number of keys that background work handles per reactor turn."""
 REPLACED: Final = (
     "the site has connected again; if this repeats, it has two links to the same site, or two nodes"
     " run on copies of one data directory"
@@ -54,11 +54,11 @@ NO_RIGHT: Final = "a link needs a user with the right s on all keys: set-permiss
 
 @dataclass(eq=False)
 class _Linked:
-    """What runs for one database.
+    """The run-time state of one linked database.
 
-    :ivar dialers: by URLs.
-    :ivar callers: the status of each site that dials in, by its id.
-    :ivar horizon_due: when removed counters are checked next, by the monotonic clock.
+    :ivar dialers: the outgoing links, by their URLs.
+    :ivar callers: the status of each incoming link, by the id of the other site.
+    :ivar horizon_due: the monotonic time of the next search for old tombstones.
     """
 
     site: Site
@@ -72,7 +72,7 @@ class _Linked:
 class Links:
     """The links of a node.
 
-    :param unseal: opens a stored token.
+    :param unseal: decrypts the stored token of an outgoing link.
     """
 
     parts: Parts
@@ -90,19 +90,19 @@ class Links:
     _has_stopped: bool = False
 
     def lead(self) -> None:
-        """This node has become primary, and has logged nothing in its epoch yet."""
+        """Start the links. Call this when the node becomes primary, before it logs anything."""
         self.parts.sites.lead()
         self.review()
 
     def stop(self) -> None:
-        """The node stops."""
+        """Close all links, because the node is shutting down."""
         self._has_stopped = True
         for exchange in tuple(self._exchanges.values()):
             exchange.end(LinkEnded(STOPPING))
         self.review()
 
     def review(self) -> None:
-        """Start and stop what the stored state asks for."""
+        """Start and stop links so that they match the stored configuration, and check timeouts."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         leads = self.parts.journal.not_primary is None and not self._has_stopped
@@ -169,7 +169,7 @@ class Links:
         return status
 
     def _store_lags(self, linked: _Linked) -> None:
-        """Log since when each link is behind, so that the next primary reports the same lag."""
+        """Store the time since which each link has lagged, so that the lag survives a failover."""
         site, callers = linked.site, (one for one in linked.callers.values() if one.user)
         statuses = [*(one.status for one in linked.dialers.values()), *callers]
         for status in statuses:
@@ -188,8 +188,8 @@ class Links:
     # -- background work -------------------------------------------------------------------------
 
     def _work(self, database: Database, steps: Iterator[None]) -> None:
-        """Run steps in slices, unless other work runs for the database. A later review goes on with
-        work that a refusal of writes has ended."""
+        """Run background work in slices, unless other work is running for the database. If the log
+        refuses writes, the work is abandoned, and a later review starts it again."""
         journal, linked = self.parts.journal, self._linked.get(database)
 
         def may_go_on() -> bool:
@@ -214,15 +214,17 @@ class Links:
             self.parts.scheduler.work(slices())
 
     def _store_deadlines(self, site: Site) -> Iterator[None]:
-        """Store when the losers expire, which release 1.0.0 did not do. A step is one key."""
+        """Store the expiry times of siblings, which release 1.0.0 did not do. Yields after each
+        key."""
         for key in tuple(site.links.conflicts):
             site.store_deadline(key, record_of(site.database, key).entries)
             yield None
 
     def _remove_link_state(self, database: Database) -> Iterator[None]:
-        """Remove all that was kept for links. A step is one key."""
+        """Remove the hidden link keys of a database that was unlinked. Yields after each key."""
         for key in tuple(database.conflicts):
-            # The offers of losers go; a key that waits for an arbiter has conflicts of its own.
+            # Withdraw the siblings that were offered to arbiters. Skip a key that is locked for
+            # arbitration, because its conflict keys come from local writes.
             if version_of(database.find(key)) != IN_RESOLUTION:
                 for offer in tuple(database.conflicts.get(key, ())):
                     self.state.change(database, REMOVE, offer)
@@ -231,7 +233,8 @@ class Links:
             for entry in tuple(shard.values()):
                 if entry[VALUE] is not None and entry[KEY].startswith(LINK_PREFIX):
                     self.state.change(database, REMOVE, entry[KEY])
-                # Check this before the pause, in which the database may be linked again.
+                # Check before yielding: the database may be linked again during the pause, and the
+                # new link keys must not be removed.
                 if database.links is None:
                     return
                 yield None
@@ -239,9 +242,9 @@ class Links:
     # -- joining and leaving ---------------------------------------------------------------------
 
     def site_or_hello(self, database: Database) -> tuple[Site | None, Hello]:
-        """Return the site of a database, if it is linked, and how it would introduce itself.
+        """Return the Site of a database (None if it is not linked yet), and its ``hello`` message.
 
-        :raise CommandError: if it cannot be linked now.
+        :raise CommandError: if the database cannot be linked now.
         """
         sites, limit = self.parts.sites, self.parts.limit
         if self.parts.journal.refusal is not None:
@@ -260,9 +263,9 @@ class Links:
         return None, Hello(sites.new_id(), sites.new_id(), is_empty(database), limit)
 
     def forget_caller(self, site: Site, name: str) -> None:
-        """Forget a site that has dialled in, or one that was dialled.
+        """Delete the stored position of another site, and close its incoming connection, if any.
 
-        :raise CommandError: if the node takes no writes.
+        :raise CommandError: if the node refuses writes.
         """
         site.store(PEER_PREFIX + name.encode(), None)
         for exchange in tuple(self._exchanges.values()):
@@ -272,9 +275,9 @@ class Links:
             self._linked[site.database].callers.pop(name, None)
 
     def leave(self, site: Site) -> None:
-        """Make a database a plain one again. Its ids are removed in the background.
+        """Unlink a database from all sites. Its hidden link keys are removed in the background.
 
-        :raise CommandError: if the node takes no writes.
+        :raise CommandError: if the node refuses writes.
         """
         site.store(LINEAGE_KEY, None)
         self.parts.sites.forget(site.database.number)
@@ -283,9 +286,9 @@ class Links:
     # -- sites that dial in ----------------------------------------------------------------------
 
     def receive(self, session: Session, database: Database, text: str) -> None:
-        """Take a frame of a site that has dialled in. Its first frame begins an exchange.
+        """Handle a frame of an incoming link. The first frame of a session starts an exchange.
 
-        :raise CommandError: if that is refused.
+        :raise CommandError: if the session lacks the right to link, or the link is refused.
         """
         exchange = self._exchanges.get(session)
         if not _may_link(session):
@@ -327,7 +330,8 @@ class Links:
             del self._exchanges[session]
             if not self._has_stopped:
                 status.failed(str(reason))
-            # A refusal was sent, and the other site closes the connection when it has read it.
+            # After a refusal, leave the connection open so that the other site can read the reason.
+            # That site then closes it.
             if not (reason.is_refusal or session.closed):
                 self.parts.scheduler.call_later(0.0, session.connection.abort, "link ended")
 
@@ -337,14 +341,14 @@ class Links:
         exchange.start()
 
     def session_left(self, session: Session, database: Database) -> None:
-        """A session has left its database, or has disconnected."""
+        """End the exchange of a session that has switched databases or disconnected."""
         if (exchange := self._exchanges.get(session)) is not None:
             exchange.end(LinkEnded("the other site has disconnected"))
 
     # -- reports ---------------------------------------------------------------------------------
 
     def report(self, database: Database) -> LinksReport:
-        """Describe the links of a database. Only a primary knows how they are doing."""
+        """Describe the links of a database. Only the primary knows their status."""
         name, links, linked = database.name.decode(), database.links, self._linked.get(database)
         if links is None or not links.lineage_id:
             return LinksReport(name, None, None, 0, [])
@@ -356,7 +360,8 @@ class Links:
             )
             reports = list(chain(dialled, callers))
         elif journal.not_primary is None and journal.refusal is not None:
-            # The log has taken no writes since this node began to lead, so no link has begun.
+            # The log has refused writes ever since this node became primary, so no link was
+            # started. Report that as the problem of each outgoing link.
             problem = journal.refusal.message.decode()
             for urls, stored in links.dials.items():
                 user = stored.partition(b" ")[0].decode()
@@ -371,8 +376,8 @@ class Links:
 
 
 def _may_link(session: Session) -> bool:
-    """Whether a session was given the right to link. It is not among the rights that come with the
-    token of a database, because a link goes around rules, validators and quotas."""
+    """Whether a session was explicitly granted the right to link. The token of a database does not
+    include this right, because a link bypasses rules, validators and quotas."""
     policy, principal = session.policy, session.principal
     if principal.is_visitor or principal.user is None or (policy.text is None and not policy.admin):
         return False
@@ -385,7 +390,7 @@ def _describe(database: Database, status: LinkStatus, direction: str) -> LinkRep
     if contact is None and stored is not None:
         contact = stamp_milliseconds(stored[STAMP]) / 1e3
     lag, connected = round(status.lag, 3), status.is_connected
-    # What was measured before the link went down may no longer be true.
+    # Omit the clock skew of a disconnected link, because the measurement may be outdated.
     skew = round(status.clock_skew, 3) if connected and status.clock_skew is not None else None
     name, user = status.name, status.user
     return LinkReport(name, direction, user, connected, contact, lag, status.problem, skew)

@@ -1,9 +1,9 @@
-"""The ids in one linked database: local writes are recorded here, and those of others are merged.
+"""One linked database: assigns dots to local writes, and merges the writes of other sites.
 
-A :class:`Site` lives on the primary, for one epoch. All that must outlast it is in hidden keys
-(:mod:`nuntwist.database.link_state`), which are written in the same batch as the key that they are
-about. Its methods that change something raise CommandError if the node takes no writes; nothing has
-changed then.
+A :class:`Site` exists only on the primary, for one epoch. Its durable state is in hidden keys
+(:mod:`nuntwist.database.link_state`), which are written in the same batch as the key that they
+describe. If the node refuses writes, methods that modify state raise CommandError without changing
+anything.
 """
 
 from __future__ import annotations
@@ -65,29 +65,30 @@ from nuntwist.links.passes import Passes
 from nuntwist.pipeline.state_machine import StateMachine
 
 SHARED: Final = matched_by(b"*")
-"""The keys that cross a link: all that do not begin with ``$``."""
+"""The keys that links replicate: all that do not begin with ``$``."""
 _MOST_AHEAD: Final = 1_000
-"""Milliseconds by which the stamp of a log entry may be ahead of the wall clock, and still serve as
-the time of its write."""
+"""If the stamp of a log entry is more than this many milliseconds ahead of the wall clock, the wall
+clock is used to rank the write in conflicts."""
 _MOST_EPHEMERAL: Final = 1_000
-"""A database with more keys is not taken as empty, even if all of them are ephemeral."""
+"""The maximum number of keys that :func:`is_empty` examines. A larger database is treated as
+non-empty even if all its keys are ephemeral."""
 _ITEM_BYTES: Final = 40
-"""About the bytes of an entry without its value, of a cut, or of an origin in a note."""
+"""The estimated encoded size of an entry without its value, a cut, or a version vector element."""
 
 
 class Record(Struct, array_like=True, gc=False):
-    """The entries of a key, and the number of its note; 0 for none."""
+    """The entries of a key, and the number of its stored context (0 for none)."""
 
     entries: Sequence[Entry] = ()
     context_number: int = 0
 
 
 class Peer(Struct):
-    """What is stored of another site.
+    """The stored state of the link with another site.
 
-    :ivar user: as whom it logs in here; empty if this site dials.
-    :ivar position: up to which its log was merged here.
-    :ivar bookmark: where its unfinished round goes on.
+    :ivar user: the user name with which the other site logs in here; empty if this site dials.
+    :ivar position: the position in the other site's log up to which changes were merged here.
+    :ivar bookmark: where the other site's interrupted sync resumes.
     """
 
     user: str = ""
@@ -99,11 +100,12 @@ _decode_record = json.Decoder(Record).decode
 
 
 def record_of(database: Database, key: bytes) -> Record:
-    """Return the entries of a key in a linked database, with all their values."""
+    """Return the record of a key, with all values filled in. If no record is stored, derive it from
+    the log entry of the key."""
     stored, entry = database.value(RECORD_PREFIX + key), database.find(key)
     if stored is not None:
         record = _decode_record(stored[1:])
-        # The record leaves out the value that the key itself has.
+        # To save space, a stored record omits the value that equals the key's own value.
         record.entries = [
             structs.replace(one, value=entry[VALUE])
             if one.kind is Kind.VALUE and one.value is None and entry is not None
@@ -124,7 +126,7 @@ def record_of(database: Database, key: bytes) -> Record:
 
 
 def is_empty(database: Database) -> bool:
-    """Whether a database has nothing that would cross a link. Its keys must be sorted."""
+    """Whether a database has no keys that a link would replicate. Its keys must be sorted."""
     keys = database.order.scan(SHARED, _MOST_EPHEMERAL)
     lifetimes = (database.lifetimes.of(database.find(key)) for key in keys)
     return len(keys) < _MOST_EPHEMERAL and all(one and one.owner for one in lifetimes)
@@ -133,9 +135,9 @@ def is_empty(database: Database) -> bool:
 class Site:
     """One linked database, while this node is primary.
 
-    :param replica_id: a new one, for the writes of this epoch.
-    :ivar on_change: each of these is called once, at the next change that other sites must get.
-    :ivar has_stale_contexts: whether notes may have become needless.
+    :param replica_id: a newly generated id, for the writes of this epoch.
+    :ivar on_change: one-shot listeners, called at the next change that other sites must receive.
+    :ivar has_stale_contexts: whether the version vector may have made some contexts redundant.
     """
 
     def __init__(
@@ -152,7 +154,7 @@ class Site:
 
     @property
     def passes(self) -> Passes:
-        """The passes of a round, by the present rules of the database."""
+        """The passes of a sync, according to the current access rules of the database."""
         if (present := rules_of(self.database)) is not self._passes.rules:
             self._passes = Passes(present)
         return self._passes
@@ -162,28 +164,28 @@ class Site:
         return self._state.change(self.database, REMOVE if value is None else SET, key, value)
 
     def vector(self) -> VersionVector:
-        """Return what this site has seen. Bookkeeping is no write, so it does not show here;
-        otherwise two sites would tell each other of it for ever."""
+        """Return this site's version vector. Changes of hidden link keys do not advance it;
+        otherwise two sites would keep triggering each other's syncs forever."""
         own = {self.replica_id: self._last_write} if self._last_write else {}
         return self.links.vector | own
 
     @property
     def is_alone(self) -> bool:
-        """Whether this site has seen no write of another one."""
+        """Whether this site has never merged a write of another site."""
         return not self.links.contexts and self.links.vector.keys() <= set(self.links.own.values())
 
     def set_lineage_id(self, lineage_id: str, is_open: bool) -> None:
-        """Store the family, unless it is stored so already."""
+        """Store the lineage id, if it has changed."""
         if (lineage_id, is_open) != (self.links.lineage_id, self.links.is_open):
             self.store(LINEAGE_KEY, lineage_id.encode() + OPEN * is_open)
             self._changed()
 
     def peer(self, site: str) -> Peer:
-        """Return what is stored of another site."""
+        """Return the stored state of the link with another site."""
         return json.decode(self.links.peers.get(site, b"{}"), type=Peer)
 
     def set_peer(self, site: str, peer: Peer) -> None:
-        """Store what is known of another site, unless it is stored so already."""
+        """Store the state of the link with another site, if it has changed."""
         if (stored := json.encode(peer)) != self.links.peers.get(site):
             self.store(PEER_PREFIX + site.encode(), stored)
 
@@ -195,7 +197,8 @@ class Site:
     # -- local writes ----------------------------------------------------------------------------
 
     def claim(self, first: int) -> None:
-        """Store that the plain keys from a log index on have the origin of this epoch."""
+        """Store that keys without a record, written at or after the log index ``first``, have the
+        current replica id."""
         self._last_write = self.store(OWN_PREFIX + self.replica_id.encode(), b"%d" % first)[INDEX]
 
     def before_write(self, key: bytes, needs_record: bool) -> Record | None:
@@ -203,7 +206,7 @@ class Site:
 
         :param needs_record: whether the write is an increment, makes the key ephemeral, or removes
             a key that the rules look up.
-        :return: None if neither the old state of the key nor the new one needs a record.
+        :return: the key's current record; None if it needs no record before or after the write.
         """
         if not self._last_write:
             self.claim(self._journal.index + 1)
@@ -213,22 +216,24 @@ class Site:
         return None
 
     def _is_ahead(self, stamp: int) -> bool:
-        """Whether a stamp is far ahead of the wall clock. The stamps of the log never go back, so
-        they stay ahead after a fast clock was corrected, and would win every conflict."""
+        """Whether a stamp is far ahead of the wall clock. Stamps in the log never decrease, so they
+        stay ahead after a fast clock is corrected, and would win every conflict."""
         return stamp_milliseconds(stamp - self._journal.stamps.wall()) > _MOST_AHEAD
 
     def after_write(
         self, entry: LogEntry, held: Record | None, by: int | None, is_answer: bool
     ) -> None:
-        """Give a local write its id.
+        """Update the record of a key and the version vector after a local write.
 
-        :param by: what it has added, if it is an increment.
-        :param is_answer: whether it is the answer of an arbiter, who may still have others to give.
+        :param held: the result of :meth:`before_write`.
+        :param by: the amount added, if the write is an increment.
+        :param is_answer: whether the write is an arbiter's resolution. The other siblings then stay
+            offered, because the arbiter may still resolve them.
         """
         entries: Entries = ()
         if held is not None:
             lifetime = self.database.lifetimes.of(entry)
-            # To other sites, a key that has become ephemeral is removed.
+            # Ephemeral keys are not replicated, so other sites see such a write as a removal.
             value = None if lifetime and lifetime.owner else entry[VALUE]
             if value is None and crdt.shown(held.entries) is None:
                 return
@@ -239,7 +244,8 @@ class Site:
             write = Entry(self.replica_id, entry[INDEX], stamp, value, expires, kind)
             if by is None or value is None:
                 entries = crdt.after_write(held.entries, write)
-                # A site that never held the key must still pass this removal on, ahead of values.
+                # Keep a tombstone for a looked-up key, so that even a site that never held the key
+                # forwards the removal ahead of later values.
                 if not entries and self.passes.is_looked_up(entry[KEY]):
                     entries = [write]
             else:
@@ -250,22 +256,23 @@ class Site:
             is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
             self._store_record(entry[KEY], entries, context_number, is_plain)
         if entry[KEY] in self.database.conflicts and not is_answer:
-            # Only an increment leaves losers.
+            # Update the offers to arbiters. A set or a removal replaces all siblings, whereas an
+            # increment keeps them.
             _offer_to_arbiters(self._state, self.database, entry[KEY], crdt.ranked(entries)[1:])
         self._last_write = entry[INDEX]
         if self.on_change:
             self._changed()
 
     def expire(self, key: bytes, now: int) -> None:
-        """Remove those writes of a key whose deadline has passed. Concurrent writes stay.
+        """Remove the writes of a key whose deadline has passed, and keep its other writes.
 
         :param now: wall time in milliseconds since 1970.
-        :raise CommandError: also while counts cannot be computed.
+        :raise CommandError: if the node refuses writes, or counted fields cannot be computed yet.
         """
         if not counts.can_count(self.database):
             raise CommandError(SORTING)
         held = self.before_write(key, needs_record=True) or Record()
-        # Like any removal, an expiry has an id: the index of the first log entry that follows.
+        # Like any removal, an expiry needs a dot. It uses the index of the next log entry.
         index, stamp = self._journal.index + 1, self._journal.stamps.wall()
         removal = Entry(self.replica_id, index, stamp, kind=Kind.REMOVAL)
         entries = crdt.after_expiry(held.entries, removal, now)
@@ -282,14 +289,14 @@ class Site:
             self.recount(key, value)
 
     def recount(self, key: bytes, value: bytes) -> None:
-        """Give a key a value with other counts. Its entries and its lifetime stay."""
+        """Store a value whose counted fields have changed. The key keeps its entries and lifetime."""
         database, old = self.database, self.database.find(key)
         held, lifetime = record_of(database, key), database.lifetimes.of(old)
         entry = self._state.change(database, SET, key, value, _next_version(old))
         if lifetime is not None:
             self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
-        # The id and the value of the winner no longer follow from the key, so a record must hold
-        # them. A record that has them already is not written again.
+        # The key now has a new log index and new counts, so the winner's dot and value can no
+        # longer be derived from it. Store them in a record, unless the record already has them.
         stored = database.value(RECORD_PREFIX + key)
         if held.entries and (stored is None or held != _decode_record(stored[1:])):
             self._store_record(key, held.entries, held.context_number)
@@ -297,9 +304,10 @@ class Site:
     def _store_record(
         self, key: bytes, entries: Entries, context_number: int, is_plain: bool = False
     ) -> LogEntry:
-        """Store the record of a key whose value is stored already. That tells the rounds of it.
+        """Store the record of a key, after its value. Syncs find the change through this log entry.
 
-        :param is_plain: whether the only entry follows from the key itself.
+        :param is_plain: whether the key's only entry can be derived from the key itself. No record
+            is kept then, unless the key has a context.
         """
         self.store_deadline(key, entries)
         if not context_number and (is_plain or not entries):
@@ -318,8 +326,9 @@ class Site:
         )
 
     def store_deadline(self, key: bytes, entries: Entries) -> None:
-        """Store when a loser or a part of a counter expires, unless it is stored so already."""
-        # The lifetime of the key covers only the value that is shown, and ends with its last part.
+        """Store when the next sibling or counter total of a key expires, if that has changed."""
+        # The lifetime of a key expires only when the last part of its visible value does. Any other
+        # deadline needs a hidden key of its own.
         due = crdt.next_deadline(entries) if len(entries) > 1 else 0
         is_covered = not due or due == (crdt.shown(entries) or crdt.Shown(b"", 0)).expires
         if (stored := None if is_covered else b"%d" % due) != self.database.value(DUE_PREFIX + key):
@@ -328,23 +337,23 @@ class Site:
     # -- sending ---------------------------------------------------------------------------------
 
     def keys_from(self, low: bytes, high: bytes, limit: int) -> list[bytes]:
-        """Return the first keys of a range that have a value or a record. The keys of the database
-        must be sorted."""
+        """Return up to ``limit`` keys in a range that have a value or a record, in order. The keys
+        of the database must be sorted."""
         valued = self.database.order.scan(clip(SHARED, low, high), limit)
         valueless = self.links.valueless.irange(low, high, (True, False))
         return [key for key, _ in islice(groupby(heapq.merge(valued, valueless)), limit)]
 
     def has_value(self, key: bytes) -> bool:
-        """Whether a key exists for other sites. An ephemeral one does not."""
+        """Whether a key has a value that links replicate. Ephemeral keys are not replicated."""
         entry = self.database.find(key)
         lifetime = self.database.lifetimes.of(entry)
         return entry is not None and entry[VALUE] is not None and not (lifetime and lifetime.owner)
 
     def chunk(self, keys: Sequence[bytes], known: VersionVector, size: int) -> Chunk:
-        """Make a page of the first of some keys; it has one of them at least.
+        """Build a chunk from as many of the keys as fit, but at least one.
 
-        :param known: what the other site has seen. It needs no value that it has seen.
-        :param size: the bytes of keys and values after which the page ends.
+        :param known: the receiver's version vector. Values that it covers are omitted.
+        :param size: the chunk is closed when its keys and values reach this many bytes.
         """
         chunk, places = Chunk(self.vector()), dict[int, int]()
         for key in keys:
@@ -369,18 +378,20 @@ class Site:
     # -- merging ---------------------------------------------------------------------------------
 
     def merge(self, chunk: Chunk, rows: Sequence[Row], finish: Finish | None = None) -> bool:
-        """Merge keys of another site. :func:`counts.can_count` must hold.
+        """Merge keys of another site. :func:`counts.can_count` must be true.
 
-        :param chunk: gives what that site had seen of them.
-        :param finish: ends the round in the same batch; most keys need no note then.
-        :return: whether each key that has changed now has just the entries of that site.
-        :raise LinkEnded: if the page cannot be true, or a key would have more losers than can be
-            sent; nothing has changed.
+        :param chunk: supplies the other site's version vector and the contexts of the rows.
+        :param finish: given with the last chunk of a sync. The version vector then advances in the
+            same batch, so most keys need no context.
+        :return: whether every changed key now has exactly the entries of the other site.
+        :raise LinkEnded: if the chunk contradicts local state, or if the siblings of a key would no
+            longer fit into a chunk. Nothing has changed then.
         """
         before = self.vector()
         after = before if finish is None else crdt.join(before, finish.vector)
         theirs = [chunk.vector, *(crdt.join(chunk.vector, one) for one in chunk.contexts)]
-        # Such an entry would be passed on, and the other sites would refuse all pages with its key.
+        # Reject dots that this site has not issued yet. It would forward such an entry, and the
+        # other sites would then refuse every chunk that contains the key.
         if any(one.get(self.replica_id, 0) > self._last_write for one in (after, *theirs)):
             raise malformed("it has seen writes that this site has not made")
         known_by_context = {0: before}
@@ -397,8 +408,9 @@ class Site:
                 raise malformed("a value is missing")
             if len(kept) > 1 and _size_of(kept) > LONGEST_CHUNK:
                 raise too_long(row.key)
-            # A merge that changes nothing logs nothing, or two sites would never fall silent. But a
-            # stale entry is answered, because this site may never have passed its removal on.
+            # Log nothing for an unchanged key, or two sites would sync forever. The exception is a
+            # row with an entry that was already replaced here: rewriting the record sends the
+            # removal to the other site, which may never have received it.
             if kept != list(held.entries) or not crdt.dots_of(row.entries) <= crdt.dots_of(kept):
                 changes.append((row, held, kept))
         numbers: dict[tuple[int, int], int] = {}
@@ -422,7 +434,7 @@ class Site:
         return all(crdt.dots_of(kept) == crdt.dots_of(row.entries) for row, _, kept in changes)
 
     def _store_context(self, context: VersionVector) -> int:
-        """Store a note once for the many keys of a page, and return its number."""
+        """Store a context and return its number. Consecutive equal contexts are stored only once."""
         if context and self.links.contexts.get(self._last_context) != context:
             self._last_context = self._journal.index + 1
             self.store(CONTEXT_PREFIX + b"%d" % self._last_context, json.encode(context))
@@ -436,12 +448,12 @@ class Site:
         has_new_sibling: bool = False,
         removed_as: int = 0,
     ) -> bool:
-        """Give a key merged entries. Rules, validators and quotas have no say in that.
+        """Store the merged entries of a key, bypassing rules, validators and quotas.
 
-        :param has_new_sibling: gives the key a new version even if its value stays, so that a write
-            with the version of an earlier listing does not replace a value that it has not seen.
-        :param removed_as: the version of a removal, which tells watchers its reason.
-        :return: whether the key has come or gone, which may change the counts of other keys.
+        :param has_new_sibling: increases the version even if the value is unchanged, so that a
+            conditional write based on an older conflict listing cannot overwrite the new sibling.
+        :param removed_as: the version field of a removal, which gives watchers the reason for it.
+        :return: whether the key was created or removed, which may change the counts in other keys.
         """
         database, state, shown = self.database, self._state, crdt.shown(entries)
         old = database.find(key)
@@ -463,15 +475,15 @@ class Site:
         return (value is None) != (database.value(key) is None)
 
     def _has(self, key: bytes, value: bytes) -> bool:
-        """Whether a key has a value already, apart from its counts."""
+        """Whether a key already has this value, ignoring counted fields."""
         bare = partial(counts.without_counts, self.database, key)
         return bare(self.database.value(key)) == bare(value)
 
-    # -- forgetting ------------------------------------------------------------------------------
+    # -- cleanup ---------------------------------------------------------------------------------
 
     def drop_contexts(self) -> Iterator[None]:
-        """Remove the notes that say nothing beyond seen, and the records that only name such a
-        note. A step is one note or record."""
+        """Delete the contexts that the version vector now covers, and the records that contain only
+        a reference to such a context. Yields after each context or record."""
         contexts = self.links.contexts
         for number in tuple(contexts):
             if number in contexts and not crdt.beyond(contexts[number], self.vector()):
@@ -486,7 +498,7 @@ class Site:
             yield None
 
     def expire_due(self, now: float) -> Iterator[None]:
-        """Remove the losers and the parts of counters that have expired. A step is one key.
+        """Remove the siblings and counter totals that have expired. Yields after each key.
 
         :param now: wall time in seconds since 1970.
         """
@@ -496,7 +508,7 @@ class Site:
             yield None
 
     def forget_removal(self, key: bytes) -> None:
-        """Drop the entries of a key that has no value."""
+        """Delete the tombstone of a removed key."""
         held = self.before_write(key, needs_record=True) or Record()
         context_number = held.context_number if held.context_number in self.links.contexts else 0
         self._last_write = self._store_record(key, (), context_number)[INDEX]
@@ -504,19 +516,19 @@ class Site:
 
 
 def _next_version(old: LogEntry | None) -> int:
-    """Return the next version of a key. A key that waits for an arbiter goes on waiting."""
+    """Return the next version of a key. A key that is locked for arbitration stays locked."""
     version = version_of(old)
     return version + (version != IN_RESOLUTION)
 
 
 def _has_new_sibling(held: Entries, kept: Entries) -> bool:
-    """Whether a merge leaves a loser whose value the key did not have before."""
+    """Whether a merge adds a sibling with a value that the key did not hold before."""
     siblings = crdt.ranked(kept)[1:] if len(kept) > 1 else ()
     return any(all(sibling.value != one.value for one in held) for sibling in siblings)
 
 
 def _size_of(entries: Entries) -> int:
-    """Return about how many bytes some entries take in a page."""
+    """Estimate the encoded size of entries in a chunk, in bytes."""
     items = sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries)
     return sum(len(one.value or b"") for one in entries) + _ITEM_BYTES * items
 
@@ -524,8 +536,9 @@ def _size_of(entries: Entries) -> int:
 def _offer_to_arbiters(
     state: StateMachine, database: Database, key: bytes, siblings: Entries
 ) -> None:
-    """Offer the losers of a key to arbiters, and withdraw the offers of losers that are gone.
-    :mod:`nuntwist.operations.writes.conflicts` has the format."""
+    """Create a conflict key for each sibling so that arbiters can resolve it, and remove the
+    conflict keys of siblings that no longer exist. See :mod:`nuntwist.operations.writes.conflicts`
+    for the format."""
     entry = database.find(key)
     offers = {b"%b%b_%d" % (CONFLICT_PREFIX, key, _number_of(one)): one for one in siblings}
     if version_of(entry) != IN_RESOLUTION:
@@ -541,6 +554,6 @@ def _offer_to_arbiters(
 
 
 def _number_of(sibling: Entry) -> int:
-    """Return the number under which a loser is offered. JavaScript reads 48 bits exactly."""
+    """Return the conflict id of a sibling. It has 48 bits, so that a JavaScript number is exact."""
     name = b"%b %d" % (sibling.replica_id.encode(), sibling.index)
     return int.from_bytes(blake2b(name, digest_size=6).digest())

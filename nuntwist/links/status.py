@@ -1,4 +1,4 @@
-"""How a link is doing. This is in the memory of the primary; only the start of a lag is logged."""
+"""The status of a link. It is kept in the primary's memory; only the start of a lag is persisted."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from nuntwist.links.interrupted_chunks import InterruptedChunks
 from nuntwist.storage.backups.entries import printable
 
 MOST_LOGGED_PROBLEMS: Final = 20
-"""Different problems of a link that are logged before it has worked again."""
+"""The maximum number of distinct problems that are logged for a link until it works again."""
 QUIET_SECONDS: Final = 60.0
-"""A problem is not logged again within this time, even if the link has worked meanwhile."""
+"""The same problem is not logged again within this time, even if the link has worked meanwhile."""
 LONGEST_PROBLEM: Final = 500
-"""Bytes of a problem that are shown. Its text may come from the other site."""
+"""The text of a problem is truncated to this many bytes, because it may come from the other site.
+"""
 MOST_SKEW: Final = 10.0
 """Seconds by which the clocks of two sites may differ without a warning."""
 TIME_BYTES: Final = 8
@@ -27,18 +28,18 @@ _logger = Logger()
 class LinkStatus:
     """The lag and the last problem of one link.
 
-    :param database: the name of the database, for the log.
-    :param name: the URLs of the other site, or its id if it is the one that dials.
+    :param database: the name of the database, for log messages.
+    :param name: the URLs of the other site, or its site id if the link is incoming.
     :param behind_since: the start of the lag that an earlier primary has stored, if any.
-    :ivar sync_end: the log index up to which the latest round sends changes.
+    :ivar sync_end: the log index up to which the latest sync sends changes.
     :ivar on_lag: is called when a lag begins while the link is down.
-    :ivar clock_skew: the seconds by which the clock of the other site is ahead at least; negative
-        if it is behind. None until that was measured.
-    :ivar site: the id of the other site; empty until it has said hello.
-    :ivar last_contact: when the other site was last heard; None if not since this node leads.
-    :ivar problem: why the last exchange or attempt has ended; None once the link works again.
-    :ivar successes: how often the link has begun to work.
-    :ivar interrupted: the unfinished pages, which outlast a connection.
+    :ivar clock_skew: a conservative estimate of how many seconds the other site's clock is ahead
+        (negative if it is behind); None until it is measured.
+    :ivar site: the id of the other site; empty until its ``hello`` has arrived.
+    :ivar last_contact: the wall time of the last frame; None if there was none in this epoch.
+    :ivar problem: why the last connection or attempt failed; None once the link works again.
+    :ivar successes: the number of connections that completed a sync in both directions.
+    :ivar interrupted: the incomplete chunks, which are kept across connections.
     """
 
     def __init__(
@@ -57,7 +58,7 @@ class LinkStatus:
         self.successes = 0
         self.interrupted = InterruptedChunks()
         self._clock, self._counters = clock, counters
-        # What was written before this node began to lead may be missing at the other site.
+        # Start out as lagging: the other site may lack writes from before this node was primary.
         self._unsent_since: float | None = behind_since or clock.wall()
         self._unconfirmed_since: float | None = None
         self._logged: set[str] = set()
@@ -82,27 +83,27 @@ class LinkStatus:
 
     @property
     def has_unsent(self) -> bool:
-        """Whether something has changed since the last round began."""
+        """Whether the database has changed since the last sync started."""
         return self._unsent_since is not None
 
     def changed(self) -> None:
-        """The database has changed."""
+        """Record that the database has a change that must be sent."""
         self._unsent_since = self._unsent_since or self._clock.wall()
         if not self.is_connected:
             self.on_lag()
 
     def sync_began(self, index: int) -> None:
-        """A round has begun, with all changes so far, which end at a log index."""
+        """Record the start of a sync that includes all changes up to a log index."""
         self.sync_end = index
         self._unconfirmed_since = self._unconfirmed_since or self._unsent_since
         self._unsent_since, self._sync_began_at = None, self._clock.wall()
 
     def sync_confirmed(self) -> None:
-        """The other site has the whole round in its log."""
+        """Record that the other site has logged the whole sync."""
         self._unconfirmed_since = None
 
     def heard(self) -> None:
-        """The other site has sent something."""
+        """Record that a frame has arrived from the other site."""
         self.last_contact = self._clock.wall()
 
     def time(self) -> bytes:
@@ -110,11 +111,12 @@ class LinkStatus:
         return max(0, round(self._clock.wall() * 1e3)).to_bytes(TIME_BYTES)
 
     def compare_clocks(self, time: bytes) -> None:
-        """Take the wall time in an ``ack``, and warn once if the clocks differ."""
+        """Estimate the clock skew from the wall time in an ``ack``, and warn once if it is large."""
         if self._sync_began_at is None:
             return
-        # The other site has read its clock between the start of the round and now. The estimate
-        # moves only as far as that requires, so a slow line is not taken for a wrong clock.
+        # The other site read its clock between the start of the sync and now, which bounds the
+        # skew. Move the estimate only as far as these bounds require, so that network latency is
+        # not mistaken for skew.
         theirs, now = int.from_bytes(time) / 1e3, self._clock.wall()
         least, most = theirs - now, theirs - min(now, self._sync_began_at)
         self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
@@ -133,11 +135,11 @@ class LinkStatus:
             _logger.info("the clocks of {link.name} and of this node agree again", link=self)
 
     def connected(self) -> None:
-        """The two sites have agreed, and their rounds begin."""
+        """Record that the handshake is complete."""
         self.is_connected = True
 
     def works(self) -> None:
-        """A round has ended in each direction."""
+        """Record that a sync has completed in each direction."""
         if not self._works:
             self._works, self.problem = True, None
             self.successes += 1
@@ -147,7 +149,7 @@ class LinkStatus:
             _logger.info("the link of {link.database} with {link.name} works", link=self)
 
     def failed(self, problem: str) -> None:
-        """An exchange has ended, or an attempt to connect. Each problem is logged once."""
+        """Record that a connection or an attempt has failed. Each distinct problem is logged once."""
         self.is_connected = self._works = False
         self.problem = problem = printable(problem.encode(), LONGEST_PROBLEM).decode()
         self._counters.link_failures += 1

@@ -1,16 +1,16 @@
-"""One round: which keys a site sends, in which order, and how the round resumes after a break.
+"""One sync: which keys a site sends, in which order, and how it resumes after a disconnect.
 
-A round is the last of the :mod:`passes <nuntwist.links.passes>`, run once. Before a pass sends a
-page, the passes ahead of it catch up to the log index at which that page was read. So no value
-arrives before a change of a looked-up key that this site had when it read the value.
+A sync runs the last of the :mod:`passes <nuntwist.links.passes>` once. Before any pass sends a
+chunk, all earlier passes catch up to the log index at which that chunk was read. A value therefore
+never arrives before a change of a looked-up key that this site had when it read the value.
 
-A pass reads the changed keys from the log, block by block. If the log does not tell them, it lists
-all its keys by name. A :class:`Cursor` says how far it has come. Each page carries the cursors as a
-:class:`Bookmark`, which the receiver logs with the page and returns when it connects again. So the
-sender stores nothing, and any primary of its site can resume the round.
+A pass finds the changed keys by reading the log in blocks. If the log no longer has the needed
+entries, the pass lists all its keys in key order instead. A :class:`Cursor` tracks its progress.
+Each chunk carries the cursors as a :class:`Bookmark`, which the receiver logs with the chunk and
+returns when it reconnects. The sender stores nothing, so any primary of its site can resume.
 
-A resumed round keeps the end and the seen with which it began. Later writes do not make it longer;
-they belong to the next round.
+A resumed sync keeps its original end position and version vector. Later writes belong to the next
+sync, so a sync completes even under continuous writes.
 """
 
 from __future__ import annotations
@@ -31,23 +31,24 @@ from nuntwist.watches.resume import BLOCK, MOST_READ, ChangeHistory
 
 CHUNK_ROWS: Final = 100
 CHUNK_BYTES: Final = 64 << 10
-"""Keys, and bytes of them and their values, after which a page ends. That is some milliseconds of
-work, and 1.4 seconds on a line of 512 kbit/s."""
+"""A chunk is closed when it has this many keys, or this many bytes of keys and values. Such a chunk
+takes a few milliseconds of CPU time, and 1.4 seconds at 512 kbit/s."""
 CHUNK_BLOCKS: Final = 64
-"""Blocks of the log after which a page ends even without keys, so that a break wastes few reads."""
+"""After this many blocks of the log, a chunk is sent even if it has no keys. Its bookmark limits
+how much of the log must be read again after a disconnect."""
 MOST_REMEMBERED: Final = 100_000
-"""Keys that a pass remembers in order not to send them twice."""
+"""The maximum size of the set of sent keys that a pass keeps to avoid sending a key twice."""
 RULES_CHANGED: Final = "the rules look up other keys now, so the transfer begins again"
 
 
 @dataclass(frozen=True, slots=True)
 class SyncCallbacks:
-    """What a round uses of its exchange. Whatever waits raises if the exchange has ended.
+    """The functions of the exchange that a sync calls. The async ones raise if the exchange ends.
 
-    :ivar position: gives the position of a log index; an empty one if the log lacks the index.
-    :ivar skip_copies: moves a log index past the entries that only repeat what the receiver sent.
-    :ivar known: gives what the receiver has seen.
-    :ivar pause: waits for the next turn.
+    :ivar position: returns the position of a log index; an empty one if the log lacks the index.
+    :ivar skip_copies: advances a log index past the changes that were merged from the receiver.
+    :ivar known: returns the receiver's version vector.
+    :ivar pause: waits for the next reactor turn.
     """
 
     position: Callable[[int], Position]
@@ -60,7 +61,7 @@ class SyncCallbacks:
 
 
 class _ChangedKeys:
-    """Chooses from the log the keys that a round sends. A changed record stands for its key."""
+    """Selects the replicated keys from the log. A change of a record counts as one of its key."""
 
     exact: Final[dict[bytes, None]] = {}
     prefixes: Final = (b"",)
@@ -71,8 +72,8 @@ class _ChangedKeys:
 
 
 class Sync:
-    """One round. Call either :meth:`send` or :meth:`resume`, once. A *level* is the place of a pass
-    among the passes."""
+    """One sync. Call either :meth:`send` or :meth:`resume`, once. In the methods, ``level`` is the
+    index of a pass in the list of passes."""
 
     def __init__(
         self, site: Site, journal: Journal, history: ChangeHistory, callbacks: SyncCallbacks
@@ -92,9 +93,9 @@ class Sync:
         return self._cursors[-1].until
 
     async def resume(self, bookmark: Bookmark) -> Position | None:
-        """Send the rest of an interrupted round.
+        """Send the rest of an interrupted sync.
 
-        :return: the new position; None if the round cannot be resumed, and nothing was sent.
+        :return: the new position; None if the sync cannot be resumed, and nothing was sent.
         """
         is_same = (bookmark.passes, len(bookmark.cursors)) == (self._digest, len(self._passes))
         if not is_same or bookmark.cursors[-1].key == END or self._has_lost(bookmark.vector):
@@ -104,7 +105,7 @@ class Sync:
         return self._cursors[-1].until
 
     def _has_lost(self, vector: VersionVector) -> bool:
-        """Whether this site has gone back, so that it can no longer send all that it had seen."""
+        """Whether this site has lost writes that an earlier version vector of its own covers."""
         return bool(beyond(vector, self._site.vector()))
 
     def _is_known(self, position: Position) -> bool:
@@ -112,19 +113,20 @@ class Sync:
         return is_there and self._callbacks.position(position.index) == position
 
     async def _begin(self, level: int, since: Position, until: int) -> None:
-        """Set the cursor of a pass to the changes between a position and a log index."""
+        """Set the cursor of a pass to send the changes between a position and a log index."""
         if level == self._last:
-            # Take seen before the keys are read. Later it would claim writes that the round lacks.
+            # Capture the version vector before reading any keys. A later vector would cover writes
+            # that this sync does not send.
             self._vector = self._site.vector()
         await self._callbacks.until_visible(until)
-        # To read much of the log would cost more than to list a small database.
+        # If the receiver is far behind, listing all keys is cheaper than reading the log.
         is_near = 0 <= until - since.index <= MOST_READ + 4 * self._site.database.key_count()
-        # To send the other site its own keys back would change nothing there.
+        # Skip the changes that were merged from the receiver, because it already has them.
         index = self._callbacks.skip_copies(since.index) if is_near and self._is_known(since) else 0
         self._cursors[level] = Cursor(self._callbacks.position(until), index)
 
     async def _catch_up(self, level: int, index: int) -> None:
-        """Let a pass send all its changes up to a log index."""
+        """Run a pass until it has sent all its changes up to a log index."""
         await self._run(level)
         reached = self._cursors[level].until
         if reached.index < index or not self._is_known(reached):
@@ -144,7 +146,7 @@ class Sync:
         return bool(one.takes(key)) and not (one.only_removed and self._site.has_value(key))
 
     async def _send_listed(self, level: int) -> None:
-        """Send the next page of a pass that lists all its keys."""
+        """Send the next chunk of a pass that lists all its keys."""
         await self._callbacks.until_sorted()
         cursor = self._cursors[level]
         (low, high), *later = clip(self._passes[level].ranges, cursor.key, END) or [(END, END)]
@@ -159,13 +161,13 @@ class Sync:
             following = later[0][0] if later else END
         chunk.listed = low, high
         chunk.others = sorted({key for key in keys if key < high}.difference(taken))
-        # A listing does not need the log. But if the log no longer has the position at which this
-        # round ends, the next round cannot begin there, and lists all keys again.
+        # A listing can continue even if the log no longer contains the sync's end position. The
+        # next sync cannot start from there, so an empty position makes it list all keys again.
         until = cursor.until if self._is_known(cursor.until) else Position()
         await self._send(level, chunk, Cursor(until, 0, following))
 
     async def _send_changed(self, level: int) -> bool:
-        """Send the changed keys of a pass; return False if the log does not tell all of them."""
+        """Send the changed keys of a pass. Return False if the log lacks some of the changes."""
         cursor = self._cursors[level]
         until, index, low = cursor.until, cursor.index, cursor.key
         waiting: deque[Cursor] = deque()
@@ -180,7 +182,8 @@ class Sync:
                 if len(remembered) > MOST_REMEMBERED:
                     remembered.clear()
                 for key in sorted(changed - remembered):
-                    # A key that comes again in this pass is sent then.
+                    # Skip a key whose latest change is in a later block of this pass: it is sent
+                    # with that block.
                     is_due = key >= low and not end < self._last_change(key) <= until.index
                     if is_due and self._takes(level, key):
                         waiting.append(Cursor(until, index, key))
@@ -192,7 +195,7 @@ class Sync:
         return True
 
     async def _changed(self, since: int, until: int) -> set[bytes] | None:
-        """Return the keys that have changed between two log indexes; None if the log lacks some."""
+        """Return the keys changed between two log indexes; None if the log lacks that range."""
         steps = self._history.changes_since(self._site.database, _ChangedKeys(), since, until)
         keys: set[bytes] = set()
         while True:
@@ -201,7 +204,8 @@ class Sync:
             except StopIteration as stop:
                 return keys if stop.value else None
             keys.update(step)
-            # Pause only in a long block, so that the usual round of a few keys is not delayed.
+            # Yield to the reactor only in a long block, so that a typical small sync is not
+            # delayed.
             if not step and until - since > CHUNK_ROWS:
                 await self._callbacks.pause()
 
@@ -210,9 +214,10 @@ class Sync:
         return max(0 if one is None else one[INDEX] for one in entries)
 
     def _chunk_of(self, level: int, waiting: deque[Cursor]) -> Chunk:
-        """Make a page of the first keys that wait, and remove those from the queue."""
+        """Build a chunk from the keys at the front of the queue, and remove them from the queue."""
         first = [waiting.popleft() for _ in range(min(CHUNK_ROWS, len(waiting)))]
-        # A removed key may have got a value while it waited, and a page has no key twice.
+        # Filter and deduplicate again: a removed key may have been set while it was queued, and a
+        # chunk must not contain a key twice.
         taken = list(dict.fromkeys(one.key for one in first if self._takes(level, one.key)))
         chunk = self._site.chunk(taken, self._callbacks.known(), CHUNK_BYTES)
         left = set(taken[len(chunk.rows) :])
@@ -220,9 +225,9 @@ class Sync:
         return chunk
 
     async def _send(self, level: int, chunk: Chunk, after: Cursor) -> None:
-        """Send a page that was read in this turn, behind the changes that must precede it.
+        """Send a chunk that was read in this reactor turn, after the earlier passes have caught up.
 
-        :param after: the cursor of its pass once the page is merged.
+        :param after: the cursor of the chunk's pass once the receiver has merged the chunk.
         """
         if self._site.passes.digest != self._digest:
             raise LinkEnded(RULES_CHANGED)

@@ -1,9 +1,9 @@
-"""Limits the number of tombstones that looked-up keys leave.
+"""Deletes tombstones when they are older than ``HORIZON_SECONDS``, or when there are too many.
 
-The quota does not count them, and a visitor may be allowed to create and remove such keys. Only a
-site that never held a key needs its tombstone, and only until it has passed the removal on, so the
-oldest tombstones are the least useful. Removed counters are not forgotten early, because their
-increments could then return.
+The tombstones of looked-up keys need a limit, because the quota does not count them and a visitor
+may be allowed to create and remove such keys. A tombstone is needed only until the sites that never
+held the key have forwarded its removal, so the oldest ones are deleted first. The tombstones of
+counters are never deleted early, because cancelled increments could then reappear.
 """
 
 from __future__ import annotations
@@ -22,16 +22,15 @@ from nuntwist.links.entries import Kind
 from nuntwist.links.site import Site, record_of
 
 HORIZON_SECONDS: Final = 30 * 86_400
-"""How long the removal of a counter, or of a key that the rules look up, is kept."""
+"""How long the tombstone of a counter, or of a key that the rules look up, is kept."""
 MOST_TOMBSTONES: Final = 50_000
-"""The newest tombstones of looked-up keys that a database keeps. Up to half as many more gather
+"""The number of tombstones of looked-up keys that a database keeps. Up to 50% more can accumulate
 between two checks."""
 _logger = Logger()
 
 
 def drop_old_tombstones(site: Site, now: float) -> Iterator[None]:
-    """Forget the counters and the looked-up keys that were removed before the horizon. A step
-    is one key.
+    """Delete the tombstones that are older than ``HORIZON_SECONDS``. Yields after each key.
 
     :param now: wall time in seconds since 1970.
     """
@@ -45,7 +44,7 @@ def drop_old_tombstones(site: Site, now: float) -> Iterator[None]:
 
 
 class TombstoneLimit:
-    """Forgets the oldest tombstones of one database when it has too many."""
+    """Deletes the oldest tombstones of looked-up keys when a database has too many."""
 
     def __init__(self, site: Site, counters: Counters) -> None:
         self._site, self._counters = site, counters
@@ -54,13 +53,13 @@ class TombstoneLimit:
 
     @property
     def is_due(self) -> bool:
-        """Whether enough keys have lost their value since the last check to pay for another."""
+        """Whether enough keys were removed since the last scan to justify another one."""
         size = len(self._site.links.valueless)
         self._checked_size = min(self._checked_size, size)
         return size > max(MOST_TOMBSTONES, self._checked_size + MOST_TOMBSTONES // 2)
 
     def enforce(self) -> Iterator[None]:
-        """Forget the tombstones above the limit. A step is one key."""
+        """Delete the oldest tombstones above the limit. Yields after each key."""
         valueless, key = self._site.links.valueless, b""
         newest: list[tuple[int, bytes]] = []
         size = len(valueless)
@@ -69,7 +68,7 @@ class TombstoneLimit:
                 heappush(newest, (index, key))
             if len(newest) > MOST_TOMBSTONES:
                 index, oldest = heappop(newest)
-                # The key may have been written since it was looked at.
+                # The key may have been written again since the scan visited it.
                 if self._index_of(oldest) == index:
                     self._forget(oldest)
                     size -= 1
@@ -77,7 +76,7 @@ class TombstoneLimit:
         self._checked_size = size
 
     def _index_of(self, key: bytes) -> int | None:
-        """Return the log index of the record of a key; None if it is no such tombstone."""
+        """Return the log index of a key's tombstone; None if it has none, or is a counter."""
         database = self._site.database
         stored = database.find(RECORD_PREFIX + key)
         if stored is None or key not in self._site.links.valueless:
