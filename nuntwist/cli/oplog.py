@@ -51,7 +51,7 @@ from nuntwist.storage.oplog.inspect import (
     Logged,
     SegmentReport,
     damage_of_base,
-    operations,
+    read_entries,
     segment_reports,
 )
 from nuntwist.storage.oplog.record import Newer
@@ -130,8 +130,8 @@ def stat(as_json: bool) -> int:
                 say(f"{report.name}: {_in_words(report)}")
                 # Print now, because checking the next segment may take a while.
                 flush()
-    whole = [report for report in reports if report.operations]
-    size, count = sum(one.file_size for one in reports), sum(one.operations for one in reports)
+    whole = [report for report in reports if report.entry_count]
+    size, count = sum(one.file_size for one in reports), sum(one.entry_count for one in reports)
     if as_json:
         total: dict[str, Any] = {
             "first": whole[0].first if whole else None,
@@ -169,7 +169,7 @@ def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str
     """
     line_of = json_line if as_json else text_line
     with _files(file) as files:
-        found = operations(files, first, db, os.path.basename(file or ""))
+        found = read_entries(files, first, db, os.path.basename(file or ""))
         try:
             for one in islice(found, count):
                 if isinstance(one, Logged):
@@ -233,11 +233,11 @@ def _latest(path: str) -> dict[tuple[int, bytes], LogEntry]:
     """Return the last write of each key in a file, by database id and key; omit removed keys."""
     directory, name = os.path.split(path)
     latest: dict[tuple[int, bytes], LogEntry] = {}
-    for found in operations(DiskFiles(directory or ".", create=False), name=name or "."):
-        if isinstance(found, Logged) and found.op[KIND] == SET:
-            latest[found.op[DATABASE], found.op[KEY]] = found.op
-        elif isinstance(found, Logged) and found.op[KIND] == REMOVE:
-            latest.pop((found.op[DATABASE], found.op[KEY]), None)
+    for found in read_entries(DiskFiles(directory or ".", create=False), name=name or "."):
+        if isinstance(found, Logged) and found.entry[KIND] == SET:
+            latest[found.entry[DATABASE], found.entry[KEY]] = found.entry
+        elif isinstance(found, Logged) and found.entry[KIND] == REMOVE:
+            latest.pop((found.entry[DATABASE], found.entry[KEY]), None)
     return latest
 
 
@@ -382,7 +382,7 @@ def _as_data(report: SegmentReport) -> dict[str, Any]:
         "name": report.name,
         "first": report.first,
         "last": report.last,
-        "operations": report.operations,
+        "operations": report.entry_count,
         "bytes": report.file_size,
         "epoch": _epoch(report.epochs[-1][0]) if report.epochs else None,
         "first_stamp": report.stamps[0],
@@ -397,7 +397,7 @@ def _as_data(report: SegmentReport) -> dict[str, Any]:
 
 def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:
     """Return the printed fields of a log entry, in order, with secrets hidden."""
-    value, version, index, stamp, kind, database, key = logged.op
+    value, version, index, stamp, kind, database, key = logged.entry
     if kind == CREATE_DATABASE:
         strategy, space, _ = (value or b"").partition(b" ")
         value = strategy + space + HIDDEN if space else HIDDEN

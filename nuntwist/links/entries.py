@@ -246,7 +246,8 @@ def _is_renewed(entry: Entry, total: Entry) -> bool:
 
 
 def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
-    """For each replica id and run, return the index and the amount of the latest cancelled total."""
+    """For each replica id and run, return the index and the amount of the latest cancelled
+    total."""
     cuts: dict[tuple[str, int], tuple[int, int]] = {}
     for one in entries:
         for replica_id, run, index, total in one.cuts:

@@ -178,7 +178,7 @@ class Exchange:
             elif len(self._inbox) < MOST_IN_FLIGHT + 2 and len(payload) <= PIECE_BYTES:
                 self._inbox.append((word, payload))
             else:
-                raise malformed("there are too many pieces, or too long ones")
+                raise malformed("too many pieces are in flight, or one is too long")
         except LinkEnded as error:
             self.end(error)
             return
@@ -224,7 +224,7 @@ class Exchange:
             self.end(LinkEnded(failure.getErrorMessage()))
         elif not failure.check(CancelledError):
             _logger.failure("unexpected error in a link", failure=failure)
-            self.end(LinkEnded("internal error: see the log of the node", is_refusal=True))
+            self.end(LinkEnded("internal error: see the server log", is_refusal=True))
 
     async def _wait(self, done: Deferred[Any]) -> None:
         """Await a Deferred, then raise LinkEnded if the exchange has become invalid meanwhile. The
@@ -239,7 +239,7 @@ class Exchange:
         if self._has_ended or not self._parts.sites.is_current(self.site):
             raise LinkEnded(NO_LONGER_SERVED)
         if self._lineage_id not in ("", self.site.links.lineage_id):
-            raise LinkEnded("the database has joined another family")
+            raise LinkEnded("the database has adopted another lineage id")
 
     async def _sleep(self, seconds: float = 0.0) -> None:
         done: Deferred[None] = Deferred(lambda _: timer.cancel())
@@ -296,7 +296,7 @@ class Exchange:
                 data = self.status.interrupted.receive(payload.decode("latin-1")[:16])
             elif len(data) + len(payload) > LONGEST_CHUNK:
                 self.status.interrupted.receive("")
-                raise malformed(f"a page may have {LONGEST_CHUNK} bytes")
+                raise malformed(f"a chunk may have at most {LONGEST_CHUNK} bytes")
             else:
                 data += payload
             if word == last:
@@ -329,7 +329,7 @@ class Exchange:
         self._run(self._send_all(mine))
         start = decode(await self._take_message("start"), Start)
         if start.lineage_id != self._lineage_id:
-            raise LinkEnded("the other site has joined another family meanwhile")
+            raise LinkEnded("the other site has adopted another lineage id meanwhile")
         self.status.connected()
         self._their_start, self._known, self._connected_at = start, start.vector, self._seconds()
         self._wake()
@@ -497,7 +497,8 @@ class Exchange:
             await self._sleep()
 
     async def _send_kept(self, chunk_id: str, chunk: SentChunk, first: int) -> None:
-        """Send a chunk from byte offset ``first``, and keep it in memory until it is acknowledged."""
+        """Send a chunk from byte offset ``first``, and keep it in memory until it is
+        acknowledged."""
         self.status.interrupted.sent[chunk_id] = chunk
         await self._send_piece("begin", chunk_id.encode())
         await self._send_pieces(chunk.data[first:], "end", chunk_id)

@@ -44,7 +44,8 @@ class InterruptedChunks:
         return self.received
 
     def review(self, now: float, is_connected: bool) -> None:
-        """Free the chunks if the link has been down for ``KEPT_SECONDS``. Call this once a second."""
+        """Free the chunks if the link has been down for ``KEPT_SECONDS``. Call this once a
+        second."""
         if is_connected:
             self._used_at = now
         elif now > self._used_at + KEPT_SECONDS:

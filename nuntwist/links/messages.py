@@ -230,13 +230,13 @@ def _check_chunk(chunk: Chunk) -> None:
     # is counted once per context.
     size = sum(map(len, vectors)) + len(chunk.contexts) * len(chunk.vector)
     if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MOST_ENTRIES:
-        raise ValueError(f"a page may have {MOST_ENTRIES} entries")
+        raise ValueError(f"a chunk may have at most {MOST_ENTRIES} entries")
     _check_ids(*{replica_id for one in vectors for replica_id in one})
     if len({row.key for row in chunk.rows}) < len(chunk.rows):
-        raise ValueError("a page has a key twice")
+        raise ValueError("a chunk contains a key twice")
     for row in chunk.rows:
         if row.key[:1] == b"$" or row.context_number > len(chunk.contexts):
-            raise ValueError("a key begins with $, or names no note")
+            raise ValueError("a key begins with $, or refers to a missing context")
         check(row.key, b"", 0)
         if len(row.entries) > 1 and len(dots_of(row.entries)) < len(row.entries):
             raise ValueError("a key has an entry twice")
@@ -244,8 +244,8 @@ def _check_chunk(chunk: Chunk) -> None:
         for entry in row.entries:
             highest = max(chunk.vector.get(entry.replica_id, 0), context.get(entry.replica_id, 0))
             if not 0 < entry.index <= highest:
-                raise ValueError("a site holds an entry that it has not seen")
+                raise ValueError("the sender's version vector does not cover an entry")
             if entry.value is not None:
                 if entry.kind is not Kind.VALUE:
-                    raise ValueError("a value belongs to no set")
+                    raise ValueError("a counter total or a tombstone has a value")
                 check(row.key, entry.value, 0)

@@ -87,7 +87,8 @@ class Sites:
         return site
 
     def is_current(self, site: Site) -> bool:
-        """Whether this node is still primary in the site's epoch, and the database is still linked."""
+        """Whether this node is still primary in the site's epoch, and the database is still
+        linked."""
         return self._sites.get(site.database) is site and self._journal.not_primary is None
 
     def forget(self, number: int) -> None:

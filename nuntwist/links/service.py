@@ -256,7 +256,7 @@ class Links:
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be linked")
         if database.links is not None:
-            text = b"the database is still forgetting its old links: try again soon"
+            text = b"the database is still removing its old links: try again soon"
             raise CommandError(text, ErrorKind.UNAVAILABLE)
         if self.parts.orders.when_sorted(database) is not None:
             raise CommandError(SORTING)
@@ -309,7 +309,7 @@ class Links:
         if word in ("start", "begin", "piece", "end", "ack", "refused"):
             raise LinkEnded("the exchange has ended")
         if word != "hello":
-            raise malformed("it is no frame of a link")
+            raise malformed("it is not a frame of the link protocol")
         theirs = decode(payload, Hello)
         lineage_id = agreed_lineage_id(mine, theirs)
         site = site or self.parts.sites.join(database, lineage_id, mine.site)

@@ -289,7 +289,8 @@ class Site:
             self.recount(key, value)
 
     def recount(self, key: bytes, value: bytes) -> None:
-        """Store a value whose counted fields have changed. The key keeps its entries and lifetime."""
+        """Store a value whose counted fields have changed. The key keeps its entries and
+        lifetime."""
         database, old = self.database, self.database.find(key)
         held, lifetime = record_of(database, key), database.lifetimes.of(old)
         entry = self._state.change(database, SET, key, value, _next_version(old))
@@ -393,7 +394,7 @@ class Site:
         # Reject dots that this site has not issued yet. It would forward such an entry, and the
         # other sites would then refuse every chunk that contains the key.
         if any(one.get(self.replica_id, 0) > self._last_write for one in (after, *theirs)):
-            raise malformed("it has seen writes that this site has not made")
+            raise malformed("its version vector covers writes that this site has not made")
         known_by_context = {0: before}
         changes = []
         for row in rows:
@@ -434,7 +435,8 @@ class Site:
         return all(crdt.dots_of(kept) == crdt.dots_of(row.entries) for row, _, kept in changes)
 
     def _store_context(self, context: VersionVector) -> int:
-        """Store a context and return its number. Consecutive equal contexts are stored only once."""
+        """Store a context and return its number. Consecutive equal contexts are stored only
+        once."""
         if context and self.links.contexts.get(self._last_context) != context:
             self._last_context = self._journal.index + 1
             self.store(CONTEXT_PREFIX + b"%d" % self._last_context, json.encode(context))

@@ -1,4 +1,5 @@
-"""The status of a link. It is kept in the primary's memory; only the start of a lag is persisted."""
+"""The status of a link. It is kept in the primary's memory; only the start of a lag is
+persisted."""
 
 from __future__ import annotations
 
@@ -111,7 +112,8 @@ class LinkStatus:
         return max(0, round(self._clock.wall() * 1e3)).to_bytes(TIME_BYTES)
 
     def compare_clocks(self, time: bytes) -> None:
-        """Estimate the clock skew from the wall time in an ``ack``, and warn once if it is large."""
+        """Estimate the clock skew from the wall time in an ``ack``, and warn once if it is
+        large."""
         if self._sync_began_at is None:
             return
         # The other site read its clock between the start of the sync and now, which bounds the
@@ -124,7 +126,7 @@ class LinkStatus:
             self._has_logged_skew = True
             _logger.warn(
                 "the clock of {link.name}, which is linked with {link.database}, is {seconds:.0f} s"
-                " {way} the clock of this node; the faster clock wins conflicts and ends lifetimes"
+                " {way} the clock of this node; the faster clock wins conflicts and expires keys"
                 " early: set both by NTP",
                 link=self,
                 seconds=abs(skew),
@@ -149,7 +151,8 @@ class LinkStatus:
             _logger.info("the link of {link.database} with {link.name} works", link=self)
 
     def failed(self, problem: str) -> None:
-        """Record that a connection or an attempt has failed. Each distinct problem is logged once."""
+        """Record that a connection or an attempt has failed. Each distinct problem is logged
+        once."""
         self.is_connected = self._works = False
         self.problem = problem = printable(problem.encode(), LONGEST_PROBLEM).decode()
         self._counters.link_failures += 1

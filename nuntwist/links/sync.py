@@ -38,7 +38,7 @@ CHUNK_BLOCKS: Final = 64
 how much of the log must be read again after a disconnect."""
 MOST_REMEMBERED: Final = 100_000
 """The maximum size of the set of sent keys that a pass keeps to avoid sending a key twice."""
-RULES_CHANGED: Final = "the rules look up other keys now, so the transfer begins again"
+RULES_CHANGED: Final = "the rules now look up other keys, so the sync restarts"
 
 
 @dataclass(frozen=True, slots=True)

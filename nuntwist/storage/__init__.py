@@ -1,1 +1,13 @@
-"""The data of a node on disk and in S3: the log, snapshots, backups, and the recovery."""
+"""The durable data of a node, on disk and in S3.
+
+The *log* records every change in order. A *snapshot* stores a database up to a log index, so that
+the log before that index can be deleted. A *backup* is a portable archive that an admin requests.
+
+Read in this order:
+
+- ``files``       the data directory, and an in-memory substitute that can inject faults
+- ``oplog/``      the operation log
+- ``snapshots/``  when snapshots are taken, and where they are stored
+- ``recovery``    rebuilds the state at startup from the snapshots and the log
+- ``backups/``    backup, restore and import
+"""

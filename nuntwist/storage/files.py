@@ -1,7 +1,7 @@
-"""The files of a node: one directory on a disk, without subdirectories.
+"""File access for a node's data directory, which has no subdirectories.
 
-Tests and nodes in memory use :class:`MemoryFiles`, which has the same methods and can fail at any
-byte.
+Tests and in-memory nodes use :class:`MemoryFiles`, which has the same methods and can inject a
+failure at any byte.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from nuntwist.errors import StartError
 
 LOCK_NAME = "lock"
 SPARE_NAME: Final = "spare"
-"""The file that takes one block, for :meth:`DiskFiles.spare_block`."""
+"""A file of one disk block, which :meth:`DiskFiles.spare_block` frees when space is needed."""
 
 RESERVE: Final = 64 << 20
-"""Bytes of disk space that the log reserves, but at most a sixteenth of the disk."""
+"""The bytes of disk space that the log preallocates, capped at a sixteenth of the disk."""
 IN_MEMORY_RESERVE: Final = 1 << 16
-"""The size of the reserve in a :class:`MemoryFiles`."""
+"""The number of bytes that the log preallocates in a :class:`MemoryFiles`."""
 NEW: Final = ".new"
-"""The end of the name of a file that is being written, before it replaces the old one."""
+"""The suffix of the temporary file that atomically replaces a file."""
 WRITE_BACK_EVERY = 4 << 20
-"""Bytes appended to a large file between two calls of ``write_back``."""
+"""The number of bytes appended to a file between two calls of ``write_back``."""
 COPIED_AT_ONCE = 1 << 20
-"""Bytes that are in memory while a file is copied."""
+"""The buffer size for copying a file, in bytes."""
 
 IN_USE = (
     "The data directory {} is used by another process;"
@@ -48,11 +48,11 @@ UNUSABLE = (
 Files: TypeAlias = "DiskFiles | MemoryFiles"
 Handle: TypeAlias = "DiskHandle | MemoryHandle"
 InThread: TypeAlias = Callable[..., Deferred[Any]]
-"""Runs a function in a thread, and gives a Deferred of its result."""
+"""Runs a function in a thread, and returns a Deferred of its result."""
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _FALLOCATE: Final = getattr(_LIBC, "fallocate64", None) or getattr(_LIBC, "fallocate", None)
-"""Allocates blocks after the end of a file; ``os.posix_fallocate`` would move the end."""
+"""Preallocates blocks past the end of a file. ``os.posix_fallocate`` would change its size."""
 _KEEP_SIZE: Final = 1
 _STATX: Final = getattr(_LIBC, "statx", None)
 """The system call that gives the creation time of a file; ``os.stat`` on Linux does not."""
@@ -96,11 +96,10 @@ class DiskHandle(io.FileIO):
         return os.fstat(self.fileno()).st_size
 
     def reserve(self, was_full: bool) -> int | None:
-        """Allocate the reserve after the end of the file, so that no other file can take that
-        space. ``truncate`` frees it. Where the file system cannot allocate, it must be free.
+        """Preallocate the reserve past the end of the file, so that no other file can take that
+        space. ``truncate`` frees it. Without ``fallocate``, only check that the space is free.
 
-        :param was_full: whether twice the reserve must be free, so that the disk is not full again
-            at once.
+        :param was_full: require twice the reserve, so that the disk is not full again immediately.
         :return: after how many more bytes to call this again; None if the disk is full.
         """
         disk, file = os.fstatvfs(self.fileno()), os.fstat(self.fileno())
@@ -115,14 +114,13 @@ class DiskHandle(io.FileIO):
         return (reserve or RESERVE) // 64
 
     def write_back(self) -> None:
-        """Ask the system to begin writing the file to the disk, so that ``sync`` has little left to
-        do. Without that a flush of 100 MB takes 80 ms and blocks other writes; with it, 3 ms.
-        """
+        """Ask the kernel to start writing the file's dirty pages, so that ``sync`` is short.
+        Without this, flushing 100 MB takes 80 ms and blocks other writes; with it, 3 ms."""
         if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
             os.posix_fadvise(self.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
-        """Flush the file to the disk. If that fails, any of its data may be missing there."""
+        """Flush the file. After a failure, any unflushed data may be missing from the disk."""
         flush_to_disk(self.fileno())
 
 
@@ -155,7 +153,8 @@ class DiskFiles:
         return found.st_dev, found.st_ino
 
     def is_there(self) -> bool:
-        """Whether the path still leads to the same directory: it was not deleted or replaced."""
+        """Whether the path still refers to the same directory, which was not deleted or
+        replaced."""
         return self._stat() == self._identity
 
     def names(self) -> list[str]:
@@ -171,9 +170,8 @@ class DiskFiles:
         return os.path.getsize(self._path(name))
 
     def born(self, name: str) -> int:
-        """When a file was created, in ns since 1970; 0 if the file system does not say. A copy of a
-        file has another time.
-        """
+        """Return the creation time of a file in ns since 1970, or 0 if the file system does not
+        report it. A copy of a file has a different creation time."""
         return _born(self._path(name))
 
     def open_read(self, name: str) -> BinaryIO:
@@ -195,23 +193,23 @@ class DiskFiles:
         return DiskHandle(self._path(name), os.O_TRUNC)
 
     def sync_names(self) -> None:
-        """Flush the directory: new, changed and removed names."""
+        """Flush the directory, which makes created, renamed and removed files durable."""
         _sync_directory(self._directory)
 
     def rename(self, old: str, new: str) -> None:
-        """Replace a file with another one, in one step; flushed on return."""
+        """Atomically replace the file ``new`` with the file ``old``, and flush the directory."""
         os.replace(self._path(old), self._path(new))
         self.sync_names()
 
     def remove(self, name: str) -> None:
-        """Remove a file."""
+        """Remove a file, and flush the directory."""
         os.remove(self._path(name))
         self.sync_names()
 
     @contextmanager
     def spare_block(self) -> Iterator[None]:
-        """Free a block for a while, so that a small file can be replaced on a full disk. The block
-        of the old file is the spare one after that."""
+        """Delete the spare file temporarily, so that a small file can be replaced on a full disk.
+        The block that the replaced file frees becomes the new spare file."""
         path = self._path(SPARE_NAME)
         with suppress(OSError):
             os.remove(path)
@@ -244,7 +242,7 @@ class DiskFiles:
             os.close(descriptor)
 
     def is_locked(self) -> bool:
-        """Whether the lock still works; it does not if its file was deleted."""
+        """Whether the directory is still locked. Deleting the lock file voids the lock."""
         try:
             found = os.stat(self._path(LOCK_NAME))
             return self._lock >= 0 and os.path.samestat(found, os.fstat(self._lock))
@@ -273,13 +271,12 @@ def _born(path: str) -> int:
     return int(seconds * 10**9 + nanoseconds) if known & _STATX_BTIME else 0
 
 
-# -- for both --------------------------------------------------------------------------------------
+# -- helpers for both DiskFiles and MemoryFiles ----------------------------------------------------
 
 
 class WriteBack:
-    """Has a growing file written to the disk in the background, so that its flush is short. One
-    request runs at a time: on a slow disk more of them would delay the flushes.
-    """
+    """Starts background writeback of a growing file, so that its final flush is short. Only one
+    request runs at a time, because on a slow disk more of them would delay the flushes."""
 
     def __init__(self, in_thread: InThread) -> None:
         self._in_thread = in_thread
@@ -287,7 +284,7 @@ class WriteBack:
         self._running = False
 
     def grown(self, handle: Handle, written: int) -> None:
-        """Begin a request if one is due. It is a hint, and may fail.
+        """Request writeback if enough was written. The request is a hint, so errors are ignored.
 
         :param written: bytes written so far.
         """
@@ -300,8 +297,8 @@ class WriteBack:
 
 
 def write_durably(files: Files, name: str, pieces: Iterable[bytes]) -> None:
-    """Replace the content of a file in one step: after a crash it is either the old or the new
-    content. It is on the disk on return.
+    """Atomically replace the content of a file: after a crash, it has either the old or the new
+    content. The new content is durable when this returns.
 
     :raise OSError: if it failed; the file has not changed.
     """
@@ -367,9 +364,9 @@ def _error(number: int) -> OSError:
 
 
 class Stopped(Exception):
-    """The process of a :class:`MemoryFiles` has ended here, as if killed.
+    """Simulates that the process using a :class:`MemoryFiles` was killed at this point.
 
-    It is no OSError, so that no code handles it. The test catches it, and opens the files again.
+    It is not an OSError, so no error handler catches it. The test does, and reopens the files.
     """
 
 
@@ -418,7 +415,7 @@ class MemoryHandle:
         self._files.step("truncate")
         self._files.free(self._data, size)
         del self._data[size:]
-        # This needs no flush here.
+        # In this simulation, a truncation is durable without a flush.
         synced = self._files.synced
         synced[id(self._data)] = min(synced.get(id(self._data), 0), size)
 
@@ -434,21 +431,21 @@ class MemoryHandle:
 
 
 class MemoryFiles:
-    """A directory in memory, on a disk that can fail.
+    """An in-memory directory that simulates disk failures.
 
     :ivar contents: the content of each file.
-    :ivar failing: operations (open, write, truncate, sync, rename, remove) that fail, with the
-        ``errno`` of each.
+    :ivar failing: the calls that fail (open, write, truncate, sync, rename, remove), each with its
+        ``errno``.
     :ivar room: bytes until the disk is full; None for no limit.
-    :ivar at_most: bytes that one write accepts; None for no limit.
+    :ivar at_most: the most bytes that one write accepts; None for no limit.
     :ivar there: the result of ``is_there``.
     :ivar made: the result of ``born``.
-    :ivar steps: how many changes were begun.
-    :ivar stop_at: how many changes succeed before the process ends within the next one: a write is
-        then done by half, anything else not at all; None for never.
-    :ivar synced: how much of each file survives a loss of power, by the identity of its bytes,
-        because a rename moves the name and not the bytes.
-    :ivar reserved: bytes allocated after the end of each file, likewise.
+    :ivar steps: the number of modifying calls so far.
+    :ivar stop_at: the number of modifying calls that succeed before a simulated crash; None for no
+        crash. An interrupted write is half done, and any other call has no effect.
+    :ivar synced: how many bytes of each file survive a power loss. The key is the ``id`` of the
+        file's buffer, which a rename does not change.
+    :ivar reserved: the bytes preallocated past the end of each file, with the same key.
     """
 
     def __init__(self) -> None:
@@ -464,13 +461,13 @@ class MemoryFiles:
         self.reserved: dict[int, int] = {}
         self._locked = False
 
-    def step(self, operation: str) -> None:
-        """Count a change, and fail if ``failing`` or ``stop_at`` say so.
+    def step(self, call: str) -> None:
+        """Count a modifying call, and inject the failure that is configured for it.
 
-        :raise OSError: as ``failing`` says.
-        :raise Stopped: as ``stop_at`` says.
+        :raise OSError: if the call is listed in ``failing``.
+        :raise Stopped: if ``stop_at`` is reached.
         """
-        number = self.failing.get(operation)
+        number = self.failing.get(call)
         if number is not None:
             raise _error(number)
         self.steps += 1
@@ -478,17 +475,17 @@ class MemoryFiles:
             raise Stopped
 
     def mark_synced(self, data: bytearray) -> None:
-        """Let the content of a file survive a loss of power."""
+        """Mark the current content of a file as durable."""
         self.synced[id(data)] = len(data)
 
     def free(self, data: bytearray, size: int) -> None:
-        """Give the disk the space that a file takes beyond a size."""
+        """Return the space that a file occupies beyond ``size`` bytes to the simulated disk."""
         reserved = self.reserved.pop(id(data), 0)
         if self.room is not None:
             self.room += len(data) + reserved - size
 
     def restart(self, *, power_lost: bool = False) -> None:
-        """Continue as a new process; after a loss of power, without data that was not flushed."""
+        """Simulate a restart of the process. A power loss also discards all unflushed data."""
         self.stop_at = None
         self.failing.clear()
         self._locked = False
@@ -516,7 +513,7 @@ class MemoryFiles:
         return self.made
 
     def open_read(self, name: str) -> BinaryIO:
-        """Open a file for reading; later changes are not seen."""
+        """Open a copy of a file for reading, which does not reflect later changes."""
         number = self.failing.get("open")
         if number is not None:
             raise _error(number)

@@ -1,22 +1,24 @@
-"""Recovery: the state of a node is rebuilt from its snapshots and the log after them.
+"""Rebuilds the state of a node at startup, from its snapshots and its log.
 
-The snapshots are loaded. Then the log is replayed from the index of the snapshot of ``$admin`` (see
-:mod:`nuntwist.storage.snapshots.snapshotter` for why that is enough); operations that the snapshot
-of their database contains are skipped. A crash at any moment leaves only what recovery can handle:
+The snapshots are loaded first. The log is then replayed from the index of the snapshot of
+``$admin`` (:mod:`nuntwist.storage.snapshots.snapshotter` explains why that suffices). Log entries
+that a database's snapshot already contains are skipped. Recovery handles all that a crash can
+leave:
 
-- A snapshot of a database that was dropped: the log has the drop, or ``$admin`` no longer lists the
-  database. The snapshot is removed.
-- A database that is younger than the snapshot of ``$admin``, with or without a snapshot of its own.
-- A snapshot with some entries later than its index: replaying leaves them as they are.
+- The snapshot of a dropped database. Either the log contains the drop, or ``$admin`` no longer
+  lists the database. The snapshot is removed.
+- A database created after the snapshot of ``$admin``, with or without a snapshot of its own.
+- A snapshot with keys that are newer than its index. Replay does not overwrite them.
 
-A node that has never had data may find snapshots all the same, such as those of a lost machine in
-S3. Then its log begins after the last operation in them.
+A new node may find snapshots without a log, such as those of a lost machine in S3. Its log then
+begins after the last log entry that they contain.
 
-A node applies only what is known to be committed: all that its snapshots contain, and the log up to
-the commit index in its last record. The set may go on without the operations after that.
+A node applies only what it knows to be committed: its snapshots, and the log up to the commit index
+in the last record. The replica set may still discard later log entries.
 
-Any other state stops the start, because going on would silently lose writes: a log that ends before
-the last operation of a snapshot, a log that begins after the snapshots end, and a missing snapshot.
+In any other situation the node refuses to start, because it would silently lose writes: if the log
+ends before the newest entry of a snapshot, if there is a gap between the snapshots and the log, or
+if a snapshot is missing.
 """
 
 from __future__ import annotations
@@ -52,13 +54,12 @@ _REPAIR = "see what `nun-db oplog repair` can do: the node loses writes that onl
 
 
 class Recovery:
-    """One recovery.
+    """Loads the snapshots and replays the log, once.
 
-    :param catalogue: empty; filled here.
-    :param oplog: open.
-    :param storage: open.
-    :param is_new: whether this node has never had data, so that it may begin with snapshots alone.
-    :ivar applied: the last operation that the state contains.
+    :param catalogue: must be empty; it receives the databases.
+    :param oplog: must be open, and so must ``storage``.
+    :param is_new: whether this node has never had data, so that it may start from snapshots alone.
+    :ivar applied: the index of the last log entry that the recovered state contains.
     :ivar last_stamp: the highest stamp found.
     """
 
@@ -83,13 +84,13 @@ class Recovery:
         self.last_stamp = oplog.last_stamp
 
     def run(self) -> int:
-        """Recover. After an error nothing on the disk was changed.
+        """Rebuild the state. If this raises, nothing on the disk was changed.
 
-        :return: the number of replayed operations.
-        :raise CorruptData: a snapshot is damaged.
-        :raise StartError: snapshots and log do not fit, or cannot be read.
+        :return: the number of replayed log entries.
+        :raise CorruptData: if a snapshot is damaged.
+        :raise StartError: if the snapshots and the log do not match, or cannot be read.
         """
-        # The reactor does not run yet, so the storage has to answer at once.
+        # The reactor is not running yet, so the storage must load synchronously.
         outcome: list[Failure | None] = []
         self._storage.load(self._restore, self._load).addBoth(outcome.append)
         if not outcome:
@@ -100,24 +101,25 @@ class Recovery:
         if reached > self._oplog.last:
             is_linked = any(one.links for one in self._catalogue.by_id.values())
             if is_linked or reached.index > self._catalogue.admin.saved_index:
-                # The snapshots are of different moments, and the operations between them are
-                # missing. So the log of no other node may continue this state, and no link.
+                # The snapshots were taken at different indexes, and the log between them is
+                # missing. Use no epoch, so that neither the log of another node nor a link can
+                # continue from this state.
                 reached = Position(NO_EPOCH, reached.index)
             self._oplog.begin_after(reached)
         replayed = self._replay(max(0, self._catalogue.admin.saved_index))
         self._check_snapshots()
-        # If these fail, the next start does them again.
+        # These cleanups are not awaited. If they fail, the next start repeats them.
         self._storage.tidy()
         for number in sorted(self._gone):
             self._storage.drop(number)
         return replayed
 
     def run_after(self, position: Position) -> int:
-        """Recover without the storage: the catalogue has the state of a full sync.
+        """Replay the log on top of the state of a full sync, which the catalogue already holds.
 
-        :param position: of the last operation in that state.
-        :return: the number of replayed operations.
-        :raise StartError: the log does not continue the state.
+        :param position: the position of the last log entry in that state.
+        :return: the number of replayed log entries.
+        :raise StartError: if there is a gap between that state and the log.
         """
         if self._oplog.base != position.index:
             self._oplog.begin_after(position)
@@ -132,7 +134,7 @@ class Recovery:
         self._held_to = max(self._held_to, header.index)
         self._check_end(Position(header.epoch, header.index), header.name)
         if admin.saved_index >= header.database_id and header.database_id not in self._listed:
-            # Dropped before the snapshot of $admin was begun; only the file is left.
+            # The database was dropped before the snapshot of $admin, and its files are leftovers.
             self._gone.add(header.database_id)
             return
         if header.database_id == ADMIN_ID:
@@ -155,10 +157,10 @@ class Recovery:
         database.load(entries)
 
     def _check_end(self, held: Position, name: bytes) -> None:
-        """Check that the log does not end before the last operation of a snapshot. It would use the
-        same indexes again, and recovery would take new operations for old ones.
+        """Check that the log does not end before the newest entry of a snapshot. Otherwise indexes
+        would be reused, and the next recovery would skip new log entries as already applied.
 
-        :raise StartError: it does.
+        :raise StartError: if the log ends too early.
         """
         last = self._oplog.last.index
         if held.index <= last:
@@ -168,16 +170,16 @@ class Recovery:
             self._reached = Position(max(reached.epoch, held.epoch), max(reached.index, held.index))
             return
         raise StartError(
-            f"The log ends at operation {last}, but the snapshot of the database"
-            f" {name.decode()} has operation {held.index}: the end of the log is missing."
+            f"The log ends at index {last}, but the snapshot of the database"
+            f" {name.decode()} has index {held.index}: the end of the log is missing."
             " Nothing was changed. Restore the whole data directory from a backup, or copy it and"
             f" {_REPAIR}."
         )
 
     def _check_begin(self, covered: int) -> None:
-        """Check that the log does not begin after the end of the snapshots.
+        """Check that there is no gap between the snapshots and the beginning of the log.
 
-        :raise StartError: it does.
+        :raise StartError: if there is a gap.
         """
         first = self._oplog.first
         if first > covered + 1 and not (self._held_to and first == self._oplog.base + 1):
@@ -187,8 +189,8 @@ class Recovery:
                 " later writes"
             )
             raise StartError(
-                f"The log begins with operation {first}, but the snapshots cover no more than"
-                f" operation {covered}: a snapshot or the beginning of the log is missing."
+                f"The log begins with index {first}, but the snapshots cover no more than"
+                f" index {covered}: a snapshot or the beginning of the log is missing."
                 " Nothing was changed; restore the whole data directory from a backup"
                 f"{way if self._held_to else ''}."
             )
@@ -231,9 +233,8 @@ class Recovery:
         return replayed
 
     def _last_drop(self, after: int) -> int:
-        """The last operation after an index that has dropped a database and is committed, though
-        the log does not say so: the snapshot of the database was removed. 0 if there is none.
-        """
+        """Return the index of the last drop after ``after`` whose snapshot is already gone, or 0. A
+        snapshot is removed only once its drop is committed, so the log is committed up to there."""
         missing = self._listed.keys() - self._catalogue.by_id.keys()
         if not missing:
             return 0
@@ -247,17 +248,17 @@ class Recovery:
         return found
 
     def _check_snapshots(self) -> None:
-        """Check that each database that the snapshot of ``$admin`` lists has a snapshot: it existed
-        then, and its older operations may be nowhere else.
+        """Check that every database listed in the snapshot of ``$admin`` has a snapshot of its own.
+        The log may no longer contain its older writes.
 
-        :raise StartError: one is missing.
+        :raise StartError: if a snapshot is missing.
         """
         covered = self._catalogue.admin.saved_index
         for number, name in self._listed.items():
             if number > covered or number in self._catalogue.by_id or number in self._gone:
                 continue
             if self._without_log or covered <= self._oplog.base:
-                # It may have been dropped later; only the log could tell.
+                # The database may have been dropped later, but the log that would show it is gone.
                 self._logger.warn(
                     "there is no snapshot of the database {name}, number {number}: it was dropped,"
                     " or is lost",

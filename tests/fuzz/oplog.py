@@ -21,7 +21,7 @@ from nuntwist.base.log_entry import (
 from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.storage.files import MemoryFiles
-from nuntwist.storage.oplog.inspect import Logged, operations, segment_reports
+from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import (
@@ -55,7 +55,7 @@ def segment(data: bytes) -> None:
     (report,) = segment_reports(files)
     seen: list[Logged | Segment] = []
     try:
-        seen += operations(files)
+        seen += read_entries(files)
         damage = None
     except CorruptData as error:
         damage = error
@@ -65,7 +65,7 @@ def segment(data: bytes) -> None:
     if damage is None:
         assert opened
         kept = [op for ops in log.read(0) for op in ops]
-        assert kept == [one.op for one in seen if isinstance(one, Logged)]
+        assert kept == [one.entry for one in seen if isinstance(one, Logged)]
         assert log.last.index == len(kept)
         assert [(one.torn, one.damage) for one in segment_reports(files)] == [(0, None)]
     else:

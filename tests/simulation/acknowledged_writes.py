@@ -18,7 +18,7 @@ from nuntwist.base.log_entry import KEY, KIND, SET, VALUE
 from nuntwist.database.database import CONFLICT_PREFIX
 from nuntwist.interfaces import Received
 from nuntwist.storage.files import Files
-from nuntwist.storage.oplog.inspect import Logged, operations
+from nuntwist.storage.oplog.inspect import Logged, read_entries
 
 
 class Violation(AssertionError):
@@ -104,8 +104,8 @@ def values_in_tails(disks: Iterable[Files]) -> set[bytes]:
         for name in files.names():
             if not name.startswith("divergent-"):
                 continue
-            for found in operations(files, name=name):
-                value = found.op[VALUE] if isinstance(found, Logged) else None
+            for found in read_entries(files, name=name):
+                value = found.entry[VALUE] if isinstance(found, Logged) else None
                 if value is not None:
                     values.add(value)
     return values

@@ -1,17 +1,17 @@
-"""Archives: backup, restore, and data from other databases.
+"""Backup, restore, and the import of data from other sources.
 
-An *archive* holds databases as they were at one moment: a head with their names, and the entries of
-each (``format``, docs/reference/formats.md). Admins read and write archives through commands, in
-pieces, so that every transport can carry them and a slow client delays no other (``transfers``).
+An *archive* holds a point-in-time copy of databases: a header with their names, followed by the
+*entries* (key, value and version) of each. Admins transfer archives in *pieces*, one per command,
+so that every transport can carry them and a slow client does not delay other clients.
 
-- A *backup* (``backup``) reads all databases through views that begin at the same index of the log,
-  while writes go on.
-- A *restore* (``restore``) writes the entries into new databases that no client can see. The commit
-  is one record of the log that gives them their names. So either all databases appear, or none.
-  ``entries`` checks what an archive may contain.
+Read the modules in this order:
 
-The command line makes archives from other sources (``sources``): lines of JSON, another server, and
-the files of a NunDB.
-
-The partitions of a snapshot (:mod:`nuntwist.storage.snapshots.stores`) have the same format.
+- ``format``: the archive format (docs/reference/formats.md). The partition files of snapshots use
+  it too.
+- ``backup``: reads all databases as of one log index, while writes continue.
+- ``entries``: validates the contents of an archive.
+- ``restore``: writes the entries into hidden databases, and then names them all in one log record.
+  Either all databases appear, or none.
+- ``transfers``: the running backups and restores of a node, and their timeouts.
+- ``sources``: converts JSON lines and the files of a NunDB server into entries, for the CLI.
 """

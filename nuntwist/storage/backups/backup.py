@@ -1,8 +1,8 @@
-"""A backup: an archive of databases as they were at one moment, in pieces.
+"""Produces a point-in-time archive of databases, piece by piece.
 
-Views of all databases (:mod:`nuntwist.database.view`) begin in the same turn, so the archive has
-every operation up to one index and none after it. The first piece is sent when the log has all
-these operations.
+The views of all databases (:mod:`nuntwist.database.view`) are opened in the same reactor turn, so
+the archive contains every log entry up to one index and none after it. The first piece is sent only
+when all these entries are in the log.
 """
 
 from __future__ import annotations
@@ -22,19 +22,17 @@ from nuntwist.database.view import View
 from nuntwist.storage.backups.format import DatabaseHead, Head, archive_of
 
 PIECE = 256 << 10
-"""Bytes of a piece, approximately: a few milliseconds of work."""
+"""The approximate size of a piece in bytes. Producing one takes a few milliseconds."""
 
 
 class Backup:
-    """A backup that is being read.
-
-    The current batch must be empty when it begins.
+    """A backup in progress. Create it only when the journal has no unlogged batch.
 
     :param catalogue: all databases of the node.
     :param databases: the databases to back up.
-    :param for_member: whether to include what only this set understands, for a full sync.
-    :ivar index: the index of the last operation in it.
-    :ivar entries: the approximate number of entries.
+    :param for_member: whether to include the internal keys of this replica set, for a full sync.
+    :ivar index: the index of the last log entry that the backup contains.
+    :ivar entries: the approximate number of keys.
     """
 
     def __init__(
@@ -48,7 +46,7 @@ class Backup:
         self._for_member = for_member
         self._views = [(database, View(database, self.index)) for database in databases]
         wall = stamp_milliseconds(journal.stamps.wall()) / 1000.0
-        # Copy the head now, because names and strategies may change meanwhile.
+        # Build the header now, because names and strategies may change while the backup is read.
         head = Head(
             datetime.fromtimestamp(wall, UTC).isoformat(timespec="seconds"),
             self.index,
@@ -62,11 +60,12 @@ class Backup:
         self.entries = sum(database.key_count() for database in databases)
 
     def ready(self) -> Deferred[None]:
-        """Wait for the log. A stall ends the wait, because a backup matters most when the majority
-        is lost; the backup then has writes whose outcome is unknown.
+        """Wait until the writes in the backup are visible, or until the log stops committing.
 
-        :return: fires with None when all operations in the backup are visible; fails with
-            StorageUnavailable if the state is replaced meanwhile.
+        A backup matters most when the majority is lost, so a stall must not block it. It then
+        contains writes that may never be committed.
+
+        :return: fires with None; fails with StorageUnavailable if a full sync replaces the state.
         """
         return self._journal.when_visible_or_stalled(self.index)
 
@@ -88,9 +87,9 @@ class Backup:
             view.close()
 
     def _entries(self, database: Database, view: View) -> Iterator[LogEntry]:
-        # Leave out the keys of $admin that the server derives from existing databases, and the
-        # records of forwarded writes, which only this set understands.
-        # A database is restored without its links, so their keys are left out, too.
+        # Omit the keys of $admin that the server derives from the existing databases, and its
+        # internal keys, which are meaningful only in this replica set. Also omit the hidden link
+        # keys, because a database is restored without its links.
         is_admins = database.name == ADMIN_NAME
         left_out = SERVER_PREFIXES if is_admins else LINK_PREFIX
         for shard in range(SHARDS):

@@ -1,8 +1,8 @@
-"""Checks what an archive may bring into a node. All functions are pure.
+"""Validates the contents of an archive before they enter a node. All functions are pure.
 
-An archive may come from another node, or may have been made by hand. A name, key or value that no
-client could set would break the lines of the protocol for every reader, so it is refused. Keys that
-belong to the original node or set (its token, its members) are left out.
+An archive may come from another node, or may be handmade. A name, key or value that no client could
+have set is refused, because it could break the line protocol for every client that reads it. Keys
+that belong to the original node or set, such as its token and its members, are skipped.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def check(key: bytes, value: bytes, version: int) -> None:
 
 
 def entry(key: bytes, value: bytes, version: int) -> LogEntry:
-    """Make an entry.
+    """Validate a key, value and version, and return them as a SET log entry without an index.
 
     :raise WrongEntry: if no client could have set it.
     """
@@ -89,15 +89,15 @@ def check_entry(entry: LogEntry) -> None:
         check(entry[KEY], entry[VALUE] or b"", entry[VERSION])
     except WrongEntry as error:
         what = b"%b: %b" % (printable(entry[KEY]), str(error).encode())
-        raise CommandError(b"the backup holds what no client could set: " + what) from None
+        raise CommandError(b"the backup contains an invalid entry: " + what) from None
 
 
 def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
-    """Adapt the message of an open conflict to the database that it is restored into. The message
-    names the original database, and an arbiter answers with that name.
+    """Rewrite the message of an open conflict for the database into which it is restored. The
+    message contains the database name, which an arbiter repeats in its answer.
 
     :param name: the name of the new database.
-    :return: None if the message does not belong to its key: no answer could resolve it.
+    :return: None if the message is malformed or is about another key, so it cannot be resolved.
     """
     parts = message.split(b" ", 5)
     if len(parts) < 6 or parts[0] != b"resolve":
@@ -109,7 +109,7 @@ def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
 
 
 def printable(text: bytes, longest: int = SHOWN) -> bytes:
-    """Make a text from outside safe for an answer, which must be one line of UTF-8."""
+    """Shorten untrusted text and replace unprintable characters, so that it is one UTF-8 line."""
     letters = text[: 2 * longest].decode("utf-8", "replace")
     return shorten("".join(one if one.isprintable() else "?" for one in letters).encode(), longest)
 
@@ -122,6 +122,6 @@ def is_local(key: bytes) -> bool:
 
 
 def is_listing(entry: LogEntry, by_id: dict[int, Database]) -> bool:
-    """Whether an entry of ``$admin`` is derived from an existing database."""
+    """Whether an entry of ``$admin`` is the key that the server creates to list a database."""
     database = by_id.get(entry[INDEX])
     return database is not None and database.name == entry[KEY]

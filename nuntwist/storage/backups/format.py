@@ -1,12 +1,12 @@
 """The format of archives and of partition files (docs/reference/formats.md).
 
-An archive is a row of blocks, each with its length and checksum. The first one names the databases.
-Each database follows with a block that begins it and any number of blocks with entries. The last
-block counts the entries, so that an archive that was cut short is recognized. A partition file of a
-snapshot is an archive of one database, with a part of its entries.
+An archive is a sequence of blocks, each with its length and checksum. The first block lists the
+databases. Each database follows as one start block and any number of blocks of entries. The last
+block holds the number of entries, so that a truncated archive is detected. A partition file of a
+snapshot is an archive with some of the entries of one database.
 
-:class:`Writer` gives bytes, and :class:`Reader` takes bytes in pieces of any size; neither uses
-files or sockets.
+:class:`Writer` returns bytes, and :class:`Reader` accepts bytes in pieces of any size. Neither does
+any I/O.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
 """The limits of a block that is written; one large value may exceed them."""
 
 _SHARED_STAMPS: Final = 1 << 16
-"""How many stamps a reader remembers: a table of under 3 MB."""
+"""The maximum number of stamps that a reader interns, which keeps its table under 3 MB."""
 
 HEAD_BLOCK, DATABASE_BLOCK, ENTRY_BLOCK, END_BLOCK = 1, 2, 3, 4
 
@@ -65,7 +65,7 @@ class Head:
     """The head of an archive.
 
     :ivar made: when it was made, as ISO 8601 with time zone; empty in a snapshot.
-    :ivar index: the index of the last operation in it; 0 if it was not made from a log.
+    :ivar index: the index of the last log entry in it; 0 if it was not made from a log.
     :ivar release: the program that wrote it.
     :ivar databases: the databases, in order.
     """
@@ -77,7 +77,7 @@ class Head:
 
 
 Piece = Head | DatabaseHead | list[LogEntry]
-"""The head of an archive, the beginning of a database, or some of its entries as SET operations."""
+"""What a reader yields: the archive's header, the start of a database, or a list of SET entries."""
 
 
 def _head(kind: int, body: bytes) -> bytes:
@@ -87,11 +87,11 @@ def _head(kind: int, body: bytes) -> bytes:
 
 
 class Writer:
-    """Writes one archive. Call ``begin``; for each database ``database`` and then ``entries``; at
-    last ``end``.
+    """Encodes one archive. Call ``begin``, then ``database`` and ``entries`` for each database, and
+    finally ``end``. Each method returns the next bytes of the archive.
 
-    :ivar checksum: the checksum of the archive: CRC-32 of the heads of its blocks. These hold the
-        checksums of the bodies, so it covers every byte and costs next to nothing.
+    :ivar checksum: the CRC-32 of all block headers. The headers contain the checksums of the block
+        bodies, so this covers every byte at almost no cost.
     """
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class Writer:
         self.checksum = 0
 
     def begin(self, head: Head) -> bytes:
-        """The first bytes."""
+        """Encode the magic and the header of the archive."""
         fields = {
             "format": FORMAT,
             "made": head.made,
@@ -110,11 +110,11 @@ class Writer:
         return MAGIC + self._block(HEAD_BLOCK, json.dumps(fields, ensure_ascii=False).encode())
 
     def database(self, database: DatabaseHead) -> bytes:
-        """The beginning of the next database."""
+        """Encode the block that starts the next database."""
         return self._block(DATABASE_BLOCK, database.name)
 
     def entries(self, entries: Sequence[LogEntry]) -> bytes:
-        """Some entries of the current database; each must have a value."""
+        """Encode a block of entries of the current database. Each entry must have a value."""
         if not entries:
             return b""
         values, versions, indexes, stamps, _, _, keys = zip(*entries, strict=True)
@@ -126,7 +126,7 @@ class Writer:
         return self._block(ENTRY_BLOCK, b"".join((count.to_bytes(4, "little"), numbers, *texts)))
 
     def end(self) -> bytes:
-        """The last bytes."""
+        """Encode the final block."""
         return self._block(END_BLOCK, _END.pack(self._count, self.checksum))
 
     def _block(self, kind: int, body: bytes) -> bytes:
@@ -160,11 +160,11 @@ def archive_of(head: Head, contents: Iterable[Iterable[LogEntry]]) -> Iterator[b
 class Reader:
     """Reads one archive.
 
-    :param name: for errors.
-    :ivar database: the id of the database in the entries that come next.
+    :param name: the name of the archive, for error messages.
+    :param stamps: a table that interns stamps, shared by the readers of one snapshot. The entries
+        of a batch have equal stamps, and sharing one int object saves 32 bytes per key.
+    :ivar database: the database id that decoded entries are given.
     :ivar ended: whether the last block was read.
-    :param stamps: shared by the readers of one snapshot. The entries of a batch have equal stamps;
-        to make these one object saves 32 bytes a key.
     """
 
     def __init__(self, name: str, database: int = 0, stamps: dict[int, int] | None = None) -> None:
@@ -191,17 +191,17 @@ class Reader:
             elif kind == DATABASE_BLOCK and self._head is not None:
                 databases = self._head.databases
                 if self._begun == len(databases) or databases[self._begun].name != body:
-                    raise self._damaged("it has a database that its head does not name there")
+                    raise self._damaged("it has a database that does not match its header")
                 self._begun += 1
                 yield databases[self._begun - 1]
             elif kind == ENTRY_BLOCK and self._begun:
                 yield self._entries(body)
             elif kind != END_BLOCK or self._head is None:
-                raise self._damaged("it has a block where none of that kind may be")
+                raise self._damaged("it has a block of an unexpected kind")
             elif body != _END.pack(self._count, self.checksum):
-                raise self._damaged("it does not hold what its end says")
+                raise self._damaged("its contents do not match its last block")
             elif self._begun < len(self._head.databases):
-                raise self._damaged("it lacks databases that its head names")
+                raise self._damaged("it lacks databases that its header lists")
 
     def finish(self, checksum: int | None = None) -> None:
         """Check that the archive is complete.
@@ -215,23 +215,23 @@ class Reader:
             raise CorruptData(self._name, 0, "it is not the file that the manifest names")
 
     def blocks(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Read the next bytes as :meth:`feed` does, but only check the blocks.
+        """Like :meth:`feed`, but only verify the checksums of the blocks, without decoding them.
 
-        :return: kind and body of each.
+        :return: the kind and the body of each complete block.
         """
         unread = self._unread
         unread += data
         if self._offset == 0:
             if not MAGIC.startswith(unread[: len(MAGIC)]):
-                raise self._damaged("it does not begin as a backup or a snapshot does")
+                raise self._damaged("it is not a backup or a snapshot")
             if len(unread) >= len(MAGIC):
                 self._take(len(MAGIC))
         while len(unread) >= _HEAD_SIZE:
             if self.ended:
-                raise self._damaged("something follows its end")
+                raise self._damaged("it has data after its last block")
             kind, length = _START.unpack_from(unread)
             if length > LARGEST_BLOCK:
-                raise self._damaged("the length of a block makes no sense")
+                raise self._damaged("the length of a block is invalid")
             if len(unread) < _HEAD_SIZE + length:
                 return
             offset, head, body = self._offset, self._take(_HEAD_SIZE), self._take(length)
@@ -259,7 +259,7 @@ class Reader:
             )
             made, index, release = fields["made"], int(fields["index"]), fields["release"]
         except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
-            raise self._damaged("its head cannot be read") from None
+            raise self._damaged("its header cannot be read") from None
         return Head(str(made), index, str(release), databases)
 
     def _entries(self, body: bytes) -> list[LogEntry]:
@@ -273,7 +273,7 @@ class Reader:
             numbers[at : at + count] for at in range(0, len(numbers), count)
         )
         if sum(key_sizes) + sum(value_sizes) != text_size:
-            raise self._damaged("a block is not as long as its entries")
+            raise self._damaged("the length of a block does not match its entries")
         self._count += count
         known = self._stamps
         shared = map(known.setdefault if len(known) < _SHARED_STAMPS else known.get, stamps, stamps)

@@ -1,19 +1,18 @@
-"""A restore: the databases of an archive appear in a running node, all of them or none.
+"""Restores the databases of an archive into a running node, atomically.
 
-The archive comes in pieces. Each database is written into a *staged* one
-(:mod:`nuntwist.database.catalogue`), which no client can see, with ordinary operations, a batch for
-each piece. So recovery and other nodes get them like any other change. The commit is one batch: it
-gives all staged databases their names, drops the databases that had these names, and sets the keys
-of ``$admin``. Staged databases of an unfinished restore are dropped when
-a node becomes primary.
+The archive arrives in pieces. Each database is written into a *staged* database
+(:mod:`nuntwist.database.catalogue`), which clients cannot see. These writes are ordinary log
+entries, one batch per piece, so they are replicated and recovered like any other. The commit is a
+single batch: it gives the staged databases their names, drops the databases that had those names,
+and sets the keys of ``$admin``. A new primary drops the staged databases of an unfinished restore.
 
-The mode ``merge`` is different: entries are set in the existing databases as they come, like the
-writes of a client. An entry that replaces another gets a higher version, and its lifetime, which
-names the version, is changed to match.
+The mode ``merge`` is not atomic: keys are set in the existing databases as they arrive, like the
+writes of a client. A key that replaces another gets a higher version. Its stored lifetime refers to
+the version, and is updated to match.
 
-Open conflicts are restored only into a new database with the strategy ``arbiter``, under its own
-name. Everywhere else they are left out, and their keys get an ordinary version, because a key in
-resolution without its conflict, or a conflict without its key, could never be resolved.
+Open conflicts are restored only into a new database with the strategy ``arbiter``. Otherwise they
+are skipped, and their keys get an ordinary version. A key that is locked for arbitration without
+its conflict, or a conflict without its locked key, could never be resolved.
 """
 
 from __future__ import annotations
@@ -69,20 +68,21 @@ from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
 NEW, FORCE, MERGE = b"new", b"force", b"merge"
 MODES = (NEW, FORCE, MERGE)
 AT_ONCE = 100
-"""Lifetimes that are set in one turn."""
+"""The number of key lifetimes that are restored in one reactor turn."""
 ADMIN_BYTES = 32 << 20
 """The limit for all keys of ``$admin`` together, because they are written in one record."""
 
 
 def _refuse_linked(database: Database) -> None:
-    """Refuse to merge into a linked database, because these writes would get no ids."""
+    """Refuse to merge into a linked database: the writes would not be replicated correctly, because
+    they would bypass the version vector."""
     if database.links is not None:
         text = b"%b is linked, so nothing can be merged into it: write the keys with a client"
         raise CommandError(text % shorten(database.name), ErrorKind.CONFLICT)
 
 
 class Restore:
-    """A restore that is being written.
+    """A restore in progress.
 
     :param take_if_due: takes snapshots if the log has grown; fires with None.
     :param mode: NEW refuses existing databases, FORCE replaces them, MERGE adds to them.
@@ -112,7 +112,7 @@ class Restore:
         self._staged: dict[bytes, Database] = {}
         self._in_resolution: list[tuple[Database, bytes]] = []
         self._lifetimes: list[tuple[Database, LogEntry]] = []
-        # This maps each merged key that got another version to its archived and its new version.
+        # For each merged key whose version had to be raised: its archived and its new version.
         self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
         self._left_out = 0
         self._target: Database | None = None
@@ -131,7 +131,7 @@ class Restore:
         :raise CommandError: if it failed; the restore must be closed.
         """
         with self._step():
-            # Otherwise a large restore would exceed the limit of the log.
+            # Take snapshots as the log grows, or a large restore would exceed the log's size limit.
             await self._take_if_due()
             for piece in self._reader.feed(data):
                 if isinstance(piece, Head):
@@ -146,7 +146,7 @@ class Restore:
     @contextmanager
     def _step(self) -> Iterator[None]:
         if self._busy or self._over:
-            raise CommandError(b"the restore is busy: wait for the last answer")
+            raise CommandError(b"the restore is busy: wait for the previous answer")
         self._busy = True
         self._commit()
         try:
@@ -215,7 +215,7 @@ class Restore:
             self._mark_restored(there)
             return there
         if database.name == ADMIN_NAME:
-            # $admin cannot be staged, so its entries wait for the commit.
+            # $admin cannot be staged, so its entries are buffered until the commit.
             self._admin = {}
             return there
         name, value = STAGED + database.name, database.strategy + b" "
@@ -225,7 +225,9 @@ class Restore:
         return staged
 
     def _mark_restored(self, database: Database) -> None:
-        """Record that the database has writes whose sessions it does not know."""
+        """Mark a database as restored. A backup lacks the saved answers of its writes, so a
+        retried write cannot be recognized as a duplicate.
+        """
         if database.number != ADMIN_ID:
             self._state.change(database, SET, RESTORED, b"")
 
@@ -261,7 +263,8 @@ class Restore:
                 if version <= held:
                     renumbered[key] = version, held + 1
                 else:
-                    # An import may name a key twice.
+                    # An import may contain a key twice, so discard the mapping of its first
+                    # occurrence.
                     renumbered.pop(key, None)
                 self._state.change(database, SET, key, value, max(version, held + 1))
 
@@ -277,9 +280,8 @@ class Restore:
             self._state.change(database, SET, entry[KEY], message, max(entry[VERSION], 0))
 
     def _check_conflicts(self) -> None:
-        """Make keys and conflicts consistent: each key in resolution has an open conflict, and each
-        open conflict a key in resolution.
-        """
+        """Unlock the restored keys that have no open conflict, and remove the open conflicts whose
+        key is not locked for arbitration."""
         change = self._state.change
         for database, key in self._in_resolution:
             if key not in database.conflicts:
@@ -294,14 +296,14 @@ class Restore:
     # -- commit ------------------------------------------------------------------------------
 
     async def commit(self) -> tuple[int, int]:
-        """Let all databases appear; return the numbers of databases and entries.
+        """Publish all restored databases, and return the numbers of databases and of keys.
 
-        :raise CommandError: if it failed; no database appears.
+        :raise CommandError: if the commit failed; no database is published then.
         """
         with self._step():
             self._reader.finish()
-            # Restore lifetimes after their keys; an expired one would otherwise end before its key
-            # exists.
+            # Restore lifetimes only after all keys. Otherwise a lifetime that has already expired
+            # would be processed before its key exists, and the key would never expire.
             if self._lifetimes:
                 await self._scheduler.work(self._set_lifetimes())
             self._check_conflicts()
@@ -329,20 +331,21 @@ class Restore:
                 yield None
 
     def _set_lifetime(self, database: Database, key: bytes, stored: bytes | None) -> None:
-        """Give a restored entry the lifetime that it has in the archive."""
+        """Give a restored key the lifetime that it has in the archive."""
         lifetime, entry = Lifetime.decode(stored), database.find(key)
         if lifetime is None or entry is None:
             return
         renumbered = self._renumbered.get(database, {}).get(key)
         archived, restored = renumbered or (lifetime.version, lifetime.version)
-        # The lifetime may be that of an earlier entry, or a client has written the key meanwhile.
+        # Skip the lifetime if it belongs to an older version of the key, or if a client has
+        # overwritten the key since it was restored.
         if archived == lifetime.version and restored == version_of(entry):
             self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
 
     def _commit_all(self) -> None:
-        """Make all databases appear, with one batch.
+        """Give all staged databases their final names, in one batch.
 
-        :raise CommandError: if one of them cannot appear; nothing has changed then.
+        :raise CommandError: if a database has no token, or its name is taken; nothing has changed.
         """
         catalogue = self._catalogue
         for name, database in self._staged.items():
@@ -353,7 +356,8 @@ class Restore:
         for name, database in self._staged.items():
             there = catalogue.by_name.get(name)
             if there is not None and there.has_had_visitors and not database.has_had_visitors:
-                # The backup is older than the rules, so this restore removes them.
+                # The backup predates the access rules, so this restore removes them. The marker
+                # keeps the tokens of former visitors from being accepted as those of users.
                 self._state.change(database, SET, HAD_RULES_KEY, b"true")
             if there is not None and there.links is not None and there.links.lineage_id:
                 self._logger.warn(

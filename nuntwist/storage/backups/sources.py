@@ -1,10 +1,10 @@
-"""Archives from other sources: entries as lines of JSON, and the files of a NunDB server.
+"""Reads entries from other sources than archives: JSON lines, and the files of a NunDB server.
 
-A line is one key, ``{"key": "k", "value": "v", "version": 3}``, in UTF-8. Without a version it gets
-0. Empty lines are skipped. An unknown field is an error, with the number of the line, because it is
-probably misspelled.
+Each line holds one key in UTF-8, such as ``{"key": "k", "value": "v", "version": 3}``. The version
+defaults to 0. Empty lines are skipped. An unknown field is reported with its line number, because
+it is probably a typo.
 
-The files of a NunDB server have little endian numbers:
+The files of a NunDB server use little-endian numbers:
 
 - ``DB-nun.data.keys``: a run of [key length u64][key][version i32][address u64]. Version -1 marks a
   deleted key; its address has no meaning.
@@ -12,8 +12,8 @@ The files of a NunDB server have little endian numbers:
 - ``DB-nun.madadata`` (the name is spelled so): [id u64][strategy i32: 0 none, 1 newer, 2 arbiter].
   Without this file NunDB uses ``newer``.
 
-The functions take the content of the files. For any content the only exception is CorruptData, with
-the file and the place.
+The functions take the content of these files. Invalid content raises only CorruptData, with the
+file name and the offset.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ class NoToken(NuntwistError):
 def secured(
     entries: Iterable[LogEntry], token: bytes | None, hash_secret: Callable[[bytes], bytes]
 ) -> Iterator[LogEntry]:
-    """Prepare the entries of a database for an archive: hash tokens, and leave out keys that the
-    server keeps for itself.
+    """Prepare the entries of a database for an archive: hash clear-text tokens, and omit the
+    connection counter, which the server maintains.
 
-    :param token: the token of the database, in clear text; None for the one among the entries.
+    :param token: the token of the database in clear text; None to use the one among the entries.
     :param hash_secret: hashes a token.
     """
     if token is not None:
@@ -62,7 +62,7 @@ def secured(
 
 
 def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
-    """Pass on entries, and check at the end that there was a token.
+    """Yield the entries unchanged, and check at the end that they included the database's token.
 
     :raise NoToken: if there was none.
     """
@@ -80,7 +80,7 @@ def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
 # -- lines of JSON -------------------------------------------------------------------------------
 
 LONGEST: Final = 6 * LARGEST + 1_000
-"""The limit for a line in bytes: JSON may need six bytes for one."""
+"""The maximum size of a line in bytes. JSON escaping can turn one byte into six."""
 _quoted = json.JSONEncoder(ensure_ascii=False).encode
 
 
@@ -131,7 +131,7 @@ _META = struct.Struct("<Qi")
 
 
 def databases_in(names: Iterable[str], ending: str = KEYS) -> list[str]:
-    """The databases that have a kind of file, from the names in a directory; sorted."""
+    """Return the sorted names of the databases that have a file with the given suffix."""
     return sorted(name.removesuffix(ending) for name in names if name[1:].endswith(ending))
 
 
@@ -155,7 +155,7 @@ def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[LogEntry]:
     :param name: the name of the database.
     :raise CorruptData: if a file is cut short, or damaged.
     """
-    # The last occurrence of a key counts.
+    # If a key occurs more than once, its last occurrence wins.
     places: dict[bytes, tuple[int, int, int]] = {}
     at = 0
     while at < len(keys):
@@ -181,7 +181,8 @@ def _text_at(file: str, content: bytes, at: int, followed_by: int) -> tuple[byte
 
 
 def of_admin(entries: Iterable[LogEntry]) -> list[LogEntry]:
-    """The entries of NunDB's ``$admin``, without those that name databases."""
+    """Return the entries of NunDB's ``$admin``, without its token, its connection counter and the
+    keys that list databases."""
     return [
         entry
         for entry in entries

@@ -1,9 +1,8 @@
-"""Running backups and restores: each has a number, with which clients ask for or send its pieces.
+"""Tracks running backups and restores. Each has a number, which clients send with every piece.
 
-Pieces are sent as commands of an admin, so every transport can carry them, and a slow client does
-not delay others: a backup makes the next piece when it is asked for, and a restore takes the next
-one when the last is in the log. A transfer ends when it fails, or when no command for it comes for
-a while.
+Each piece is a separate admin command, so every transport can carry it and a slow client does not
+delay other clients. A backup produces the next piece only on request, and a restore accepts the
+next piece when the previous one is in the log. A transfer is aborted when it fails or stays idle.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from nuntwist.storage.backups.backup import Backup
 from nuntwist.storage.backups.restore import Restore
 
 IDLE_SECONDS = 60.0
-"""A transfer without a command for this long is ended."""
+"""A transfer is aborted if no command for it arrives for this long."""
 AT_ONCE = 4
 """How many backups may run at the same time. The same limit applies to restores."""
 
@@ -28,10 +27,10 @@ _T = TypeVar("_T", bound=Backup | Restore)
 
 
 class Transfers(Generic[_T]):
-    """The backups of a node, or its restores.
+    """The running backups of a node, or its running restores.
 
     :param kind: ``backup`` or ``restore``, for error texts.
-    :param ended: is called when one has ended, finished or not.
+    :param ended: is called when a transfer has completed or was aborted.
     """
 
     _logger = Logger()
@@ -43,7 +42,7 @@ class Transfers(Generic[_T]):
         self._under_way: dict[int, tuple[_T, Any]] = {}
 
     def check_room(self) -> None:
-        """Check that another one may begin.
+        """Check that another transfer may start.
 
         :raise CommandError: if there are too many.
         """
@@ -70,7 +69,7 @@ class Transfers(Generic[_T]):
         return transfer
 
     def drop(self, number: int) -> None:
-        """End a transfer, finished or not. An unknown number is no error."""
+        """Close a transfer, whether or not it is complete. An unknown number is ignored."""
         found = self._under_way.pop(number, None)
         if found is not None:
             transfer, timer = found
@@ -87,7 +86,7 @@ class Transfers(Generic[_T]):
 
     def _expire(self, number: int) -> None:
         self._logger.warn(
-            "{kind} {number} was ended: there was no command for it within {seconds:g} s",
+            "{kind} {number} was aborted: no command for it arrived within {seconds:g} s",
             kind=self._kind,
             number=number,
             seconds=IDLE_SECONDS,

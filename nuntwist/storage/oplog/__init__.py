@@ -1,29 +1,33 @@
-"""The log of a node: every operation that was decided, in one total order.
+"""The operation log of a node: every change that was decided, in one total order.
 
-Terms. An *operation* is one change (:mod:`nuntwist.base.log_entry`). Operations have dense indexes
-from 1. A *record* is one batch of operations as bytes: after a crash all of them are there, or
-none. A *segment* is a file of records; the log is a row of segments, and only the last one is
-*active*, that is, appended to. The *base* is the position before the first operation, where the log
-does not begin with index 1.
+Terms. A *log entry* is one change (:mod:`nuntwist.base.log_entry`). Entries have consecutive
+indexes starting at 1. A *record* is one encoded batch of entries, and is atomic in a crash. A
+*segment* is a file of records. The log is a sequence of segments, and only the last, *active* one
+is appended to. If the log continues a snapshot from elsewhere, its *base* is the position before
+its first entry.
 
 Life cycle of a log (:class:`~nuntwist.storage.oplog.log.FileOplog`):
 
-1. ``open`` checks every record. A torn record at the very end is cut off, because no client was
-   told that it was written. Any other damage, and any gap, stops the start.
-2. ``append`` writes a batch as one record. ``append_records`` writes records of another node, byte
-   for byte.
-3. A full segment is flushed to the disk in a thread, and the next one begins.
+1. ``open`` verifies every record. An incomplete record at the very end (a *torn tail*) is
+truncated,
+   because its writes were never acknowledged. With any other damage or gap, the node does not
+start.
+2. ``append`` writes a batch as one record. ``append_records`` writes the records of another node,
+   byte for byte.
+3. A full segment is flushed to the disk in a thread, and the next one is created.
 4. When snapshots cover the oldest segments and the log is over its limit, ``forget`` removes them.
-5. ``cut`` removes the end of the log on a node that has operations which the rest of its set does
-   not have. The removed operations are kept in a file.
+5. ``cut`` truncates the log of a node that has entries which the rest of its set does not have.
+   The removed entries are saved in a file.
 
-*A full disk* is handled in ``log``: the log reserves room ahead, and sets ``refusal`` when it
-cannot. New writes are then refused before they are decided.
+To survive a full disk, the log preallocates space, and sets ``refusal`` when it cannot. New writes
+are then refused before they are decided.
 
-The engine calls the log through the interface :class:`nuntwist.interfaces.IOplog`.
+The rest of the node uses the log through the interface :class:`nuntwist.interfaces.IOplog`.
 
 Read the modules in this order:
 
-- ``record``: the format of a record; ``segment``: one file; ``log``: the whole log.
-- ``inspect`` and ``repair``: behind ``nun-db oplog``; the node itself does not use them.
+- ``record``: the format of a record.
+- ``segment``: one file of the log.
+- ``contents``: reads the log; ``log``: opens it, appends to it, flushes it and truncates it.
+- ``inspect`` and ``repair``: implement ``nun-db oplog``; a running node does not use them.
 """

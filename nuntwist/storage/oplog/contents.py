@@ -31,32 +31,32 @@ class LogContents:
 
     @property
     def last(self) -> Position:
-        """The position of the last operation, written or waiting."""
+        """The position of the last appended entry, even if it is not written yet."""
         return Position(self._epoch, self._last)
 
     @property
     def first(self) -> int:
-        """The index of the first operation in the log."""
+        """The index of the first log entry in the log."""
         return self._segments[0].first if self._segments else 1
 
     @property
     def count(self) -> int:
-        """The number of operations in the log."""
+        """The number of log entries in the log."""
         return self._last - self.first + 1
 
     @property
     def segments(self) -> int:
-        """The number of files."""
+        """The number of segment files."""
         return len(self._segments)
 
     @property
     def file_names(self) -> frozenset[str]:
-        """The files the log needs, without those that are being removed."""
+        """The names of the segment files, except those that are being removed."""
         needed = (one.name for one in self._segments if one.last > self._dropping or one.handle)
         return frozenset(needed)
 
     def epoch_at(self, index: int) -> Epoch | None:
-        """The epoch of an operation; None if the log does not know it."""
+        """The epoch of a log entry; None if the log does not know it."""
         begun = self._epochs_up_to(index)
         return self._epochs[begun - 1][0] if begun and index <= self._last else None
 
@@ -69,25 +69,24 @@ class LogContents:
             self._epochs.append((epoch, first))
 
     def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
-        """The last epochs, each with its first index."""
+        """Return the latest ``count`` epochs, each with its first index."""
         return tuple(self._epochs[-count:])
 
     def records(self, after: int, limit: int) -> bytes:
-        """Return records of one segment only, so they may be fewer than the limit allows. Records
-        that wait to be written are left out.
-        """
+        """Return the encoded records after an index, up to about ``limit`` bytes. The result never
+        spans two segments, and omits records that are not written yet."""
         if self._written <= after <= self._last:
             return b""
         for segment in self._segments:
             if segment.first <= after + 1 <= segment.last:
-                # A thread may have just removed it.
+                # The thread that deletes old segments may have just removed the file.
                 with suppress(FileNotFoundError):
                     begin, end = segment.span(after, limit)
                     return b"".join(pieces_of(self._files, segment.name, begin, end))
         raise ValueError(f"no record begins with index {after + 1}")
 
     def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
-        """Return the written operations after an index, a record at a time."""
+        """Return the written log entries after an index, a record at a time."""
         for segment in tuple(self._segments):
             if segment.last > after:
                 yield from segment.read(after)

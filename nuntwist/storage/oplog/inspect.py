@@ -1,13 +1,12 @@
-"""Reads and checks a log without opening it for writing: nothing is changed, and a node may run.
+"""Reads and verifies a log without changing it, so it can be used while a node is running.
 
-:func:`segment_reports` checks every record and reports, for each segment, what it holds and what is
-damaged. :func:`operations` gives the operations themselves. Both find the damage that would stop a
-start, because they decode every record. Memory use is one record, whatever the
-length of the log.
+:func:`segment_reports` verifies every record, and reports the contents and the damage of each
+segment. :func:`read_entries` yields the log entries. Both decode every record, so they find any
+damage that would prevent a start. They hold only one record in memory at a time.
 
-While a node runs, records appended after the size of the file was read are ignored. A record that
-was being appended at that moment looks like a torn tail. Segments that the node removes meanwhile
-are skipped.
+If a node is running, records appended after the file size was read are ignored. A record that was
+being appended at that moment looks like a torn tail. Segments that the node removes meanwhile are
+skipped.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from nuntwist.storage.oplog.segment import Segment, read_base, segments_in
 
 
 class SegmentReport(Segment):
-    """A segment of which every record was decoded, up to its damage.
+    """A segment whose records were all decoded, up to the first damaged one.
 
-    :ivar file_size: in bytes.
-    :ivar stamps: the stamps of the first and the last operation; 0 if there is none.
-    :ivar damage: what is wrong; None if nothing is.
+    :ivar file_size: the size of the file in bytes, including any damaged part.
+    :ivar stamps: the stamps of the first and the last log entry; 0 if there is none.
+    :ivar damage: the first error found; None if the segment is intact.
     """
 
     def __init__(self, files: Files, first: int, is_last: bool) -> None:
@@ -41,15 +40,15 @@ class SegmentReport(Segment):
                 self.stamps = self.stamps[0] or entries[0][STAMP], entries[-1][STAMP]
         except CorruptData as damage:
             self.damage = damage
-        self.operations = self.last - first + 1
+        self.entry_count = self.last - first + 1
 
 
 class Logged(NamedTuple):
-    """An operation with the epoch and the node that decided it."""
+    """A log entry with the epoch and the node that decided it."""
 
     epoch: Epoch
     node: int
-    op: LogEntry
+    entry: LogEntry
 
 
 def segment_reports(files: Files) -> Iterator[SegmentReport]:
@@ -62,29 +61,29 @@ def segment_reports(files: Files) -> Iterator[SegmentReport]:
         try:
             report = SegmentReport(files, segment.first, segment is segments[-1])
         except FileNotFoundError:
-            # The node has removed it, and all segments before it.
+            # The running node has removed this segment, and therefore all earlier ones.
             before = None
             continue
         report.damage = report.damage or report.gap_after(before)
         yield report
-        # After a damaged segment the index of the next one cannot be checked.
+        # The last index of a damaged segment is unknown, so a gap after it cannot be detected.
         before = None if report.damage else report
 
 
-def operations(
+def read_entries(
     files: Files, start: int = 1, database: int | None = None, name: str = ""
 ) -> Iterator[Logged | Segment]:
-    """Return operations in order.
+    """Yield log entries in order.
 
-    :param start: the index of the first one.
-    :param database: the id of a database, to give only its operations; None for all.
-    :param name: the name of a file that ``cut`` has made, to read in place of the log.
-    :return: the operations. If they end with an incomplete record, the last item is its segment.
-    :raise CorruptData: if the log is damaged; everything before the damage has been given.
-    :raise OSError: if it cannot be read, or the node removed a segment meanwhile.
+    :param start: the index of the first entry.
+    :param database: yield only the entries of the database with this id; None for all.
+    :param name: a file of truncated entries (see ``FileOplog.cut``) to read instead of the log.
+    :return: the entries. If the log ends with a torn tail, the last item is that segment.
+    :raise CorruptData: at the first damaged record, after all earlier entries were yielded.
+    :raise OSError: if the log cannot be read, or the node removed a segment meanwhile.
     """
     segments, before = [Segment(files, 0, name)] if name else segments_in(files), None
-    # Skip the segments that end before the first operation wanted.
+    # Skip the segments that end before the first log entry wanted.
     skip = max(0, sum(one.first <= start for one in segments) - 1)
     for segment in segments[skip:]:
         if gap := segment.gap_after(before):
@@ -103,7 +102,7 @@ def operations(
 
 
 def damage_of_base(files: Files) -> CorruptData | None:
-    """The damage of the file ``oplog.base``; None if there is none.
+    """Return the error in the file ``oplog.base``, or None if it is intact or missing.
 
     :raise OSError: if it cannot be read.
     """

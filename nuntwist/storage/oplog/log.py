@@ -1,14 +1,18 @@
-"""The log of a node in files: a row of segments, the last of which is appended to.
+"""The log of a node on disk: a sequence of segment files, of which the last is appended to.
 
-A write that was decided cannot be refused any more, so ``append`` does not fail. A *reserve* makes
-that possible: blocks that are allocated after the end of the last segment. When the disk is too
-full to extend it, the log sets ``refusal``, so that nothing new is decided, and writes the rest
-into the reserve. It accepts writes again when twice the reserve is free. If a write or a flush
-fails all the same, ``fatal`` ends the process: after a failed flush the system may have dropped
-data, and only a restart reads back what is on the disk.
+A write that was decided can no longer be refused, so ``append`` must not fail. The *reserve* makes
+that possible: disk blocks that are preallocated past the end of the last segment. When the disk is
+too full to extend the reserve, the log sets ``refusal`` so that no new writes are decided, and puts
+the pending ones into the reserve. It accepts writes again when twice the reserve is free. If a
+write or a flush fails anyway, ``fatal`` terminates the process: after a failed flush the kernel may
+have discarded data, and only a restart reveals what is on the disk.
 
-What a write has given to the operating system survives the end of the process; what was flushed
-survives a loss of power too. The *durability* says which of them ``durable`` means:
+Data that was written to the operating system survives a crash of the process; data that was flushed
+also survives a power loss. The *durability* setting selects which of these ``durable`` reports:
+
+- ``os``: written. Flushes run concurrently with writes.
+- ``interval``: written, and flushed every second by :meth:`FileOplog.tick`.
+- ``disk``: flushed. One flush covers all batches before it (group commit).
 
 - ``os``: written. Flushes run beside the writes.
 - ``interval``: written, and flushed every second by :meth:`FileOplog.tick`.
@@ -17,14 +21,11 @@ survives a loss of power too. The *durability* says which of them ``durable`` me
 Flushes run in a thread, one at a time. A write during a flush would block the node, so with
 ``interval`` and ``disk`` batches wait in memory until the flush ends::
 
-    append ── no flush runs ──▶ written ──▶ flushed
-       └───── a flush runs ───▶ waits ────▶ written when the flush ends
-
-At the start all checksums are checked. A torn record at the very end is cut off and reported; any
-other damage, and any gap, stops the start. A segment is full when it has a tenth of the limit of
-the log. The next one begins when all of it was flushed, so a gap between two segments is always
-damage. The oldest segments are removed when snapshots cover them and the log is over its limit; at
-twice the limit new writes are refused.
+At startup all checksums are verified. An incomplete record at the very end is truncated and
+reported; any other damage or gap prevents the start. A segment is full at a tenth of the log's size
+limit. The next segment is created only after the full one was flushed, so a gap between segments is
+always corruption. The oldest segments are removed when snapshots cover them and the log exceeds its
+limit. At twice the limit, new writes are refused.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from nuntwist.errors import LogFailed, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
 from nuntwist.storage.files import Files, InThread, WriteBack, write_all
 from nuntwist.storage.oplog.contents import LogContents
-from nuntwist.storage.oplog.record import check_row, encode
+from nuntwist.storage.oplog.record import check_consecutive, encode
 from nuntwist.storage.oplog.segment import (
     Segment,
     copy_tail,
@@ -56,11 +57,11 @@ from nuntwist.storage.oplog.segment import (
 )
 
 SEGMENTS: Final = 10
-"""The limit of the log, in full segments."""
+"""The number of full segments that make up the size limit of the log."""
 LIMIT: Final = 1 << 30
 """The default limit of the log, in bytes."""
 WAITING_LIMIT: Final = 64 << 20
-"""Bytes that wait in memory for a flush to end; above it new writes are refused."""
+"""New writes are refused while more than this many bytes wait in memory for a flush to finish."""
 _FULL: Final = "No space left on device"
 
 
@@ -70,10 +71,11 @@ class FileOplog(LogContents):
 
     :param files: the data directory.
     :param node: the id of this node.
-    :param in_thread: runs a function in a thread and gives a Deferred of its result.
-    :param limit: in bytes; above it, segments that snapshots cover are removed.
+    :param in_thread: runs a function in a thread and returns a Deferred of its result.
+    :param limit: the size in bytes above which segments that snapshots cover are removed.
     :param durability: ``os``, ``interval`` or ``disk``.
-    :param fatal: called with the reason if the log cannot be written; it ends the process.
+    :param fatal: is called with the reason if the log cannot be written, and terminates the
+        process.
     :ivar appended: bytes appended since ``open``.
     :ivar committed: the commit index in the last record that was found by ``open``.
     """
@@ -125,7 +127,7 @@ class FileOplog(LogContents):
 
     @property
     def durable(self) -> int:
-        """The last index that is as durable as configured."""
+        """The last index that is written or flushed, as the durability setting requires."""
         return self._flushed if self._flush_each_batch else self._written
 
     # -- opening -----------------------------------------------------------------------------
@@ -147,8 +149,8 @@ class FileOplog(LogContents):
             active = self._segments[-1]
             torn = active.torn if active.size else 0
             active.activate()
-            # The previous process may not have flushed its last records, and they are served from
-            # now on: a loss of power must not remove them.
+            # The previous process may not have flushed its last records. Clients can read them from
+            # now on, so they must survive a power loss.
             active.sync()
             self._update_end()
         except OSError as error:
@@ -165,13 +167,13 @@ class FileOplog(LogContents):
         self.committed = max(segment.committed for segment in self._segments)
 
     def _update_end(self) -> None:
-        """Compute end and size of the log from its segments; all of it is on the disk."""
+        """Recompute the last index and the size from the segments, which must all be flushed."""
         self._last = self._written = self._flushed = self._segments[-1].last
         self._flushing_up_to = min(self._flushing_up_to, self._last)
         del self._epochs[self._epochs_up_to(self._last) :]
         self._epoch = self._epochs[-1][0] if self._epochs else NO_EPOCH
         filled = [one for one in self._segments if one.last >= one.first]
-        # A thread may have just removed it.
+        # The thread that deletes old segments may have just removed the file.
         with suppress(FileNotFoundError):
             self.last_stamp = filled[-1].last_stamp() if filled else 0
         self.size = sum(segment.size for segment in self._segments)
@@ -179,18 +181,17 @@ class FileOplog(LogContents):
             self._reserve()
 
     def begin_after(self, position: Position) -> None:
-        """Begin a new first segment after a position."""
+        """Make an empty log continue after a position, such as that of a snapshot."""
         if self.count:
-            raise ValueError("the log holds operations")
+            raise ValueError("the log holds log entries")
         try:
             self._replace_all(position)
         except OSError as error:
-            raise StartError(f"The log cannot be begun: {error.strerror}.") from None
+            raise StartError(f"The log cannot be created: {error.strerror}.") from None
 
     def _replace_all(self, position: Position) -> None:
-        """Replace all segments with an empty one after a position. The old ones are removed first,
-        because one of them may have the same name, and the disk may be full.
-        """
+        """Replace all segments with an empty one that follows a position. The old segments are
+        removed first, because one of them may have the new name, and the disk may be full."""
         old, segment = self._segments, Segment(self._files, position.index + 1)
         self._segments = [segment]
         self.base, self.committed = position.index, 0
@@ -208,7 +209,7 @@ class FileOplog(LogContents):
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int = 0) -> None:
         """Append a batch as one record.
 
-        :raise ValueError: if the operations do not follow the last one. A log with a gap could not
+        :raise ValueError: if the log entries do not follow the last one. A log with a gap could not
             be read back.
         """
         first, last = entries[0][INDEX], entries[-1]
@@ -223,11 +224,11 @@ class FileOplog(LogContents):
     def append_records(self, records: Sequence[Received]) -> None:
         """Append records of another node.
 
-        :raise ValueError: if the operations do not follow the last one, or an epoch is lower than
+        :raise ValueError: if the log entries do not follow the last one, or an epoch is lower than
             the one before it.
         """
         self._check_open()
-        check_row(records, self.last)
+        check_consecutive(records, self.last)
         for one in records:
             self._add_epoch(one.epoch, one.entries[0][INDEX])
         data = b"".join([one.data for one in records])
@@ -238,10 +239,10 @@ class FileOplog(LogContents):
             raise StorageUnavailable("the log is closed")
 
     def _put(self, data: bytes, first: int, last: LogEntry) -> None:
-        """Write one or more records, or let them wait for the running flush.
+        """Write one or more records, or queue them until the running flush has finished.
 
-        :param first: the index of the first operation.
-        :param last: the last operation.
+        :param first: the index of the first log entry.
+        :param last: the last log entry.
         """
         self._last, self.last_stamp = last[INDEX], last[STAMP]
         if self._flushing and self._waits_for_flush:
@@ -255,7 +256,7 @@ class FileOplog(LogContents):
             self._flush()
 
     def _write(self, data: bytes, first: int, last: int) -> None:
-        """Write records; the operating system has them on return."""
+        """Write records to the operating system, without flushing them."""
         segment = self._segments[-1]
         handle = segment.handle
         assert handle is not None
@@ -276,7 +277,7 @@ class FileOplog(LogContents):
         if self.appended >= self._reserve_at and not self._is_full:
             self._reserve()
         if segment.size >= self._segment_bytes:
-            # The next segment begins when this one was flushed.
+            # The segment is full. `_flush_done` creates the next one.
             self._flush()
         if self.size >= self._limit:
             self._update_refusal()
@@ -292,7 +293,7 @@ class FileOplog(LogContents):
     # -- refusing new writes -----------------------------------------------------------------
 
     def _reserve(self) -> None:
-        """Extend the reserve, and so find out whether the disk is full."""
+        """Extend the preallocated reserve, which also detects whether the disk is full."""
         handle, was_full = self._segments[-1].handle, self._is_full
         assert handle is not None
         try:
@@ -312,7 +313,7 @@ class FileOplog(LogContents):
             self._logger.info("the disk has room again: new writes are accepted")
 
     def _update_refusal(self) -> None:
-        """Compute why no new operations may be decided."""
+        """Set ``refusal`` to the reason why new writes must be refused, or to None."""
         self.refusal = self.failed
         if self.refusal is not None:
             return
@@ -343,9 +344,8 @@ class FileOplog(LogContents):
         self.progressed()
 
     def tick(self) -> None:
-        """A second has passed: flush with ``interval``; on a full disk, check whether there is room
-        again.
-        """
+        """Call this every second. It flushes the log if the durability is ``interval``, and checks
+        whether a full disk has free space again."""
         if self._is_full and not self._closed:
             self._reserve()
             self.progressed()
@@ -364,16 +364,17 @@ class FileOplog(LogContents):
         return done
 
     def _flush(self) -> None:
-        """Flush what is written. While a flush runs nothing happens: its end begins the next."""
+        """Start a flush, unless one is running. A finishing flush starts the next one if needed."""
         if self._flushing:
             return
         self._flushing, self._flushing_up_to = True, self._written
         syncs, self._syncs = self._syncs, []
-        # Without threads the flush ends within this call, and its caller looks at ``durable`` next.
+        # Without threads, the flush finishes inside this call. `progressed` must not be called
+        # then, because the caller checks `durable` itself.
         before, self._in_call = self._in_call, True
         flushed: Deferred[None] = self._in_thread(self._segments[-1].sync)
         flushed.addCallbacks(self._flush_done, self._flush_failed, (syncs,))
-        # LogFailed needs no handling, because ``fatal`` has ended the process.
+        # LogFailed needs no handling, because `fatal` has terminated the process.
         flushed.addErrback(lambda reason: reason.trap(LogFailed) and None)
         self._in_call = before
 
@@ -383,12 +384,12 @@ class FileOplog(LogContents):
             segment.close()
         self._closing.clear()
         if self._closed:
-            # Closing the log has flushed the rest.
+            # `close` has already flushed all remaining records.
             self._flushing = False
             for done in (*syncs, *self._syncs):
                 done.callback(None)
             return
-        # On a full disk the next segment would get no reserve.
+        # Do not start a segment on a full disk, because no reserve could be allocated for it.
         if self._segments[-1].size >= self._segment_bytes and not self._is_full:
             self._finish_segment()
         self._write_waiting()
@@ -415,7 +416,7 @@ class FileOplog(LogContents):
     def _finish_segment(self) -> None:
         full = self._segments[-1]
         try:
-            # Flush what was written during the last flush. That is little, so it needs no thread.
+            # Flush the records written during the last flush. They are few, so this can block.
             full.sync()
         except OSError as error:
             self._fail(error)
@@ -423,7 +424,7 @@ class FileOplog(LogContents):
         try:
             self._add_segment()
         except StorageUnavailable as error:
-            # The next flush tries again.
+            # Keep appending to the full segment. The next flush retries the rotation.
             if self._overfull is not full:
                 self._overfull = full
                 self._logger.error(
@@ -436,10 +437,10 @@ class FileOplog(LogContents):
             full.close()
 
     def _add_segment(self) -> None:
-        """Begin the next segment, and move the reserve there.
+        """Create the next segment, and move the reserve to it.
 
-        :raise StorageUnavailable: if it could not be created, and nothing of it is left: a start
-            would take it for damage, because the operations that follow are in another file.
+        :raise StorageUnavailable: if it could not be created. The file is removed then: later
+            entries go to the old segment, so the next start would report it as corruption.
         """
         old, segment = self._segments[-1], Segment(self._files, self._written + 1)
         try:
@@ -460,7 +461,7 @@ class FileOplog(LogContents):
             self._reserve()
 
     def _close_segment(self, segment: Segment) -> None:
-        """Close a segment, after the running flush: closing it earlier would make that fail."""
+        """Close a segment. If a flush is running, defer that, or the flush would fail."""
         if self._flushing:
             self._closing.append(segment)
         else:
@@ -469,12 +470,13 @@ class FileOplog(LogContents):
     # -- removing ----------------------------------------------------------------------------
 
     def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
-        """Remove the oldest segments, in a thread; the active one stays."""
+        """Remove the oldest segments that end at or before an index, in a thread, until the log is
+        no larger than ``keep`` bytes. The active segment is never removed."""
         keep = self._limit if keep is None else keep
         going, size = [], self.size
         for segment in self._segments[:-1]:
-            # A start reads the last epoch from the last operation that has reached the disk. So its
-            # segment stays, unless it is so long that the log would take no more writes.
+            # A restart reads the last epoch from the last flushed entry, so keep that entry's
+            # segment, unless it is so large that keeping it would make the log refuse writes.
             is_needed = segment.last >= self._flushed and segment.size < self._limit // 2
             if size > keep and segment.last <= index and not is_needed:
                 going.append(segment)
@@ -489,16 +491,15 @@ class FileOplog(LogContents):
         gone, self._segments = self._segments[:number], self._segments[number:]
         freed = sum(segment.size for segment in gone)
         self.size -= freed
-        # The epoch of the last removed operation stays known.
+        # Keep the epoch of the last removed entry, so that its position can still be compared.
         del self._epochs[: max(0, self._epochs_up_to(self.first - 1) - 1)]
         self._update_refusal()
         self.progressed()
         return freed
 
     def cut(self, index: int, kept_as: str) -> int:
-        """Remove the end of the log. Waiting records are written first, so that they are kept in
-        the same file. A running flush continues.
-        """
+        """Remove the entries after an index, and save them in the file ``kept_as``. Queued records
+        are written first, so that they are saved too. A running flush is not interrupted."""
         self._check_open()
         self._write_waiting()
         number = self._last - index
@@ -511,7 +512,7 @@ class FileOplog(LogContents):
         except OSError as error:
             raise StorageUnavailable(_reason(error)) from None
         try:
-            # Remove from the end, so that the log has no gap if the process ends here.
+            # Remove the newest segment first, so that a crash here leaves no gap.
             while self._segments[-1].first > index + 1:
                 self._files.remove(self._segments[-1].name)
                 self._close_segment(self._segments.pop())
@@ -522,7 +523,7 @@ class FileOplog(LogContents):
         return number
 
     def keep(self, index: int, kept_as: str) -> Deferred[int]:
-        """Copy the end of the log, in a thread."""
+        """Copy the entries after an index to the file ``kept_as``, in a thread."""
         if self._closed:
             return fail(StorageUnavailable("the log is closed"))
         self._write_waiting()
@@ -533,9 +534,8 @@ class FileOplog(LogContents):
         return copied.addCallbacks(lambda _: number, _not_copied)
 
     def replace(self, position: Position, commit: Callable[[], None]) -> None:
-        """Replace all files with an empty log after a position; the old files are removed on
-        return. Waiting records are never written.
-        """
+        """Replace the log with an empty one that follows a position. The old files are removed
+        before this returns, and queued records are discarded."""
         self._check_open()
         if self._dropping:
             raise StorageUnavailable("the log is being shortened")

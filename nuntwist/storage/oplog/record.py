@@ -1,12 +1,12 @@
-"""The format of a record: one batch of operations as bytes (docs/reference/formats.md).
+"""The format of a record, which is one encoded batch of log entries (docs/reference/formats.md).
 
-After a crash all operations of a record are there, or none. The head has a checksum of its own, so
-that a damaged length is not taken for a torn record. The body has one checksum for all its
-operations, which costs less than one each.
+A record is atomic in a crash. Its header has its own checksum, so that a damaged length is not
+mistaken for an incomplete write. The body has one checksum for all its entries, which is cheaper
+than one per entry.
 
-Each head holds the version of the format. It also holds the commit index at the time of writing. So
-a member of a set that starts knows which operations the set cannot lose, without another file.
-Operations may have optional fields: this release writes none, and skips those it does not know.
+Each header holds the format version, and the commit index at the time of writing. A restarting
+member therefore knows which entries are committed, without a separate file. Entries may have
+optional fields: this release writes none, and skips any that it reads.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ from nuntwist.interfaces import Received
 
 FORMAT: Final = 2
 HEAD_SIZE: Final = 60
-OP_SIZE: Final = 36
-"""Bytes of an operation without its key and value."""
+ENTRY_SIZE: Final = 36
+"""The size of an encoded log entry without its key and value, in bytes."""
 WITH_FIELDS: Final = 1
-"""The flag of an operation that is followed by optional fields."""
+"""The flag of a log entry that is followed by optional fields."""
 
 _CHECKED = struct.Struct("<IIBBHIQQQQQ")
 """The head after its own checksum: body checksum, body length, format, flags, reserved, count,
 first index, epoch number, epoch origin, node, commit index."""
 _WORD = struct.Struct("<I")
-_OP = struct.Struct("<BxxxIIQQq")
+_ENTRY = struct.Struct("<BxxxIIQQq")
 """Kind, flags, reserved, key length, value length, database, stamp, version."""
-_OP_READ = struct.Struct("<IIIQQq")
+_ENTRY_READ = struct.Struct("<IIIQQq")
 """The same layout, with kind, flags and reserved as one number, so that one comparison checks all
 three.
 """
 _FIELDS = struct.Struct("<H")
-_pack_op = _OP.pack
+_pack_entry = _ENTRY.pack
 _pack_head = _CHECKED.pack
 _unpack_head = struct.Struct("<IIIBBHIQQQQQ").unpack_from
 _crc = zlib.crc32
@@ -47,18 +47,17 @@ _new = tuple.__new__
 
 
 class Newer(CorruptData):
-    """The checksum is right, but a newer release wrote the data and this one cannot read it."""
+    """The data is intact, but it has the format of a newer release, which this one cannot read."""
 
 
 class Head(NamedTuple):
-    """The head of a record; the fields are in the order of the file.
+    """The header of a record. The fields are in the order in which they are stored.
 
-    :ivar checksum: the checksum of the rest of the head.
-    :ivar body_checksum: the checksum of the body.
+    :ivar checksum: the checksum of the rest of the header.
     :ivar length: the length of the body, in bytes.
-    :ivar operations: the number of operations.
-    :ivar first: the index of the first operation.
-    :ivar committed: no operation up to this index can be lost.
+    :ivar entry_count: the number of log entries.
+    :ivar first: the index of the first log entry.
+    :ivar committed: the commit index when the record was written.
     """
 
     checksum: int
@@ -67,7 +66,7 @@ class Head(NamedTuple):
     form: int
     flags: int
     reserved: int
-    operations: int
+    entry_count: int
     first: int
     epoch_number: int
     epoch_origin: int
@@ -76,13 +75,13 @@ class Head(NamedTuple):
 
     @property
     def epoch(self) -> Epoch:
-        """The epoch in which the operations were decided."""
+        """The epoch in which the log entries were decided."""
         return Epoch(self.epoch_number, self.epoch_origin)
 
     @property
     def last(self) -> int:
-        """The index of the last operation."""
-        return self.first + self.operations - 1
+        """The index of the last log entry."""
+        return self.first + self.entry_count - 1
 
 
 Record = tuple[Head, bytes, int]
@@ -92,15 +91,15 @@ Record = tuple[Head, bytes, int]
 def encode(epoch: Epoch, node: int, entries: Sequence[LogEntry], committed: int = 0) -> bytes:
     """Encode a record.
 
-    :param node: the id of the node that decided the operations.
-    :param entries: one or more, with dense indexes.
+    :param node: the id of the primary that decided the entries.
+    :param entries: one or more log entries with consecutive indexes.
     :param committed: the commit index.
     """
     parts: list[bytes] = []
     for value, version, _, stamp, kind, database, key in entries:
         if value is None:
             value = b""
-        parts.append(_pack_op(kind, len(key), len(value), database, stamp, version))
+        parts.append(_pack_entry(kind, len(key), len(value), database, stamp, version))
         parts.append(key)
         parts.append(value)
     body = b"".join(parts)
@@ -121,11 +120,11 @@ def encode(epoch: Epoch, node: int, entries: Sequence[LogEntry], committed: int 
 
 
 def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
-    """Return the complete records of a file from its position on, up to a torn tail.
+    """Yield the complete records of a file, from its current offset up to a torn tail.
 
-    A *torn tail* is what a crash leaves at the end of a log: a record that the file ends within, or
-    nothing but zeros, which some file systems leave after a loss of power. No client was told that
-    such a record was written. Anything else that fails a check is damage.
+    A *torn tail* is what a crash leaves at the end of a log: an incomplete record, or only zeros,
+    which some file systems leave after a power loss. Its writes were never acknowledged to a
+    client. Anything else that fails a check is corruption.
 
     :param name: the name of the file, for errors.
     :param size: the size of the file, in bytes; what is appended later is ignored.
@@ -134,7 +133,7 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
     read, offset = file.read, file.tell()
     while offset + HEAD_SIZE <= size and len(data := read(HEAD_SIZE)) == HEAD_SIZE:
         fields = _unpack_head(data)
-        checksum, body_checksum, length, form, flags, reserved, operations, first = fields[:8]
+        checksum, body_checksum, length, form, flags, reserved, entry_count, first = fields[:8]
         if checksum != _crc(data[4:]):
             while data and data.count(0) == len(data):
                 data = read(1 << 16)
@@ -144,14 +143,14 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
         if form != FORMAT or flags or reserved:
             reason = f"format {form}.{flags}.{reserved} is not known, a newer release wrote it"
             raise Newer(name, offset, reason)
-        if operations == 0 or first == 0:
-            raise CorruptData(name, offset, "the head of a record makes no sense")
+        if entry_count == 0 or first == 0:
+            raise CorruptData(name, offset, "the header of a record is invalid")
         if offset + HEAD_SIZE + length > size:
             return
         body = read(length)
         if _crc(body) != body_checksum:
             raise CorruptData(name, offset, "a record does not match its checksum")
-        # Head(...) would cost three times as much, and a quiet node's log is mostly heads.
+        # Head(...) would be three times slower, and the log of a quiet node has many tiny records.
         yield _new(Head, fields), body, offset
         offset += HEAD_SIZE + length
 
@@ -159,14 +158,14 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
 def split(data: bytes, name: str) -> list[Received]:
     """Decode records that another node has sent.
 
-    :param name: says in the error where they come from.
-    :raise CorruptData: if they are damaged, incomplete, or their indexes are not dense.
+    :param name: the source of the records, for error messages.
+    :raise CorruptData: if they are damaged or incomplete, or their indexes are not consecutive.
     """
     found: list[Received] = []
     end, wanted = 0, None
     for head, body, at in records(BytesIO(data), name, len(data)):
         if wanted is not None and head.first != wanted:
-            raise CorruptData(name, at, f"index {head.first} stands where {wanted} must")
+            raise CorruptData(name, at, f"expected index {wanted}, but found {head.first}")
         end, wanted = at + HEAD_SIZE + head.length, head.last + 1
         found.append(Received(head.epoch, decode(head, body, name, at), data[at:end]))
     if end < len(data):
@@ -174,7 +173,7 @@ def split(data: bytes, name: str) -> list[Received]:
     return found
 
 
-def check_row(records: Sequence[Received], last: Position) -> None:
+def check_consecutive(records: Sequence[Received], last: Position) -> None:
     """Check that records continue the log after a position, without a gap.
 
     :raise ValueError: if there is a gap, or an epoch is lower than the one before it.
@@ -191,18 +190,18 @@ def check_row(records: Sequence[Received], last: Position) -> None:
 
 
 def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:
-    """Decode the operations of a body whose checksum was checked.
+    """Decode the log entries of a body whose checksum was checked.
 
     :raise CorruptData: if this release cannot read them.
     """
     entries: list[LogEntry] = []
     add = entries.append
-    unpack = _OP_READ.unpack_from
+    unpack = _ENTRY_READ.unpack_from
     at, shared = 0, 0
     try:
-        for index in range(head.first, head.first + head.operations):
+        for index in range(head.first, head.first + head.entry_count):
             kind, key_size, value_size, database, stamp, version = unpack(body, at)
-            start = at + OP_SIZE
+            start = at + ENTRY_SIZE
             middle = start + key_size
             at = middle + value_size
             value: bytes | None = body[middle:at]
@@ -211,24 +210,24 @@ def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:
             if kind == REMOVE:
                 value = None
             if stamp != shared:
-                # Equal stamps are one object, which saves 32 bytes a key.
+                # Reuse one int object for equal stamps, which saves 32 bytes per key.
                 shared = stamp
             add((value, version, index, shared, kind, database, body[start:middle]))
     except struct.error:
-        raise CorruptData(name, offset, "a record ends within an operation") from None
+        raise CorruptData(name, offset, "a record ends within a log entry") from None
     if at != len(body):
-        raise CorruptData(name, offset, "a record does not end with its last operation")
+        raise CorruptData(name, offset, "a record does not end with its last log entry")
     return entries
 
 
 def _with_fields(word: int, body: bytes, at: int, name: str, offset: int) -> tuple[int, int]:
-    """Skip the optional fields of an operation.
+    """Skip the optional fields of a log entry.
 
     :param word: its kind, flags and reserved bytes as one number.
-    :return: the kind, and where the next operation begins.
+    :return: the kind, and where the next log entry begins.
     """
     kind, flags = word & 0xFF, word >> 8
     if kind > PUBLISH or flags != WITH_FIELDS:
-        reason = f"an operation of kind {kind}.{flags} is not known, a newer release wrote it"
+        reason = f"a log entry of kind {kind}.{flags} is not known, a newer release wrote it"
         raise Newer(name, offset, reason)
     return kind, at + _FIELDS.size + _FIELDS.unpack_from(body, at)[0]

@@ -1,21 +1,21 @@
-"""Repairs a damaged log by cutting it, so that a node can start with it. No data is deleted.
+"""Repairs a damaged log by truncating it, so that a node can start. No data is deleted.
 
-A segment is cut where its first damaged record begins. The rest is kept beside it, in
-``oplog-….seg.cut-OFFSET``. A segment that then no longer continues the one before it is renamed to
-``oplog-….seg.cut-0``. A start ignores such names, and a repair never overwrites them. A copy is on
-the disk before the original is cut.
+A segment is truncated at its first damaged record, and the rest is saved as
+``oplog-….seg.cut-OFFSET``. A segment that no longer continues the previous one is renamed to
+``oplog-….seg.cut-0``. The node ignores such files, and a repair never overwrites them. The copy is
+flushed before the original is truncated.
 
-A start also refuses a log that ends before the snapshots, because files were deleted or the end was
-cut off. Then one of the two is set aside as a whole:
+A node also refuses to start if its log ends before its snapshots, for example because files were
+deleted. The repair then sets aside either all snapshots or the whole log:
 
-- the snapshots, if the log holds every operation from the first one on and reaches further than the
-  snapshots of all databases: the start reads everything from the log;
-- otherwise the log. A new one begins after the last operation in the snapshots. The entries of
-  snapshots are from different moments, so this state is not a prefix of the log of any other node:
-  the new log begins without an epoch, and a member of a set gets a full sync.
+- The snapshots, if the log starts at index 1 and extends past the index that all snapshots cover.
+  The node then rebuilds its state from the log alone.
+- Otherwise the log. A new log begins after the newest entry in the snapshots. The snapshots are not
+  consistent at any single index, so this state matches the log of no other node. The new log
+  therefore has no epoch, and a member of a set gets a full sync.
 
-After each step the log is either correct, or still damaged and the next plan is the rest of this
-one. So an interrupted repair is completed by another one.
+Every step leaves a log that is either valid, or damaged in a way that the remaining steps fix. An
+interrupted repair is therefore completed by running it again.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from nuntwist.storage.oplog.segment import BASE, SEGMENT_HEAD, segment_name, wri
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What the snapshots in the data directory hold.
+    """The range of the log that the snapshots in the data directory contain.
 
-    :ivar covered: the snapshots of all databases hold every operation up to this index; 0 for none.
-    :ivar last: the highest index of any operation in them; 0 for none.
-    :ivar names: their files, in the order in which they are set aside.
+    :ivar covered: the index up to which the snapshots of all databases are complete; 0 for none.
+    :ivar last: the highest log index in any snapshot; 0 for none.
+    :ivar names: the snapshot files, in the order in which a repair sets them aside.
     """
 
     covered: int = 0
@@ -52,9 +52,9 @@ NOTHING = Held()
 class Cut:
     """One step of a repair.
 
-    :ivar name: the name of the file.
-    :ivar damage: the reason; None if the log ends before the snapshots.
-    :ivar offset: where it is cut, in bytes; None if it is renamed.
+    :ivar name: the file to truncate or rename.
+    :ivar damage: the reason for the step; None if the reason is that the log ends too early.
+    :ivar offset: the byte offset at which the file is truncated; None if it is renamed.
     """
 
     name: str
@@ -64,14 +64,14 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The steps of a repair, and what they cost.
+    """The steps of a repair, and the log entries that it loses.
 
-    :ivar cuts: the steps, in order; none for a correct log.
-    :ivar first: the index of the first operation of the log after the repair.
-    :ivar last: the index of the last one.
-    :ivar lost: the first and the last index of the operations that are removed; the last is None if
-        it is not known; None if nothing is removed.
-    :ivar begin_after: the index that a new log begins after; None for no new log.
+    :ivar cuts: the steps, in order; empty for a valid log.
+    :ivar first: the first index of the log after the repair.
+    :ivar last: the last index of the log after the repair.
+    :ivar lost: the first and the last index that are removed, or None if nothing is. The last index
+        is None if it is unknown.
+    :ivar begin_after: the index after which a new log begins; None if the log is kept.
     """
 
     cuts: tuple[Cut, ...]
@@ -99,9 +99,10 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
         cuts.append(Cut(BASE, wrong_base))
     end = _undamaged_end(reports)
     if end and end[0].first <= held.covered + 1 and held.last <= end[-1].last:
-        # The snapshots have all operations before it.
+        # The snapshots cover everything before the intact end of the log, so the earlier segments
+        # can be set aside without losing a write.
         for report in reports[: -len(end)]:
-            why = report.damage or CorruptData(report.name, 0, "what follows on it is damaged")
+            why = report.damage or CorruptData(report.name, 0, "a later segment is damaged")
             cuts.append(Cut(report.name, why))
         return Plan(tuple(cuts), end[0].first, end[-1].last)
     kept: list[SegmentReport] = []
@@ -122,7 +123,7 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
 
 
 def _undamaged_end(reports: list[SegmentReport]) -> list[SegmentReport]:
-    """The segments at the end of the log that can be read and follow each other."""
+    """Return the longest run of intact, consecutive segments at the end of the log."""
     found: list[SegmentReport] = []
     for report in reversed(reports):
         if _is_cut_short(report) or (found and report.last + 1 != found[0].first):
@@ -132,7 +133,7 @@ def _undamaged_end(reports: list[SegmentReport]) -> list[SegmentReport]:
 
 
 def _lost(reports: list[SegmentReport], last: int) -> tuple[int, int | None] | None:
-    """The operations after the last one that stays."""
+    """Return the range of indexes that is lost if the log ends at ``last``; see ``Plan.lost``."""
     if reports and _is_cut_short(reports[-1]):
         return last + 1, None
     end = max((report.last for report in reports), default=0)
@@ -144,10 +145,10 @@ def _is_cut_short(report: SegmentReport) -> bool:
 
 
 def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
-    """Do the steps, and give a sentence about each when it is on the disk.
+    """Execute a plan, and yield a description of each step once it is durable.
 
-    :param files: locked by the caller, so that no node uses them.
-    :param dry_run: whether to change nothing.
+    :param files: the data directory, which the caller must have locked.
+    :param dry_run: only describe the steps.
     :raise OSError: if a step failed; the repair can be planned and carried out again.
     """
     for cut in todo.cuts:
@@ -161,7 +162,7 @@ def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
         if not dry_run:
             write_base(files, Position(NO_EPOCH, todo.begin_after))
             write_durably(files, segment_name(todo.first), [SEGMENT_HEAD])
-        yield f"A new log begins after operation {todo.begin_after}."
+        yield f"A new log begins after index {todo.begin_after}."
 
 
 def _move(files: Files, name: str, offset: int | None, kept: str) -> None:

@@ -1,8 +1,8 @@
-"""The files of the log: its segments, and two small ones beside them.
+"""The files of the log: its segments, and the marker files ``oplog.base`` and ``oplog.unflushed``.
 
-A segment has a head (magic, format) and then records. Each batch is written with one ``write`` on a
-descriptor that is open for appending. The name of the file holds the index of its first operation.
-The last segment of a log is *active*; all others are on the disk, closed, and only read.
+A segment consists of a header (magic and format version) followed by records. Each batch is
+appended with a single ``write``. The file name contains the index of the segment's first entry. The
+last segment is *active*; all others are flushed, closed and read-only.
 """
 
 from __future__ import annotations
@@ -22,21 +22,19 @@ from nuntwist.storage.files import Files, Handle, pieces_of, write_all, write_du
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
 
 SEGMENT_HEAD = b"NUNLOG\r\n\x01\x00\x00\x00\x00\x00\x00\x00"
-"""Magic (with a line end, which a copy in text mode would change), then the format, 8 bytes."""
+"""The magic, then the format version in 8 bytes. The CRLF reveals a copy made in text mode."""
 _MAGIC = SEGMENT_HEAD[:8]
 _NAME = re.compile(r"oplog-([0-9]{20})\.seg")
 INDEX_EVERY = 1 << 16
-"""Bytes between two entries of the index of a segment: ``read`` skips at most this much before the
-first record it needs. An entry takes 16 bytes, so 256 KiB for a log of 1 GiB.
-"""
+"""The bytes between two points of a segment's sparse index, and thus the most that ``read`` scans
+to find a record. A point takes 16 bytes, which is 256 KiB for a log of 1 GiB."""
 BASE = "oplog.base"
-"""The file with the position that the log begins after, if it continues snapshots from elsewhere.
-It distinguishes such a log from one whose first segments are missing. With its epoch an empty log
-can be compared with that of another node.
-"""
+"""The file that stores the position after which the log begins, if the log continues snapshots from
+elsewhere. It distinguishes such a log from one whose first segments are missing. Its epoch allows
+an empty log to be compared with the log of another node."""
 _BASE = re.compile(rb"(([0-9]{1,20}) ([0-9]{1,20}) ([0-9a-f]{16})) ([0-9a-f]{8})\n")
 UNFLUSHED = "oplog.unflushed"
-"""An empty file: a flush of the last segment has failed. See :func:`rewrite_unflushed`."""
+"""An empty file that marks a failed flush of the last segment. See :func:`rewrite_unflushed`."""
 
 _logger = Logger()
 
@@ -45,12 +43,13 @@ class Segment:
     """One segment. Its methods raise OSError, and those that read raise CorruptData.
 
     :param files: the directory of the log.
-    :param first: the index of its first operation.
-    :param name: the name of a file that only has the format of a segment; ``first`` is 0 then.
-    :ivar last: the index of the last operation; ``first - 1`` if there is none.
-    :ivar size: bytes of complete records, with the head of the file.
+    :param first: the index of the segment's first log entry.
+    :param name: names a file that has the segment format but is not part of the log; ``first`` is 0
+        then.
+    :ivar last: the index of the last log entry; ``first - 1`` if there is none.
+    :ivar size: the bytes of the file header and of all complete records.
     :ivar handle: open for appending while the segment is active.
-    :ivar next_indexed: the offset from which the next record gets an entry in the index.
+    :ivar next_indexed: the offset from which the next record is added to the sparse index.
     :ivar torn: the length of the torn tail that ``scan`` has found.
     :ivar committed: the commit index in the last record that ``scan`` has found; 0 for none.
     :ivar epochs: the epochs that ``scan`` has found, each with its first index.
@@ -66,19 +65,20 @@ class Segment:
         self.handle: Handle | None = None
         self.epochs: list[tuple[Epoch, int]] = []
         self._files = files
-        # The index holds the first operation and the offset of records INDEX_EVERY bytes apart. It
-        # uses arrays, because the garbage collector does not visit their items.
+        # The sparse index: the first log index and the file offset of records that are INDEX_EVERY
+        # bytes apart. It uses arrays, because the garbage collector does not traverse their items.
         self._firsts = array("Q")
         self._offsets = array("Q")
         self.next_indexed = 0
-        # The bookmark is such an entry for the record read last. Most readers continue there, which
-        # may be hundreds of small records past the last entry of the index.
+        # The first log index and the offset of the record that was read last. Most readers continue
+        # there, which may be hundreds of small records past the nearest point of the sparse index.
         self._bookmark = (0, 0)
 
     def scan(self, is_last: bool) -> Iterator[Record]:
-        """Check and yield every record. The attributes include a record once the next is requested.
+        """Verify and yield every record. The attributes are updated for a record only when the next
+        one is requested.
 
-        :param is_last: whether the log ends here, so that a torn tail is no damage.
+        :param is_last: whether this is the last segment, in which a torn tail is not corruption.
         """
         name, size, epoch = self.name, self._files.size(self.name), None
         with self._files.open_read(name) as file:
@@ -88,9 +88,9 @@ class Segment:
                 head, _, offset = record
                 first, wanted = head.first, self.last + 1
                 if wanted and first != wanted:
-                    raise CorruptData(name, offset, f"index {first} stands where {wanted} must")
+                    raise CorruptData(name, offset, f"expected index {wanted}, but found {first}")
                 yield record
-                self.last, self.committed = first + head.operations - 1, head.committed
+                self.last, self.committed = first + head.entry_count - 1, head.committed
                 self.size = offset + HEAD_SIZE + head.length
                 if offset >= self.next_indexed:
                     self.index_record(first, offset)
@@ -103,24 +103,24 @@ class Segment:
         self.torn = size - self.size
 
     def _has_head(self, begin: bytes, size: int) -> bool:
-        """False if a crash has torn the head of the file."""
+        """Check the file header. Return False if a crash has left it incomplete."""
         if begin == SEGMENT_HEAD:
             return True
         if size <= len(SEGMENT_HEAD) and (SEGMENT_HEAD.startswith(begin) or not any(begin)):
             return False
         if begin.startswith(_MAGIC):
             raise CorruptData(self.name, len(_MAGIC), "a newer release wrote it, or it is damaged")
-        raise CorruptData(self.name, 0, "it does not begin as a log does")
+        raise CorruptData(self.name, 0, "it is not a log segment")
 
     def gap_after(self, before: Segment | None) -> CorruptData | None:
-        """The error, if this segment does not begin where another one ends."""
+        """Return an error if this segment does not begin right after ``before``, otherwise None."""
         if before is None or self.first == before.last + 1:
             return None
-        reason = f"it begins with index {self.first}, where {before.last + 1} must stand"
+        reason = f"it begins with index {self.first}, but {before.last + 1} was expected"
         return CorruptData(self.name, 0, reason)
 
     def index_record(self, first: int, offset: int) -> None:
-        """Add a record to the index."""
+        """Add a record to the sparse index."""
         self._firsts.append(first)
         self._offsets.append(offset)
         self.next_indexed = offset + INDEX_EVERY
@@ -139,16 +139,16 @@ class Segment:
                     yield record
 
     def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
-        """Return the operations after an index, a record at a time."""
+        """Return the log entries after an index, a record at a time."""
         for head, body, offset in self._records_after(after):
             entries = decode(head, body, self.name, offset)
             yield entries if head.first > after else entries[after + 1 - head.first :]
 
     def span(self, after: int, limit: int = 0) -> tuple[int, int]:
-        """The offsets at which the records after an index begin and end.
+        """Return the start and end offsets of the records after an index.
 
-        :param limit: in bytes; the first record counts even if it is longer.
-        :raise ValueError: if no record begins there.
+        :param limit: the maximum bytes. The first record is included even if it is longer.
+        :raise ValueError: if no record begins right after the index.
         """
         begin = end = 0
         for head, _, offset in self._records_after(after):
@@ -171,7 +171,7 @@ class Segment:
     # -- writing -----------------------------------------------------------------------------
 
     def activate(self) -> None:
-        """Open the file for appending: create it if needed, and cut off all beyond ``size``."""
+        """Open the file for appending. Create it if needed, and truncate it to ``size``."""
         self.handle = self.handle or self._files.append_to(self.name)
         try:
             if self.handle.size > self.size:
@@ -184,9 +184,9 @@ class Segment:
             raise
 
     def cut(self, index: int, offset: int) -> None:
-        """Remove all operations after an index, and make the segment active; flushed on return.
+        """Remove all entries after an index, make the segment active, and flush it.
 
-        :param offset: where the first of them begins.
+        :param offset: the file offset of the first entry to remove.
         """
         self.size, self.last, self._bookmark = offset, index, (0, 0)
         place = bisect_right(self._firsts, index)
@@ -196,7 +196,7 @@ class Segment:
         self.sync()
 
     def sync(self) -> None:
-        """Flush the file to the disk, or create ``UNFLUSHED`` if that fails."""
+        """Flush the file. If that fails, create the marker file ``UNFLUSHED`` and raise."""
         try:
             if self.handle is not None:
                 self.handle.sync()
@@ -223,7 +223,7 @@ def segments_in(files: Files) -> list[Segment]:
 
 
 def remove_segments(files: Files, segments: Sequence[Segment]) -> int:
-    """Remove files up to the first failure, so that there is no gap; return how many."""
+    """Remove segment files in order, and return how many. Stop at a failure, to leave no gap."""
     for number, segment in enumerate(segments):
         try:
             with suppress(FileNotFoundError):
@@ -250,11 +250,11 @@ def remove_log(files: Files) -> None:
 
 
 def copy_tail(files: Files, segments: Sequence[Segment], index: int, name: str) -> int:
-    """Copy the operations after an index into a file with the format of a segment, and flush it.
+    """Copy the entries after an index into a file with the segment format, and flush it.
 
-    :return: the offset of the first one in its segment.
-    :raise ValueError: if no record begins there, or a file with that name holds something else.
-    :raise OSError: if they could not be copied; nothing of the file is left.
+    :return: the offset of the first copied entry in its segment.
+    :raise ValueError: if no record begins there, or the file exists with other content.
+    :raise OSError: if the copy failed; no partial file is left.
     """
     tail = [segment for segment in segments if segment.last > index]
     if not tail or tail[0].first > index + 1:
@@ -270,7 +270,7 @@ def copy_tail(files: Files, segments: Sequence[Segment], index: int, name: str) 
     if name not in files.names():
         write_durably(files, name, pieces())
         return offset
-    # An interrupted cut has left this file behind.
+    # The file is left from an interrupted truncation. Reuse it if it has the same content.
     with files.open_read(name) as file:
         if any(file.read(len(piece)) != piece for piece in pieces()):
             raise ValueError(f"there is a file {name} already, which holds something else")
@@ -280,10 +280,10 @@ def copy_tail(files: Files, segments: Sequence[Segment], index: int, name: str) 
 def rewrite_unflushed(files: Files, name: str) -> None:
     """Replace the last segment with a flushed copy, if a flush of it has failed.
 
-    The system reports such a failure once, and then treats the pages as written: the file reads
-    well and the next flush succeeds, but after a loss of power the data is missing (Rebello and
-    others, "Can Applications Recover from fsync Failures?", USENIX ATC 2020). The mark itself need
-    not be flushed: a loss of power that removes it removes the unwritten pages too.
+    The kernel reports such a failure once, and then marks the pages as clean: reads and later
+    flushes succeed, but the data is missing after a power loss (Rebello et al., "Can Applications
+    Recover from fsync Failures?", USENIX ATC 2020). The marker file need not be flushed, because a
+    power loss that loses it also discards the unwritten pages.
 
     :raise OSError: if it could not be written; nothing has changed.
     """

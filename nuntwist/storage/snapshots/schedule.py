@@ -1,6 +1,6 @@
-"""Starts the rounds of snapshots: after a time, and when the log has grown.
+"""Starts a round of snapshots periodically, and whenever the log has grown enough.
 
-After a failed round the next one follows soon. While the log is full and refuses writes, a round is
+A failed round is retried after a short delay. While the log is full and refuses writes, a round is
 always due.
 """
 
@@ -16,15 +16,15 @@ from nuntwist.errors import CommandError
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 CHECK_SECONDS = 0.2
-"""How often to check whether a round is due."""
+"""How often to check whether a snapshot round is due."""
 RETRY_SECONDS = 10.0
-"""The delay after a failed round."""
+"""The delay before a failed snapshot round is retried."""
 
 
 class Schedule:
-    """The rounds of a node.
+    """Decides when a node takes snapshots.
 
-    :param every: seconds between two rounds.
+    :param every: the seconds between two snapshot rounds.
     """
 
     _logger = Logger()
@@ -42,15 +42,15 @@ class Schedule:
     def start(self, at_once: bool = False) -> None:
         """Start the timer.
 
-        :param at_once: whether the first round is due now.
+        :param at_once: whether to take the first snapshots immediately.
         """
         self._next = self._clock.seconds() + (0.0 if at_once else self._every)
         self._loop.start(CHECK_SECONDS, now=at_once)
 
     def stop(self) -> Deferred[None]:
-        """Start no more rounds.
+        """Stop the timer.
 
-        :return: fires with None when no round runs.
+        :return: fires with None when the running snapshot round, if any, has finished.
         """
         if self._loop.running:
             self._loop.stop()

@@ -1,18 +1,19 @@
-"""Takes snapshots of all databases that have changed, while clients go on.
+"""Takes snapshots of all changed databases without blocking clients.
 
-The entries of a database are read from live shards, a slice a turn, so they are from slightly
-different moments. Replaying the log from the index at which the snapshot began corrects that,
-because operations hold outcomes. Only partitions with changes are written: those with an entry
-later than the last snapshot, and those in ``Database.removed_from``.
+The keys of a database are read from its live shards, one slice per reactor turn, so they reflect
+slightly different moments. Replaying the log from the index at which the snapshot began makes the
+state consistent, because log entries hold resulting values rather than commands. Only changed
+partitions are written: those with a key newer than the last snapshot, and those in
+``Database.removed_from``.
 
-The order matters: the snapshot of ``$admin`` is taken last, and only if all others succeeded. So if
-it exists, with the index M, every database that existed at M has a snapshot, and recovery needs no
-operation before M. It also names those databases, so that a missing snapshot is noticed, and the
-snapshot of a database that was dropped before M is not loaded.
+The snapshot of ``$admin`` is taken last, and only if all others succeeded. If it has the index M,
+every database that existed at M therefore has a snapshot, and recovery needs no log entry before M.
+It also lists those databases, so that recovery notices a missing snapshot, and ignores the snapshot
+of a database that was dropped before M.
 
-A snapshot becomes final only when a majority of the set has everything in it, because it can never
-be taken back. That wait ends after ``Limits.snapshot_commit``: the snapshot is abandoned, and the
-one before it and the log still hold everything.
+A snapshot cannot be rolled back, so it becomes final only when a majority of the set has all its
+writes. If that takes longer than ``Limits.snapshot_commit``, the snapshot is abandoned; the
+previous snapshot and the log still hold all data.
 """
 
 from __future__ import annotations
@@ -49,26 +50,29 @@ from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 
 _T = TypeVar("_T")
 SLICE = 1_000
-"""Entries that are read and encoded in one turn."""
+"""The number of keys that are read and encoded in one reactor turn."""
 SLICE_BYTES = 2 << 20
-"""Bytes of values after which all blocks are written, so that long values hold no client up."""
+"""After this many bytes of values, the turn ends early, so that large values do not delay
+clients."""
 BLOCK = 500
-"""Entries of a partition that are written together, unless their values are long."""
+"""The number of keys of a partition that are written as one block, unless their values are
+large."""
 COMMITTING = 2
-"""Snapshots that are taken at the same time: one is flushed while another is written."""
+"""The number of snapshots taken concurrently, so that one is flushed while the next is written."""
 _FULL_LOG = 8
 """The log refuses writes at this multiple of ``Limits.replay``, which is a quarter of
 NUN_MAX_OP_LOG_SIZE."""
 
 
 class NotCommitted(StorageUnavailable):
-    """The set may still lose operations that the snapshot holds."""
+    """The snapshot contains writes that are not committed, so the replica set may still lose
+    them."""
 
 
 class Snapshotter:
-    """The snapshots of a node. One round runs at a time.
+    """Takes the snapshots of a node, in rounds over its databases. Only one round runs at a time.
 
-    :param commit: ends the current batch.
+    :param commit: appends the current batch of writes to the log.
     """
 
     _logger = Logger()
@@ -97,8 +101,8 @@ class Snapshotter:
     # -- starting a round --------------------------------------------------------------------
 
     def take(self, databases: Sequence[Database], whole: bool = False) -> Deferred[None]:
-        """Take snapshots of databases; with ``$admin`` among them, also of all others that have
-        changed.
+        """Take snapshots of databases. If ``$admin`` is among them, also take snapshots of all
+        other databases that have changed.
 
         :param whole: write every partition of the named databases, changed or not.
         :return: fires with None when all are on the disk; fails with CommandError if one could not
@@ -107,8 +111,8 @@ class Snapshotter:
         return self._lock.run(self._round, databases, whole).addErrback(self._failed)
 
     def take_for_client(self, databases: Sequence[Database], whole: bool) -> Deferred[None]:
-        """As :meth:`take`, but fail as soon as the log stalls. A round waits a minute for its
-        operations to be committed, which is longer than a client does; it goes on by itself.
+        """Like :meth:`take`, but fail as soon as the log stops committing. A snapshot waits up to a
+        minute for a majority, which is longer than a client waits. It continues in the background.
         """
         journal = self._journal
         if journal.is_stalled:
@@ -119,7 +123,7 @@ class Snapshotter:
         def finish(outcome: Failure | None) -> None:
             if not answer.called:
                 (succeed(None) if outcome is None else fail(outcome)).chainDeferred(answer)
-                # The journal forgets a wait that was cancelled.
+                # Cancelling removes the waiter from the journal.
                 stalled.cancel()
 
         stalled.addCallbacks(lambda _: finish(Failure(CommandError(UNCOMMITTED))), lambda _: None)
@@ -140,17 +144,16 @@ class Snapshotter:
         return self.take_changed() if self.is_due() else succeed(None)
 
     def drop(self, number: int) -> None:
-        """Remove the snapshot of a dropped database, when its drop cannot be lost any more. If the
-        file was removed earlier, a start could find the database in the log without its snapshot.
-        """
+        """Remove the snapshot of a dropped database, once the drop is committed and flushed.
+        Otherwise a crash could lose the drop, and leave a database without its snapshot."""
         journal = self._journal
         committed: Deferred[Any] = journal.when_committed(journal.index)
         committed.addCallback(lambda _: journal.oplog.sync())
-        # After a failure the next start removes it.
+        # If the wait fails, the next start removes the snapshot.
         committed.addCallbacks(lambda _: self._storage.drop(number), lambda _: None)
 
     def stop_waiting(self) -> None:
-        """Wait for no more commits, because the node stops or has left its set."""
+        """Abandon snapshots that wait for a commit, because the node stops or has left its set."""
         self._commit_timeout = 0.0
         self._expire()
 
@@ -159,8 +162,8 @@ class Snapshotter:
             expire()
 
     def run_exclusively(self, work: Callable[[], Awaitable[_T]]) -> Deferred[_T]:
-        """Do something while no round runs. A snapshot that waits for a majority is abandoned,
-        because the operations in it may be about to be removed.
+        """Run ``work`` while no snapshot is being taken. A snapshot that waits for a majority is
+        abandoned, because its writes may be about to be removed from the log.
 
         :return: the result of ``work``.
         """
@@ -175,31 +178,31 @@ class Snapshotter:
         return done
 
     async def discard_all(self) -> None:
-        """Remove all snapshots, because a full sync has replaced their state, and make a round due.
-        This is for :meth:`run_exclusively`.
-        """
+        """Remove all snapshots after a full sync has replaced the state, and make new ones due.
+        Call this only inside :meth:`run_exclusively`."""
         for number in sorted(self._storage.held):
             await self._storage.drop(number)
         self._taken_at = -self._limits.replay
 
     def after_recovery(self) -> None:
-        """Count the part of the log that the snapshots do not cover as new. Otherwise a node that
-        always stops before its first round would fill its log.
-        """
+        """Count the part of the log that no snapshot covers towards the next snapshot round.
+        Otherwise a node that always restarts before its first round would fill its log."""
         oplog = self._journal.oplog
         beyond = max(0, oplog.last.index - max(0, self.covered()))
         self._taken_at = -(oplog.size * beyond // max(1, oplog.count))
 
     def covered(self) -> int:
-        """The index up to which the log is no longer needed. Recovery replays the log from the
-        snapshot of ``$admin``, and for a database that has changed since, from its own snapshot;
-        without one, from its creation, whose index is its id.
+        """Return the index up to which the log is no longer needed.
+
+        Recovery replays the log from the snapshot of ``$admin``. A changed database needs the log
+        from its own snapshot, or, if it has none, from its creation (its id is that log index).
         """
         behind = [max(d.saved_index, d.number - 1) for d in self._changed()]
         return min([self._catalogue.admin.saved_index, *behind])
 
     def is_due(self) -> bool:
-        """Whether the log has grown so much since the last round that a replay would take long."""
+        """Whether the log has grown so much since the last snapshots that a replay would be
+        slow."""
         appended: int = self._journal.oplog.appended
         return appended - self._taken_at >= self._limits.replay
 
@@ -239,7 +242,7 @@ class Snapshotter:
         counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
 
     async def _next_turn(self) -> None:
-        """Wait until the running command or log callback has returned, then log the batch."""
+        """Wait for the next reactor turn, so that no command is half done, and log the batch."""
         await self._scheduler.work(iter(()))
         self._commit()
 
@@ -250,7 +253,8 @@ class Snapshotter:
         names = tuple((d.number, d.name) for d in self._catalogue.by_id.values() if d is not admin)
         named = frozenset(databases) if whole else frozenset()
         if max(0, admin.saved_index) < journal.oplog.base:
-            # After a full sync a part of the databases must not replace the complete copy in S3.
+            # The first snapshots after a full sync must include all databases. A subset must not
+            # replace the complete copy in S3.
             databases = [*databases, admin]
         if admin in databases:
             self._taken_at = journal.oplog.appended
@@ -294,7 +298,7 @@ class Snapshotter:
         )
         repartitioned = header.partitions != database.partitions
         whole = whole or repartitioned or held is None or held.index != database.saved_index
-        # Later removals count for the next snapshot.
+        # Keys that are removed from now on mark their partitions for the next snapshot.
         removed_from, database.removed_from = database.removed_from, set()
         try:
             await self._write(database, header, None if whole else set(removed_from))
@@ -308,7 +312,8 @@ class Snapshotter:
         database.saved_index, database.saved_stamp = header.index, header.stamp
         database.partitions = header.partitions
         if repartitioned and database.removed_from:
-            # These are numbers of the old partitions, so all new ones count as changed.
+            # Removals during this snapshot were recorded with the old partition numbers, so treat
+            # all new partitions as changed.
             database.removed_from = set(range(header.partitions))
 
     def _is_dropped(self, database: Database) -> bool:
@@ -334,7 +339,7 @@ class Snapshotter:
         await writer.commit()
 
     def _committed(self, index: int) -> Deferred[None]:
-        """Wait until the set cannot lose an operation any more, but no longer than the timeout."""
+        """Wait until a log index is committed. Fail with NotCommitted after the timeout."""
         settled = self._journal.when_committed(index)
         if settled.called:
             return settled
@@ -355,10 +360,10 @@ class Snapshotter:
 
 
 def partitions_for(database: Database, held: SnapshotHeader | None, limits: Limits) -> int:
-    """The number of partitions of a database. A small one is not split. One that was split stays
-    so: otherwise each time its size crosses the threshold all of it would be written.
+    """Return the number of partitions for the next snapshot. A small database is not split. One
+    that was split stays split, or it would be rewritten each time its size crosses the threshold.
 
-    :param held: its last snapshot.
+    :param held: the header of the database's last snapshot.
     """
     if held is not None and 1 < held.partitions <= limits.partitions:
         return held.partitions
@@ -366,7 +371,7 @@ def partitions_for(database: Database, held: SnapshotHeader | None, limits: Limi
 
 
 def _find_changed(database: Database, changed: set[int]) -> Iterator[None]:
-    """Add the partitions with entries that have changed since the last snapshot."""
+    """Add to ``changed`` the partitions with keys that were written since the last snapshot."""
     count, since, looked_at = database.partitions, database.saved_index, 0
     for shard in database.shards:
         if len(changed) == count:
@@ -383,7 +388,7 @@ def _find_changed(database: Database, changed: set[int]) -> Iterator[None]:
 def write_partitions(
     writer: ISnapshotWriter, database: Database, count: int, changed: set[int] | None
 ) -> Iterator[None]:
-    """Write the entries of a database in blocks, one slice in each step.
+    """Write the keys of a database in blocks. Yields after each slice.
 
     :param count: the number of partitions.
     :param changed: the partitions to write; None for all.

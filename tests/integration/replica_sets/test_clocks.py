@@ -13,7 +13,7 @@ import pytest
 
 from nuntwist.base.log_entry import STAMP
 from nuntwist.storage.files import DiskFiles
-from nuntwist.storage.oplog.inspect import operations
+from nuntwist.storage.oplog.inspect import read_entries
 from tests.support.processes.harness import no_trace_of_trouble
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.steady import steadily
@@ -72,7 +72,7 @@ def elections(nodes: Nodes) -> list[tuple[int, list[bytes]]]:
 def stamps(nodes: Nodes, place: int) -> list[int]:
     """Those of all operations in a node's log."""
     files = DiskFiles(str(nodes.processes[place].data))
-    return [logged.op[STAMP] for logged in operations(files)]
+    return [logged.entry[STAMP] for logged in read_entries(files)]
 
 
 @steadily(afresh)

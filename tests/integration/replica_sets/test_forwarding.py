@@ -12,7 +12,7 @@ import pytest
 
 from nuntwist.base.log_entry import KEY
 from nuntwist.storage.files import DiskFiles
-from nuntwist.storage.oplog.inspect import Logged, operations
+from nuntwist.storage.oplog.inspect import Logged, read_entries
 from tests.support.processes.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
 from tests.support.processes.replica_set import Nodes
 
@@ -94,11 +94,11 @@ def cut_off(nodes: Nodes, key: str) -> int:
     """How many operations on a key are in divergent files, as nobody else has them."""
     disks = [DiskFiles(str(process.data), create=False) for process in nodes.processes]
     return sum(
-        isinstance(found, Logged) and found.op[KEY] == key.encode()
+        isinstance(found, Logged) and found.entry[KEY] == key.encode()
         for files in disks
         for name in files.names()
         if name.startswith("divergent-")
-        for found in operations(files, name=name)
+        for found in read_entries(files, name=name)
     )
 
 

@@ -268,7 +268,7 @@ def no_tombstones(patch: Patch) -> None:
 
 
 CASES: Final[list[tuple[Callable[[Patch], None], int, str]]] = [
-    (same_replica_id, 14, "it has seen writes that this site has not made"),
+    (same_replica_id, 14, "its version vector covers writes that this site has not made"),
     (no_vector, 1, "a value came back"),
     (drop_siblings, 1, "a count came back"),
     (position_first, 5, "a write is lost"),

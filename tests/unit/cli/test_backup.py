@@ -228,7 +228,7 @@ def test_a_node_that_refuses(run: Run, net: Network, tmp_path: Path) -> None:
         ("backup-data ****\n", "sent a chunk that is not valid base64."),
         ("backup-data é\n", "sent a chunk that is not valid base64."),
         ("backup-data \n;backup-end\n", "the backup is damaged at byte 0: it is cut short."),
-        (f"backup-data {base64.b64encode(b'x' * 99).decode()}\n", "does not begin as a backup"),
+        (f"backup-data {base64.b64encode(b'x' * 99).decode()}\n", "is not a backup or a snapshot"),
         ("", "http://a refused: an empty answer."),
     ],
 )

@@ -275,7 +275,7 @@ def test_repair_without_yes_only_says_what_it_would_do(run: Run, directory: Path
     assert lines == [
         f"{TWO} is damaged at byte 16: a record does not match its checksum:"
         f" {size} bytes go to {TWO}.cut-16",
-        f"{THREE} is damaged at byte 0: it begins with index 6, where 5 must stand:"
+        f"{THREE} is damaged at byte 0: it begins with index 6, but 5 was expected:"
         f" the file goes to {THREE}.cut-0",
         "Operations 5 to 7 are lost; the log ends at operation 4.",
     ]

@@ -139,8 +139,8 @@ def test_a_log_that_ends_before_a_snapshot_stops_the_start() -> None:
     (outcome,) = recover(killed(files, cut))
     assert isinstance(outcome, Failure)
     assert outcome.check(StartError)
-    assert "log ends at operation 6" in str(outcome.value)
-    assert "operation 11" in str(outcome.value)
+    assert "log ends at index 6" in str(outcome.value)
+    assert "index 11" in str(outcome.value)
     assert recover(killed(files)) == [0]
 
 
@@ -242,7 +242,7 @@ def test_a_log_that_begins_too_late_stops_the_start() -> None:
     (outcome,) = recover(left)
     assert isinstance(outcome, Failure)
     assert outcome.check(StartError)
-    assert "log begins with operation 22, but the snapshots cover no more than operation 0" in str(
+    assert "log begins with index 22, but the snapshots cover no more than index 0" in str(
         outcome.value
     )
 

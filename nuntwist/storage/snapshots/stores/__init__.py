@@ -1,13 +1,14 @@
-"""Storages: they keep the snapshots of a node.
+"""The storages that keep the snapshots of a node.
 
-All have the interface :class:`nuntwist.interfaces.IStorage`. A snapshot consists of partition files
-and a manifest that names them. The partitions are written first; replacing the manifest makes them
-the snapshot, in one step. So after a crash either the old snapshot is complete or the new one, and
-files that no manifest names are removed later.
+All implement :class:`nuntwist.interfaces.IStorage`. A snapshot consists of partition files and a
+manifest that lists them. The partitions are written first, and then the manifest is replaced
+atomically. After a crash, either the old or the new snapshot is therefore complete. Files that no
+manifest lists are removed later.
 
-- ``kinds``: makes the storage that the configuration names; plugins add others.
-- ``disk``: files in the data directory. ``manifest`` is the format of a manifest; a partition file
-  is an archive (:mod:`nuntwist.storage.backups.format`).
-- ``s3``: copies these files to a bucket after each round, and gets them from there for a node that
-  has lost its data directory.
+- ``kinds``: creates the storage that the configuration selects; plugins can add others.
+- ``manifest``: the format of a manifest. A partition file is an archive
+  (:mod:`nuntwist.storage.backups.format`).
+- ``disk``: keeps snapshots in the data directory.
+- ``s3``: copies these files to a bucket after each round of snapshots, and downloads them for a
+  node that has lost its data directory.
 """

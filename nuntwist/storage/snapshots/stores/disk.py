@@ -1,12 +1,12 @@
 """Keeps snapshots in files: for each database its partitions and a manifest
 (:mod:`nuntwist.storage.snapshots.stores.manifest`).
 
-New partition files and the new manifest are written beside the old ones and flushed in a thread.
-Then the new manifest replaces the old one, in one step. After a crash the old snapshot or the new
-one is complete, and the next start removes the files that no manifest names.
+New partition files and the new manifest are written beside the old ones, and flushed in a thread.
+The new manifest then atomically replaces the old one. After a crash, either the old or the new
+snapshot is complete, and the next start removes the files that no manifest lists.
 
-With ``NUN_STORAGE_STRATEGY=s3`` they are also copied to a bucket after each round
-(:mod:`nuntwist.storage.snapshots.stores.s3`).
+With ``NUN_STORAGE_STRATEGY=s3``, the files are also copied to a bucket after each round of
+snapshots (:mod:`nuntwist.storage.snapshots.stores.s3`).
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ class DiskStorage:
     """The snapshots of a node in its data directory.
 
     :param files: the directory.
-    :param in_thread: runs a function in a thread and gives a Deferred of its result.
+    :param in_thread: runs a function in a thread and returns a Deferred of its result.
     :param copy: the copy in S3; None if there is none.
-    :param chance: makes names of files.
-    :ivar snapshots: by the id of the database.
-    :ivar dropped: manifests of dropped snapshots that may still exist.
-    :ivar changing: held while a manifest is replaced or removed.
+    :param chance: the random generator for file names.
+    :ivar snapshots: the current snapshots, by database id.
+    :ivar dropped: the manifest files of dropped databases that may not be deleted yet.
+    :ivar changing: a lock that is held while a manifest is replaced or removed.
     """
 
     _logger = Logger()
@@ -93,7 +93,7 @@ class DiskStorage:
         with self.files.open_read(name) as file:
             found = decode(file.read(), name)
         if [one.header.database_id for one in found] != [number]:
-            raise CorruptData(name, 0, "it is of another database")
+            raise CorruptData(name, 0, "it belongs to another database")
         return found[0]
 
     def load(
@@ -101,9 +101,8 @@ class DiskStorage:
         database: Callable[[SnapshotHeader], None],
         entries: Callable[[Sequence[LogEntry]], None],
     ) -> Deferred[None]:
-        """Load all snapshots, by rising id, so that a database comes after a dropped one of the
-        same name.
-        """
+        """Load all snapshots in the order of their database ids, so that a database is loaded after
+        a dropped one of the same name."""
         stamps: dict[int, int] = {}
         try:
             for number, snapshot in sorted(self.snapshots.items()):
@@ -129,7 +128,7 @@ class DiskStorage:
         reader.finish(part.checksum)
 
     def tidy(self) -> Deferred[None]:
-        """Remove files that no manifest names."""
+        """Remove the snapshot files that no manifest lists."""
         kept = self._needed()
         left = [n for n in self.files.names() if WRITTEN.fullmatch(n) and n not in kept]
         if not left:
@@ -137,16 +136,17 @@ class DiskStorage:
         self._logger.info("removing {count} files of unfinished snapshots", count=len(left))
 
         def remove() -> None:
-            # Until the names are flushed, a crash may bring back a manifest that needs these files.
+            # Flush the directory first, or a crash could bring back an old manifest that needs
+            # these files.
             self.files.sync_names()
             self._remove_all(left)
 
         return self.in_thread(remove).addErrback(self._not_removed)
 
     def deleted_files(self) -> Deferred[list[str]]:
-        """Find files of snapshots that another process has deleted, in a thread.
+        """Find the snapshot files that another process has deleted, in a thread.
 
-        :return: fires with their names; with none if the directory cannot be read.
+        :return: fires with their names, or with an empty list if the directory cannot be read.
         """
 
         def missing() -> list[str]:
@@ -162,16 +162,16 @@ class DiskStorage:
     # -- writing -------------------------------------------------------------------------------
 
     def begin(self, header: SnapshotHeader, changed: Collection[int] | None) -> ISnapshotWriter:
-        """Begin a snapshot."""
+        """Begin a snapshot that rewrites the ``changed`` partitions, or all if that is None."""
         parts: Parts = (None,) * header.partitions
         if changed is not None:
             parts = self.snapshots[header.database_id].kept(header.partitions, changed)
-        # Names are not used again: files of a failed attempt may still be on the disk.
+        # Use a random name, because the files of a failed attempt may still exist.
         name = f"database-{header.database_id}-{self._chance.getrandbits(64):016x}"
         return _DiskWriter(self, name, Snapshot(header, parts))
 
     def finish_round(self) -> Deferred[None]:
-        """Copy the snapshots to S3, if there is a copy and it is older."""
+        """Upload the snapshots to S3, if S3 is configured and its copy is out of date."""
         if self._copy is None:
             return succeed(None)
         return self.in_thread(self._copy.store, tuple(self.snapshots.values()))
@@ -189,8 +189,10 @@ class DiskStorage:
         return self.remove(gone.files)
 
     def replace_manifest(self, new: str, number: int) -> None:
-        """Make a file the manifest of a database; this blocks. Dropped ones must be gone first:
-        after a full sync a start could not tell that they are of another state.
+        """Rename a file to be the manifest of a database. This blocks.
+
+        The manifests of dropped databases are deleted first. After a full sync, recovery could not
+        tell that they belong to the replaced state.
 
         :raise OSError: if it failed.
         """
@@ -215,7 +217,7 @@ class DiskStorage:
         )
 
     def close(self) -> None:
-        """Close the copy; no file is kept open."""
+        """Close the connections to S3. The storage keeps no local files open."""
         if self._copy is not None:
             self._copy.close()
 
@@ -228,10 +230,10 @@ def _cannot_read(error: OSError) -> StartError:
 
 @implementer(ISnapshotWriter)
 class _DiskWriter:
-    """A snapshot while it is written.
+    """Writes one snapshot.
 
-    :param name: the beginning of the names of its files.
-    :param new: names the partitions that are reused; those to be written are None.
+    :param name: the common prefix of its file names.
+    :param new: the new snapshot, with the reused partitions filled in and None for the others.
     """
 
     def __init__(self, storage: DiskStorage, name: str, new: Snapshot) -> None:
@@ -294,8 +296,8 @@ class _DiskWriter:
         if storage.snapshots.get(number) is not self._before:
             # Dropping the database deleted the partitions that this snapshot reuses.
             raise StorageUnavailable("the database was dropped meanwhile")
-        # From here on the manifest may be replaced even if an error is reported, so the partitions
-        # stay. If no manifest names them, the next start removes them.
+        # From here on, the manifest may be replaced even if an error is reported, so `abort` must
+        # not delete the partitions. If no manifest lists them, the next start removes them.
         self._written = {}
         await storage.in_thread(storage.replace_manifest, self._name + ".new", number)
         storage.snapshots[number], storage.held[number] = self._new, self._new.header
@@ -306,7 +308,7 @@ class _DiskWriter:
         """Remove the files. If that fails, the next start removes them."""
         written, self._written = self._written, {}
         for file, _, _ in written.values():
-            # Closing may report an earlier write that failed.
+            # `close` can raise the deferred error of an earlier write.
             with suppress(OSError):
                 file.close()
         for name in (self._name + ".new", *map(self._file_name, written)):

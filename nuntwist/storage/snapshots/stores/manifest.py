@@ -1,11 +1,11 @@
-"""The manifest: the partition files of snapshots, with checksums (docs/reference/formats.md).
+"""The manifest, which lists the partition files of snapshots (docs/reference/formats.md).
 
-A partition file has a name that is never used again, so files of two snapshots cannot be mixed.
-Replacing the manifest makes new partitions the snapshot, in one step. On the disk each database has
-its own manifest; in S3 one manifest holds all databases.
+Partition file names are never reused, so the files of two snapshots cannot be mixed up. Replacing
+the manifest switches to the new partitions atomically. On disk each database has its own manifest;
+in S3 one manifest lists all databases.
 
-The first line has the format and a checksum. Each line after it is one database in JSON, so that an
-operator can read it.
+The first line holds the format version and a checksum. Each further line describes one database in
+JSON, so that an operator can read it.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from nuntwist.interfaces import SnapshotHeader
 
 FORMAT: Final = 1
 _END: Final = 1 << 64
-"""Numbers are below this: they have 64 bits."""
+"""The exclusive upper bound of the numbers in a manifest, which are unsigned 64-bit integers."""
 _FIRST_LINE = re.compile(rb"nuntwist manifest ([0-9]{1,9}) ([0-9a-f]{8})")
 _ID: Final = "(0|[1-9][0-9]{0,19})"
 MANIFEST = re.compile(rf"database-{_ID}\.manifest")
 WRITTEN = re.compile(rf"database-{_ID}-[0-9a-f]{{16}}(-[0-9]{{2,5}}\.part|\.new)")
-"""The files that a snapshot writes: partitions, and the manifest before it replaces the old one."""
+"""Matches the names of partition files, and of new manifests that are not renamed yet."""
 
 
 def manifest_name(database_id: int) -> str:
@@ -68,14 +68,14 @@ class Snapshot:
         ]
 
     def kept(self, partitions: int, changed: Collection[int]) -> Parts:
-        """The partitions that the next snapshot reuses; None for those that it writes.
+        """Return the partitions that the next snapshot reuses, with None for those it rewrites.
 
         :param partitions: the number of partitions of the next snapshot.
         :param changed: the partitions to write.
         :raise ValueError: if the numbers of partitions differ.
         """
         if len(self.parts) != partitions:
-            raise ValueError("partitions can be taken over only where there are as many")
+            raise ValueError("partitions can be reused only if both snapshots have as many")
         return tuple(None if at in changed else part for at, part in enumerate(self.parts))
 
 
@@ -110,7 +110,7 @@ def decode(data: bytes, name: str) -> list[Snapshot]:
     first, _, body = data.partition(b"\n")
     match = _FIRST_LINE.fullmatch(first)
     if match is None:
-        raise CorruptData(name, 0, "it is no manifest")
+        raise CorruptData(name, 0, "it is not a manifest")
     if int(match[1]) != FORMAT:
         raise CorruptData(name, 0, "a newer release wrote it")
     if int(match[2], 16) != crc32(body):
@@ -118,7 +118,7 @@ def decode(data: bytes, name: str) -> list[Snapshot]:
     try:
         return [_snapshot(json.loads(line)) for line in body.splitlines()]
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise CorruptData(name, 0, "a field is missing, or is not what it must be") from None
+        raise CorruptData(name, 0, "a field is missing or invalid") from None
 
 
 def _snapshot(fields: dict[str, Any]) -> Snapshot:
@@ -139,7 +139,7 @@ def _snapshot(fields: dict[str, Any]) -> Snapshot:
         else tuple((_number(n), name.encode()) for n, name in listed),
     )
     found = Snapshot(header, parts)
-    # The files are removed with the snapshot, so they must be its own.
+    # These files are deleted together with the snapshot, so reject names of any other files.
     names = map(WRITTEN.fullmatch, found.files[1:])
     if not parts or not all(match and int(match[1]) == header.database_id for match in names):
         raise ValueError

@@ -1,18 +1,18 @@
-"""Copies the snapshots of a node to S3, and gives them to a node that has lost its data directory.
+"""Uploads the snapshots of a node to S3, and downloads them if the data directory was lost.
 
 ::
 
     PREFIX/manifest                        names the partitions of all databases
     PREFIX/database-ID-RANDOM-NUMBER.part  a partition, as in the data directory
 
-After each round of snapshots the new partitions are uploaded. Then the manifest is replaced, with a
-conditional request, and at last the old partitions are removed. So the bucket always has a complete
-set of snapshots, after a crash or a failed request as well.
+After each round of snapshots, the new partitions are uploaded. The manifest is then replaced with a
+conditional request, and finally the old partitions are deleted. The bucket therefore always holds a
+complete set of snapshots, even after a crash or a failed request.
 
-A node replaces only a manifest that its data directory has written or read: the file ``s3.known``
-has the hashes of these. If another node writes to the same prefix, or the data directory is an old
-copy, the node says so and leaves the bucket alone. The hash of a new manifest is noted before the
-request, because the request may succeed although its answer is lost.
+A node replaces only a manifest that it has written or downloaded itself; the local file
+``s3.known`` lists their hashes. If another node writes to the same prefix, or the data directory is
+an old copy, the node reports an error and does not modify the bucket. The hash of a new manifest is
+saved before the upload, because the upload may succeed even if its response is lost.
 
 All methods block. This module needs boto3, which takes half a second to import.
 """
@@ -57,7 +57,7 @@ CONNECT_SECONDS: Final = 5
 READ_SECONDS: Final = 20
 """A request fails when the server is silent for this long."""
 DELETED_AT_ONCE: Final = 1_000
-"""Keys in one request to delete objects."""
+"""The maximum number of objects in one DeleteObjects request."""
 
 _T = TypeVar("_T")
 
@@ -95,7 +95,7 @@ _REASONS: Final = {
 def connect(
     url: str = "", key_id: str = "", secret_key: str = "", inflight: int = 10, retries: int = 3
 ) -> Any:
-    """Make a client for several threads; nothing is sent yet.
+    """Create a thread-safe S3 client, without sending any request.
 
     :param url: the URL of a service other than Amazon's; the bucket is then part of the path.
     :param key_id: access key id; if empty, boto3 finds credentials in its usual places.
@@ -110,7 +110,7 @@ def connect(
         retries={"total_max_attempts": retries + 1, "mode": "standard"},
         max_pool_connections=inflight,
         tcp_keepalive=True,
-        # Older services do not know the checksums that newer releases of boto3 add.
+        # Older S3-compatible services reject the checksums that newer releases of boto3 add.
         request_checksum_calculation="when_required",
         response_checksum_validation="when_required",
         s3={"addressing_style": "path"} if url else None,
@@ -129,7 +129,7 @@ def connect(
 
 
 def reason_of(error: Exception) -> str:
-    """The reason of a failure in one line."""
+    """Describe an error of boto3 in one line."""
     answer = getattr(error, "response", None)
     if isinstance(answer, dict):
         told = answer.get("Error", {})
@@ -142,12 +142,12 @@ def reason_of(error: Exception) -> str:
 
 
 class Prefix:
-    """The objects of one node.
+    """The objects under one prefix of a bucket. All requests raise StorageUnavailable if they still
+    fail after their retries.
 
-    :param client: from :func:`connect`.
-    :param prefix: the prefix of their keys; without slashes at its ends, may be empty.
-    :param retries: how often a GET is repeated when its answer breaks off.
-    :raise StorageUnavailable: from every method: the request has failed, with all its retries.
+    :param client: the result of :func:`connect`.
+    :param prefix: the key prefix, without leading or trailing slashes; may be empty.
+    :param retries: how often a GET is retried if its response body is cut off.
     """
 
     def __init__(self, client: Any, bucket: str, prefix: str, retries: int = 3) -> None:
@@ -157,7 +157,7 @@ class Prefix:
         self._retries = retries
 
     def uri(self, name: str = "") -> str:
-        """The URI of an object, or of all."""
+        """Return the URI of an object, or of the prefix if the name is empty."""
         return f"s3://{self._bucket}/{self._root}{name}".rstrip("/")
 
     @contextmanager
@@ -169,7 +169,7 @@ class Prefix:
             raise StorageUnavailable(f"{self.uri(name)} cannot be {what}: {why}") from None
 
     def get(self, name: str) -> tuple[bytes, str] | None:
-        """Get an object and its entity tag; None if there is none."""
+        """Return the content and the ETag of an object, or None if it does not exist."""
         failures = 0
         with self._errors(name, "read"):
             while True:
@@ -182,13 +182,13 @@ class Prefix:
                 try:
                     return answer["Body"].read(), str(answer["ETag"])
                 except BotoCoreError:
-                    # botocore does not repeat a request once its answer has begun.
+                    # botocore does not retry a request after its response has started.
                     failures += 1
                     if failures > self._retries:
                         raise
 
     def names(self) -> set[str]:
-        """List the partitions."""
+        """Return the names of the partition files under the prefix."""
         pages = self._client.get_paginator("list_objects_v2")
         with self._errors("", "read"):
             keys = [
@@ -201,11 +201,11 @@ class Prefix:
     def put(self, name: str, file: BinaryIO, **condition: str) -> str:
         """Upload an object.
 
-        :param condition: when to replace an object, as of PutObject.
-        :return: its entity tag.
+        :param condition: the ``IfMatch`` or ``IfNoneMatch`` parameter of PutObject.
+        :return: the ETag of the new object.
         """
-        # Without a checksum some services keep what they got of a request that broke off.
-        # SeaweedFS 4.18 does so with a CRC-32 too, so it is MD5.
+        # Without a checksum, some services store the partial body of an interrupted upload.
+        # SeaweedFS 4.18 does that even with a CRC-32, so send an MD5.
         checksum = md5(usedforsecurity=False)
         while piece := file.read(1 << 20):
             checksum.update(piece)
@@ -221,7 +221,7 @@ class Prefix:
         return str(answer["ETag"])
 
     def remove(self, names: Sequence[str]) -> None:
-        """Remove objects; missing ones are no error."""
+        """Delete objects. Missing objects are ignored."""
         with self._errors("", "changed"):
             for start in range(0, len(names), DELETED_AT_ONCE):
                 keys = [{"Key": self._root + one} for one in names[start : start + DELETED_AT_ONCE]]
@@ -237,12 +237,12 @@ class Prefix:
 
 
 class BucketCopy:
-    """The copy of the snapshots of a node; see the module.
+    """The copy of a node's snapshots in S3.
 
     :param files: the data directory.
     :param is_new: whether this node has never had data.
-    :param source: where a new node gets its first snapshots; None for a node that begins empty.
-    :param target: where the copy is written; None for none.
+    :param source: where a new node downloads its first snapshots; None if it starts empty.
+    :param target: where snapshots are uploaded; None to upload nothing.
     :param inflight: how many requests may run at the same time.
     """
 
@@ -268,10 +268,10 @@ class BucketCopy:
         self._there: set[str] | None = None
 
     def open(self, empty: bool) -> None:
-        """Check the copy.
+        """Download the snapshots if needed, and check that the bucket belongs to this node.
 
-        :param empty: whether the data directory has no snapshots: then it gets those of the copy,
-            if this node is new or wrote them.
+        :param empty: whether the data directory has no snapshots. They are then downloaded,
+            provided that this node is new or has uploaded them itself.
         :raise StartError: if the copy cannot be used.
         :raise CorruptData: if it is damaged.
         """
@@ -322,10 +322,10 @@ class BucketCopy:
         )
 
     def _read(self, target: Prefix) -> set[str]:
-        """Read what is in the bucket.
+        """Read the manifest and the list of objects from the bucket.
 
-        :return: the partitions.
-        :raise StorageUnavailable: if the manifest was written by somebody else.
+        :return: the names of the partition files.
+        :raise StorageUnavailable: if this data directory has neither written nor read the manifest.
         """
         there, found = target.names(), target.get(MANIFEST)
         self._stored, self._tag = "", None
@@ -341,17 +341,17 @@ class BucketCopy:
         return there
 
     def store(self, snapshots: Collection[Snapshot]) -> None:
-        """Replace the copy, if it is older.
+        """Upload the snapshots, unless the bucket already has them.
 
         :param snapshots: the snapshots of all databases.
-        :raise StorageUnavailable: if it failed; the old copy is complete.
+        :raise StorageUnavailable: if the upload failed; the previous copy is still complete.
         """
         if self._target is None or not snapshots:
             return
         try:
             self._store(self._target, snapshots)
         except OSError as error:
-            # A database may have been dropped meanwhile.
+            # A partition file may be missing because its database was dropped during the upload.
             raise StorageUnavailable(
                 f"the snapshots cannot be copied to {self._target.uri()}: {error.strerror}"
             ) from None
@@ -370,7 +370,7 @@ class BucketCopy:
 
         self._in_threads(put, sorted(parts - there))
         self._save_known({*self._known, _hash(data)})
-        # If the answer is lost, the bucket is read again.
+        # If the response is lost, the manifest is unknown, and the next upload must read it again.
         self._there = None
         condition = {"IfNoneMatch": "*"} if self._tag is None else {"IfMatch": self._tag}
         self._tag = target.put(MANIFEST, BytesIO(data), **condition)
@@ -387,7 +387,8 @@ class BucketCopy:
         replace_durably(self._files, KNOWN, "".join(f"{one}\n" for one in sorted(known)).encode())
 
     def _in_threads(self, function: Callable[[_T], None], arguments: Iterable[_T]) -> None:
-        """Call a function in threads. After a failure no other call begins."""
+        """Call a function for each argument, in a thread pool. A failure cancels the pending
+        calls."""
         with ThreadPoolExecutor(self._inflight) as threads:
             for _ in threads.map(function, arguments):
                 pass

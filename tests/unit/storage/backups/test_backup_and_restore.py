@@ -41,7 +41,7 @@ def contents(archive: bytes) -> Contents:
     return found
 
 
-UNSETTABLE = "error the backup holds what no client could set: "
+UNSETTABLE = "error the backup contains an invalid entry: "
 
 
 def using(node: MemoryNode, name: str = "d") -> LineConnection:

@@ -58,7 +58,7 @@ def test_what_a_client_could_set_is_taken(key: bytes, value: bytes, version: int
     ],
 )
 def test_what_no_client_could_set_is_refused(key: bytes, value: bytes, version: int) -> None:
-    with pytest.raises(CommandError, match="no client could set"):
+    with pytest.raises(CommandError, match="contains an invalid entry"):
         check_entry((value, version, 5, 1, SET, 7, key))
 
 

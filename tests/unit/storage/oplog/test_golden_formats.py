@@ -10,7 +10,7 @@ import pytest
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import MemoryFiles
-from nuntwist.storage.oplog.inspect import Logged, operations, segment_reports
+from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import BASE, SEGMENT_HEAD, read_base, segment_name
@@ -54,8 +54,8 @@ def test_a_recorded_log_is_read(name: str, wanted: list[LogEntry]) -> None:
     assert [op for ops in log.read(0) for op in ops] == wanted
     assert log.last_stamp == wanted[-1][3]
     assert log.last == Position(SECOND if wanted is OPS else FIRST, len(wanted))
-    found = list(operations(files))
-    assert [one.op for one in found if isinstance(one, Logged)] == wanted
+    found = list(read_entries(files))
+    assert [one.entry for one in found if isinstance(one, Logged)] == wanted
     assert {one.node for one in found if isinstance(one, Logged)} == {ORIGIN}
     assert [(report.torn, report.damage) for report in segment_reports(files)] == [(0, None)]
     assert files.contents[NAME] == recorded(name)

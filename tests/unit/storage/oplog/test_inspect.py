@@ -14,7 +14,7 @@ from nuntwist.base.log_entry import LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import MemoryFiles, Stopped, write_all
 from nuntwist.storage.oplog import inspect
-from nuntwist.storage.oplog.inspect import Logged, operations, segment_reports
+from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import Newer, encode
 from nuntwist.storage.oplog.repair import Plan, carry_out, plan
@@ -79,7 +79,7 @@ def repaired(files: MemoryFiles) -> Plan:
 
 
 def ops_of(files: MemoryFiles, start: int = 1, database: int | None = None) -> list[LogEntry]:
-    return [one.op for one in operations(files, start, database) if isinstance(one, Logged)]
+    return [one.entry for one in read_entries(files, start, database) if isinstance(one, Logged)]
 
 
 # -- looking ---------------------------------------------------------------------------------------
@@ -91,7 +91,7 @@ def test_what_a_whole_log_holds() -> None:
     put(files, segment_name(14), SEGMENT_HEAD)
     before, steps = contents(files), files.steps
     reports = list(segment_reports(files))
-    assert [(report.first, report.last, report.operations) for report in reports] == [
+    assert [(report.first, report.last, report.entry_count) for report in reports] == [
         *((1, 4, 4), (5, 7, 3), (8, 9, 2), (10, 13, 4), (14, 13, 0)),
     ]
     assert [report.epochs for report in reports[2:]] == [[(EPOCH, 8)], [(LATER, 10)], []]
@@ -117,12 +117,12 @@ def test_an_incomplete_last_record_is_no_damage() -> None:
             None,
         )
         assert plan(files).cuts == ()
-        given = list(operations(files))
+        given = list(read_entries(files))
         if cut > kept:
             torn = given.pop()
             assert isinstance(torn, Segment)
             assert (torn.name, torn.torn) == (THREE, cut - kept)
-        assert [one.op for one in given if isinstance(one, Logged)] == run(1, 8)
+        assert [one.entry for one in given if isinstance(one, Logged)] == run(1, 8)
 
 
 @pytest.mark.parametrize("begin", [b"", SEGMENT_HEAD[:7], bytes(16)])
@@ -130,7 +130,7 @@ def test_a_torn_head_of_the_last_segment_is_no_damage(begin: bytes) -> None:
     files = three()
     put(files, segment_name(10), begin)
     report = list(segment_reports(files))[-1]
-    assert (report.operations, report.torn, report.damage) == (0, len(begin), None)
+    assert (report.entry_count, report.torn, report.damage) == (0, len(begin), None)
     assert all_of(opened(files)) == run(1, 9)
 
 
@@ -138,7 +138,7 @@ def test_operations_from_anywhere() -> None:
     files = three()
     for start in range(1, 12):
         assert ops_of(files, start) == run(1, 9)[start - 1 :], start
-    first = next(operations(files))
+    first = next(read_entries(files))
     assert first == Logged(EPOCH, ORIGIN, op(1, b"key-1", b"x"))
 
 
@@ -154,15 +154,15 @@ def test_operations_before_damage_are_given() -> None:
     files = three()
     files.contents[TWO][-1] ^= 1
     given: list[LogEntry] = []
-    found = operations(files, 3)
+    found = read_entries(files, 3)
     with pytest.raises(CorruptData) as caught:
-        given.extend(one.op for one in found if isinstance(one, Logged))
+        given.extend(one.entry for one in found if isinstance(one, Logged))
     assert caught.value.path == TWO
     assert given == run(3, 3)
     # Damage before the segment that is asked for is not looked at.
     assert ops_of(files, 8) == run(8, 2)
     del files.contents[TWO]
-    with pytest.raises(CorruptData, match="begins with index 8, where 5 must stand"):
+    with pytest.raises(CorruptData, match="begins with index 8, but 5 was expected"):
         ops_of(files)
 
 

@@ -80,7 +80,7 @@ def test_what_is_encoded_is_decoded(
     number, node, origin, committed = numbers
     head, found = parse(encode(Epoch(number, node), origin, ops, committed))
     assert found == ops
-    assert (head.first, head.last, head.operations) == (ops[0][2], ops[-1][2], len(ops))
+    assert (head.first, head.last, head.entry_count) == (ops[0][2], ops[-1][2], len(ops))
     assert (head.epoch, head.node, head.committed) == (Epoch(number, node), origin, committed)
 
 
@@ -109,7 +109,7 @@ def test_the_bytes_are_as_documented() -> None:
 
 def test_one_checksum_covers_a_batch() -> None:
     data = encode(EPOCH, 1, [op(1), op(2), op(3)])
-    assert len(data) == HEAD_SIZE + 3 * (record.OP_SIZE + 2)
+    assert len(data) == HEAD_SIZE + 3 * (record.ENTRY_SIZE + 2)
 
 
 # -- optional fields -----------------------------------------------------------------------------
@@ -151,7 +151,7 @@ def test_another_format_is_refused(changes: dict[str, int]) -> None:
     ],
 )
 def test_a_head_without_sense_is_refused(data: bytes) -> None:
-    with pytest.raises(CorruptData, match="makes no sense"):
+    with pytest.raises(CorruptData, match="header of a record is invalid"):
         parse(data)
 
 
@@ -204,5 +204,5 @@ def test_only_whole_records_in_a_row_are_taken_apart() -> None:
         spoiled[place] ^= 4
         with pytest.raises(CorruptData):
             split(bytes(spoiled), "x")
-    with pytest.raises(CorruptData, match="index 5 stands where 4 must"):
+    with pytest.raises(CorruptData, match="expected index 4, but found 5"):
         split(records[0].data + records[2].data, "x")

@@ -167,7 +167,7 @@ def test_a_gap_between_snapshots_and_log_stops_the_start(lost: str) -> None:
     for name in gone:
         del left.contents[name]
     (outcome,) = recover(left)
-    assert "The log begins with operation" in str(outcome.value)  # type: ignore[union-attr]
+    assert "The log begins with index" in str(outcome.value)  # type: ignore[union-attr]
 
 
 def test_the_state_tells_of_what_was_written_before_it() -> None:

@@ -232,7 +232,7 @@ def test_a_record_lost_from_the_middle_is_damage(files: MemoryFiles) -> None:
         log.append(EPOCH, run(1 + 2 * number, 2))
         sizes.append(log.size)
     del files.contents[NAME][sizes[1] : sizes[2]]
-    with pytest.raises(CorruptData, match="index 5 stands where 3 must"):
+    with pytest.raises(CorruptData, match="expected index 3, but found 5"):
         opened(files)
 
 
@@ -249,7 +249,7 @@ def test_damage_that_comes_while_the_node_runs_is_not_served(files: MemoryFiles)
 )
 def test_another_file_is_left_alone(files: MemoryFiles, begin: bytes) -> None:
     files.contents[NAME] = bytearray(begin)
-    with pytest.raises(CorruptData, match="does not begin as a log does"):
+    with pytest.raises(CorruptData, match="is not a log segment"):
         opened(files)
     assert files.contents[NAME] == begin
 

@@ -12,7 +12,7 @@ import pytest
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.storage.files import COPIED_AT_ONCE, MemoryFiles, Stopped
-from nuntwist.storage.oplog.inspect import Logged, operations
+from nuntwist.storage.oplog.inspect import Logged, read_entries
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.storage.oplog.segment import INDEX_EVERY, SEGMENT_HEAD, segment_name
@@ -143,8 +143,8 @@ def test_what_is_kept_can_be_read_as_a_segment() -> None:
     files, other = FaultyFiles(), FaultyFiles()
     several(files).cut(8, NAME)
     other.contents[segment_name(9)] = files.contents[NAME]
-    found = [one for one in operations(other) if isinstance(one, Logged)]
-    assert [one.op for one in found] == run(9, ALL - 8)
+    found = [one for one in read_entries(other) if isinstance(one, Logged)]
+    assert [one.entry for one in found] == run(9, ALL - 8)
     assert [one.epoch for one in found] == [EPOCH] * 12 + [LATER] * 12
 
 

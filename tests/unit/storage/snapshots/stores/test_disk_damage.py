@@ -80,18 +80,18 @@ PART = {"name": "database-7-0123456789abcdef-00.part", "checksum": 1}
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"{}", "it is no manifest"),
+        (b"{}", "it is not a manifest"),
         (manifest().replace(b" 1 ", b" 2 "), "a newer release wrote it"),
-        (manifest(id=8), "it is of another database"),
-        (manifest(id="7"), "not what it must be"),
-        (manifest(stamp=1 << 64), "not what it must be"),
-        (manifest(index=True), "not what it must be"),
-        (manifest(name="\ud800"), "not what it must be"),
-        (manifest(parts=None), "not what it must be"),
-        (manifest(parts=[]), "not what it must be"),
-        (manifest(parts=[False, {"name": "x"}]), "not what it must be"),
+        (manifest(id=8), "it belongs to another database"),
+        (manifest(id="7"), "missing or invalid"),
+        (manifest(stamp=1 << 64), "missing or invalid"),
+        (manifest(index=True), "missing or invalid"),
+        (manifest(name="\ud800"), "missing or invalid"),
+        (manifest(parts=None), "missing or invalid"),
+        (manifest(parts=[]), "missing or invalid"),
+        (manifest(parts=[False, {"name": "x"}]), "missing or invalid"),
         # These would be removed with the snapshot.
-        (manifest(parts=[PART | {"name": "lock"}]), "not what it must be"),
+        (manifest(parts=[PART | {"name": "lock"}]), "missing or invalid"),
         (manifest(parts=[PART | {"name": PART["name"].replace("7", "8", 1)}]), "what it must be"),
     ],
 )
