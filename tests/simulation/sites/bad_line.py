@@ -1,7 +1,7 @@
 """A slow line that keeps breaking must still bring a backlog of keys from one site to another.
 
-The line and the pages are scaled down. One connection carries a quarter of the backlog at most, and
-half of its longest value. Meanwhile keys keep changing, the long one too, and primaries of both
+The line and the chunks are scaled down. One connection carries a quarter of the backlog at most,
+and half of its longest value. Meanwhile keys keep changing, the long one too, and primaries of both
 sites are killed.
 """
 
@@ -95,7 +95,7 @@ class BadLine:
     def _keep_breaking(self) -> None:
         chance, clock = self._chance, self._network.clock
         kills = chance.sample(range(2, 12), chance.randrange(4))
-        # A site that cleans its log sends all keys, and may lose the start of that round too.
+        # A site that cleans its log sends all keys, and may lose the start of that sync too.
         cleanings = chance.choice(((), (), (0,), range(MOST_BREAKS)))
         for number in range(MOST_BREAKS):
             if number in cleanings:

@@ -114,7 +114,7 @@ class Faults:
         return self._cut(_ways(site.places, others), 3.0)
 
     def do_drop(self) -> None:
-        """The connection of a link is lost, with the round that is under way."""
+        """The connection of a link is lost, with the sync that is under way."""
         ways, name = self._edge()
         self._trace(f"FAULT drop {name}")
         self._drop(ways)
@@ -182,7 +182,7 @@ class Faults:
         self._trace(f"FAULT clock {node.place} {node.wall_offset}")
 
     def do_clean(self) -> None:
-        """The nodes of a site take snapshots and clean their logs, which forces full rounds."""
+        """The nodes of a site take snapshots and clean their logs, which forces full listings."""
         site = self._chance.choice(self._sites)
         self._trace(f"FAULT clean {site.number}")
         for node in site.nodes:

@@ -1,8 +1,8 @@
 """A model of the rules of linked databases.
 
-A write has the id (origin, log index). A site keeps the *entries* of each key, and for each origin
-the highest index that it has *seen*. An entry that was seen and is not held was replaced. Each
-:class:`Switch` removes one rule, so that a test can show that the rule is needed.
+A write has the id (replica id, log index). A site keeps the *entries* of each key, and for each
+replica id the highest index that it has *seen*. An entry that was seen and is not held was
+replaced. Each :class:`Switch` removes one rule, so that a test can show that the rule is needed.
 
 Arbiters, rights, local keys and storage are not modelled. Neither are counted fields, which
 are no part of an entry.
@@ -20,42 +20,42 @@ BASE: Final = 400
 """A set writes its number above this bit, and the increments stay below it."""
 
 VersionVector: TypeAlias = Mapping[int, int]
-"""For each origin, the highest index that was seen."""
+"""For each replica id, the highest index that was seen."""
 Id: TypeAlias = tuple[int, int]
-"""An origin and an index. A run of increments is named by the id of its first one."""
+"""A replica id and an index. A run of increments is named by the id of its first one."""
 
 
 class Switch(Enum):
     """A rule that is removed."""
 
     SAME_REPLICA_ID = auto()
-    """A site keeps its origin when it goes back."""
+    """A site keeps its replica id when it goes back."""
     EPOCH_POSITION = auto()
-    """A position names the epoch, which a restored directory repeats, and not the origin."""
+    """A position names the epoch, which a restored directory repeats, and not the replica id."""
     NO_VECTOR = auto()
     """A merge takes entries that were seen before."""
     DROP_SIBLINGS = auto()
     """A merge keeps only the winner."""
     POSITION_FIRST = auto()
-    """The position is logged at the start of a round."""
+    """The position is logged at the start of a sync."""
     VECTOR_AT_END = auto()
-    """The receiver takes what the source has seen at the end of a round."""
+    """The receiver takes what the source has seen at the end of a sync."""
     NO_CONTEXTS = auto()
     """A merged key keeps no note of what its source had seen."""
     NO_SWEEP = auto()
-    """A full round leaves the keys alone that the source has not listed."""
+    """A full listing leaves the keys alone that the source has not listed."""
     NO_ANSWER = auto()
     """A stale entry is not answered with the current state."""
     LOG_ALL = auto()
     """A merge that changes nothing is logged."""
     COUNT_BOOKKEEPING = auto()
-    """The end of a round counts as a write."""
+    """The end of a sync counts as a write."""
     NO_TOTALS = auto()
     """An increment is a set of the sum."""
     NO_CUTS = auto()
     """A set or a removal does not record the totals that it saw."""
     NO_FRESH_RUN = auto()
-    """An origin goes on with a total that was wholly cancelled."""
+    """A replica id goes on with a total that was wholly cancelled."""
     EARLY_HORIZON = auto()
     """A removed counter is forgotten before all sites know of the removal."""
     LINK_A_BACKUP = auto()
@@ -71,7 +71,7 @@ class Switch(Enum):
 
 
 class Entry(NamedTuple):
-    """A value, the removal of a counter, or the share of one origin in a counter.
+    """A value, the removal of a counter, or the share of one replica id in a counter.
 
     :ivar value: None for a removal or a share.
     :ivar cuts: for a value or a removal, the run, index and total of each share that it saw.
@@ -135,8 +135,8 @@ class Surroundings:
     """What all sites share.
 
     :ivar off: the rules that are removed.
-    :ivar replica_ids: the last origin that was given out.
-    :ivar skips_copies: whether a site leaves out of a round what it has copied from its receiver.
+    :ivar replica_ids: the last replica id that was given out.
+    :ivar skips_copies: whether a site leaves out of a sync what it has copied from its receiver.
         A real site does that for some copies, so the rules must hold both ways.
     """
 
@@ -217,7 +217,8 @@ class Site:
     :ivar skew: the error of its clock.
     :ivar first: the length of the part of the log that was cleaned.
     :ivar has_changed: is set whenever something is logged.
-    :ivar copied_from: by log index, the origin of the site whose entries a merge has taken over.
+    :ivar copied_from: by log index, the replica id of the site whose entries a merge has taken
+        over.
     """
 
     def __init__(self, name: int, around: Surroundings) -> None:
@@ -290,7 +291,7 @@ class Site:
         self._put(key, entries, self.context(key))
 
     def increment(self, key: str, by: int, expires: int = 0) -> None:
-        """Add to the share of this origin. Without a new deadline, that of the key stays."""
+        """Add to the share of this replica id. Without a new deadline, that of the key stays."""
         held = self.entries(key)
         if Switch.NO_TOTALS in self.off:
             self.write(key, (shown(held) or 0) + by)
@@ -334,7 +335,7 @@ class Site:
         self._new_entry()
         self._put(key, (), self.context(key))
 
-    # -- rounds ------------------------------------------------------------------------------
+    # -- syncs ------------------------------------------------------------------------------
 
     def merge(self, key: str, theirs: Entries, context: VersionVector) -> None:
         """Take what another site holds of a key, and has seen of it."""
@@ -348,7 +349,7 @@ class Site:
             self._put(key, kept, join(known, context))
 
     def finish(self, source: int, vector: VersionVector, position: Position) -> None:
-        """End a round, and drop the notes that say no more than *seen* does now."""
+        """End a sync, and drop the notes that say no more than *seen* does now."""
         self.vector = join(self.vector, vector)
         self.positions = {**self.positions, source: position}
         for key, held in list(self.keys.items()):
@@ -378,7 +379,7 @@ class Site:
 
 
 def round_of(source: Site, target: Site) -> Iterator[None]:
-    """Run one round, a step at a time. Between steps anything may happen, or it may be dropped."""
+    """Run one sync, a step at a time. Between steps anything may happen, or it may be dropped."""
     off, had = source.off, target.positions.get(source.name, Position(0, 0, {}))
     is_known = 0 < had.end <= len(source.log) and source.name_of(had.end) == had.name
     is_full = not is_known or had.end < source.first

@@ -1,6 +1,6 @@
 """Random histories of the model: ``python -m tests.simulation.sites.model_run [SEEDS [SWITCH]]``.
 
-Three or four sites write, exchange rounds, lose connections, clean their logs and go back. Then the
+Three or four sites write, exchange syncs, lose connections, clean their logs and go back. Then the
 links are healed, and the sites must become equal and silent.
 """
 
@@ -34,7 +34,7 @@ from tests.simulation.sites.writes import (
 
 SHAPES: Final = ("mesh", "chain", "star", "ring")
 WHOLE: Final = 99
-"""So many steps finish any round."""
+"""So many steps finish any sync."""
 
 
 def edges_of(shape: str, sites: int, chance: random.Random) -> list[tuple[int, int]]:
@@ -214,7 +214,7 @@ class ModelRun:
             self._advance(other, one, WHOLE)
 
     def _hang_up(self, ends: frozenset[int]) -> None:
-        """Drop the rounds in which all of these sites take part."""
+        """Drop the syncs in which all of these sites take part."""
         self._rounds = {pair: one for pair, one in self._rounds.items() if not ends <= set(pair)}
 
     def _check_step(self) -> None:

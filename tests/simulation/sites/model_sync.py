@@ -1,7 +1,7 @@
-"""The model of rounds that resume after a break, and that send looked-up keys ahead of values.
+"""The model of syncs that resume after a break, and that send looked-up keys ahead of values.
 
-:mod:`tests.simulation.sites.model` has the rules of a merge, and a round that sends its keys in any
-order. This module refines that round as :mod:`nuntwist.links.sync` does. A page has one key here.
+:mod:`tests.simulation.sites.model` has the rules of a merge, and a sync that sends its keys in any
+order. This module refines that sync as :mod:`nuntwist.links.sync` does. A chunk has one key here.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.simulation.sites.model_run import ModelRun
 KEYS: Final = "abcde"
 LOOKED_UP: Final = "bd"
 REMOVALS, RIGHTS, VALUES = range(3)
-"""The passes of a round."""
+"""The passes of a sync."""
 DONE: Final = "~"
 NOWHERE: Final = Position(0, 0, {})
 
@@ -36,15 +36,15 @@ class Without(Enum):
     """A rule that is removed."""
 
     BOOKMARK = auto()
-    """An interrupted round begins again."""
+    """An interrupted sync begins again."""
     OLD_VECTOR = auto()
-    """A resumed round ends with what its source has seen when it resumes."""
+    """A resumed sync ends with what its source has seen when it resumes."""
     VECTOR_CHECK = auto()
-    """A round resumes although its source has lost some of what it had seen."""
+    """A sync resumes although its source has lost some of what it had seen."""
     LOG_CHECK = auto()
     """A pass resumes although its source has another log now."""
     EACH_CHUNK = auto()
-    """Looked-up keys go ahead of the first page only."""
+    """Looked-up keys go ahead of the first chunk only."""
     REMOVALS_FIRST = auto()
     """Removed looked-up keys travel among the other looked-up keys."""
     TOMBSTONES = auto()
@@ -63,7 +63,7 @@ class Cursor(NamedTuple):
 
 
 class Bookmark(NamedTuple):
-    """The state of a round, which its receiver logs with each page."""
+    """The state of a sync, which its receiver logs with each chunk."""
 
     vector: VersionVector
     cursors: tuple[Cursor, ...]
@@ -100,7 +100,7 @@ class OrderedSite(Site):
         super().go_back(length)
 
     def bookmark(self, source: int) -> Bookmark | None:
-        """Return the bookmark of the unfinished round of a source."""
+        """Return the bookmark of the unfinished sync of a source."""
         return next((one for _, name, one in reversed(self.bookmarks) if name == source), None)
 
     def mark(self, source: int, bookmark: Bookmark | None) -> None:
@@ -109,7 +109,7 @@ class OrderedSite(Site):
 
 
 class Sync:
-    """One round. Between its steps anything may happen, or it may be dropped."""
+    """One sync. Between its steps anything may happen, or it may be dropped."""
 
     def __init__(self, source: OrderedSite, target: OrderedSite) -> None:
         self._source, self._target, self._without = source, target, source.without
@@ -118,7 +118,7 @@ class Sync:
         self._has_sent = False
 
     def steps(self) -> Iterator[None]:
-        """Resume the round that the target has a bookmark of, or begin one."""
+        """Resume the sync that the target has a bookmark of, or begin one."""
         source, target, without = self._source, self._target, self._without
         mark = None if Without.BOOKMARK in without else target.bookmark(source.name)
         if mark and (
@@ -195,7 +195,7 @@ class Sync:
 class OrderedRun(ModelRun):
     """A history in which each value is checked against the looked-up keys of the site that has it.
 
-    In the end the sites must agree over lines that break after each page.
+    In the end the sites must agree over lines that break after each chunk.
     """
 
     def __init__(self, seed: int, *without: Without) -> None:
@@ -238,7 +238,7 @@ class OrderedRun(ModelRun):
     def _lacks(self, site: OrderedSite, right: str, write: Entry) -> bool:
         if write.value is not None:
             return not covers(site.context(right), write)
-        # A removal has taken effect if the site shows no earlier value of the same origin.
+        # A removal has taken effect if the site shows no earlier value of the same replica id.
         return any(
             e.replica_id == write.replica_id and e.n < write.n for e in ranked(site.entries(right))
         )

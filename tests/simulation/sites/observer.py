@@ -36,7 +36,7 @@ def is_ephemeral(database: Database, key: str) -> bool:
 
 
 def read(database: Database, key: str) -> Reading:
-    """Return what clients see of a key, with its losers. An ephemeral key counts as missing.
+    """Return what clients see of a key, with its siblings. An ephemeral key counts as missing.
 
     :raise Violation: if the value can come from no writes of this run.
     """

@@ -56,7 +56,7 @@ REST: Final = 60.0
 OVERDUE_SECONDS: Final = 65.0
 """How late an expiry may be. A node notices within a minute that its clock was set."""
 MOST_LOGGED: Final = 15_000
-"""More log entries than this after the faults are taken for endless traffic. Full rounds with one
+"""More log entries than this after the faults are taken for endless traffic. Full syncs with one
 key a page log a bookmark for each key, which comes to about 4,000 entries in a mesh."""
 WITH_RIGHTS, WITH_BAD_LINE = 0.4, 0.25
 """The shares of the runs that end with these steps."""
@@ -131,7 +131,7 @@ class SitesRun:
         return self.outcome
 
     def _shrink_limits(self, stack: ExitStack) -> None:
-        """Give most runs rounds of many steps, and timeouts that their short faults reach."""
+        """Give most runs syncs of many steps, and timeouts that their short faults reach."""
         chance = self._chance("limits")
         limits: dict[str, Any] = {}
         if chance.random() < 0.7:
@@ -195,7 +195,7 @@ class SitesRun:
             self._ask(site, f"create-db {DATABASE} {TOKEN}", f"use-db {DATABASE} {TOKEN}", *user)
         for caller, called in self._edges:
             self._ask(caller, f"link-db {DATABASE} {called.urls} peer secret")
-        # Otherwise two groups of sites might each settle on a family of their own.
+        # Otherwise two groups of sites might each settle on a lineage id of their own.
         self._until(self._unlinked)
 
     def _open_pages(self) -> None:
@@ -220,7 +220,7 @@ class SitesRun:
             page.write_at([chance.uniform(0.0, last) for _ in range(count)])
         # A primary looks for old counters when it begins.
         faults = [*self._faults, *["crash"] * (4 if days else 0)]
-        # In some runs a site gets a full round although it is hardly behind.
+        # In some runs a site gets a full listing although it is hardly behind.
         with patch.object(sync, "MOST_READ", chance.choice((MOST_READ, MOST_READ, -100))):
             Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
 
@@ -244,7 +244,7 @@ class SitesRun:
                 raise Violation(f"the sites differ in {key}")
 
     def _wait_for_rest(self) -> None:
-        """Wait until all links work, and no log grows although each link sends a round."""
+        """Wait until all links work, and no log grows although each link sends a sync."""
         self._until(self._without_primary)
         first, end = self._logged_entries(), self._clock.seconds() + REST
         while True:

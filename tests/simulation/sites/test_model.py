@@ -67,7 +67,7 @@ def test_the_model_breaks_without_a_rule(switch: Switch) -> None:
     assert ModelRun(seed, has_ttls=has_ttls).run() is None
 
 
-# -- rounds that resume, and send looked-up keys first ---------------------------------------------
+# -- syncs that resume, and send looked-up keys first ---------------------------------------------
 
 SYNC_COUNTEREXAMPLES: Final = {
     Without.BOOKMARK: (0, "a line that keeps breaking makes no progress"),

@@ -64,7 +64,7 @@ def after_each_start(patch: Patch, change: Callable[[Site], None]) -> None:
 
 
 def change_chunks(patch: Patch, change: Callable[[Exchange, Chunk], Chunk]) -> None:
-    """Change each page before it is sent."""
+    """Change each chunk before it is sent."""
     usual = Exchange._send_chunk
     patch.setattr(Exchange, "_send_chunk", lambda self, chunk: usual(self, change(self, chunk)))
 
@@ -199,7 +199,7 @@ def link_a_backup(patch: Patch) -> None:
 
 
 def torn_snapshot(patch: Patch) -> None:
-    """No site starts from snapshots alone, so one that goes back keeps its later seen."""
+    """No site starts from snapshots alone, so one that goes back keeps its later version vector."""
     latest: dict[str, VersionVector] = {}
 
     def vector(self: Site) -> VersionVector:
@@ -236,7 +236,7 @@ def no_passes(patch: Patch) -> None:
 
 
 def ahead_only_once(patch: Patch) -> None:
-    """Looked-up keys go ahead of a round, and again at its end, but not ahead of each page."""
+    """Looked-up keys go ahead of a sync, and again at its end, but not ahead of each chunk."""
 
     async def send(self: Sync, level: int, chunk: Chunk, after: Cursor) -> None:
         is_middle = self in begun and level == self._last and after.key != END

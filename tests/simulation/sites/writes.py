@@ -1,6 +1,6 @@
 """The writes of a run, and what the sites must show because of them.
 
-The judge sees only what clients see: the value of a key, and its listed losers. Each set writes a
+The judge sees only what clients see: the value of a key, and its listed siblings. Each set writes a
 value of its own, and each increment adds a power of four of its own. So a value tells which sets
 are present, which increments count, and whether one counts twice.
 """
@@ -17,7 +17,7 @@ from tests.simulation.acknowledged_writes import Violation
 class Reading(NamedTuple):
     """What a site shows of one key.
 
-    :ivar sets: the numbers of the sets that are present, as the winner or as losers.
+    :ivar sets: the numbers of the sets that are present, as the winner or as siblings.
     :ivar counted: the sum of the increments that count.
     """
 

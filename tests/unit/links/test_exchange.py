@@ -1,4 +1,4 @@
-"""Rounds between sites, and what a site does with messages that break the protocol."""
+"""Syncs between sites, and what a site does with messages that break the protocol."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rounds resume on a line that keeps breaking, and send looked-up keys ahead of values."""
+"""Syncs resume on a line that keeps breaking, and send looked-up keys ahead of values."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_sync_resumes_where_it_stopped(is_full: bool, event: str) -> None:
         elif event != "nothing":
             restart(world.sites[event])
 
-    # The keys need 44 seconds of the line. A round that loses its log begins again once.
+    # The keys need 44 seconds of the line. A sync that loses its log begins again once.
     assert breaks_until(world, lambda: len(ship.values()) > 2_000, each) <= 7
     world.rate = None
     world.run(30.0)
@@ -104,7 +104,7 @@ def test_the_lag_falls_when_a_resumed_sync_is_complete() -> None:
     world.run(300.0)
     fill(main, "a", 1_000, 1_000)
     world.run(300.0)
-    # Each round needs more than one connection, because keys keep coming.
+    # Each sync needs more than one connection, because keys keep coming.
     breaks_until(
         world, lambda: "b2-0000" in ship.values(), lambda n: fill(main, f"b{n}-", 400, 1_000)
     )
@@ -271,7 +271,7 @@ def test_a_right_ends_before_later_documents_arrive_at_a_third_site(
     if way != "healthy":
         world.cut(ship)
     if way == "under way":
-        # The round reads these keys only after they have been written again.
+        # The sync reads these keys only after they have been written again.
         fill(main, "docs/a", 300, 1_000)
         fill(main, "docs/later", 150)
         main.admin.ask("\n".join(f"remove docs/later{number:04}" for number in range(150)))

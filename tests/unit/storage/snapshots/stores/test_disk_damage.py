@@ -92,7 +92,10 @@ PART = {"name": "database-7-0123456789abcdef-00.part", "checksum": 1}
         (manifest(parts=[False, {"name": "x"}]), "missing or invalid"),
         # These would be removed with the snapshot.
         (manifest(parts=[PART | {"name": "lock"}]), "missing or invalid"),
-        (manifest(parts=[PART | {"name": PART["name"].replace("7", "8", 1)}]), "what it must be"),
+        (
+            manifest(parts=[PART | {"name": PART["name"].replace("7", "8", 1)}]),
+            "missing or invalid",
+        ),
     ],
 )
 def test_a_manifest_of_another_kind_is_refused(
