@@ -228,8 +228,8 @@ class Database:
         self.removed_from.add(partition_of(key, self.partitions))
 
     def entries(self, shard_number: int) -> list[LogEntry]:
-        """Return the entries of one shard that belong in a snapshot: no tombstones, no local
-        ones."""
+        """Return the entries of one shard that belong in a snapshot. That excludes tombstones, and
+        entries that were never logged (index 0), such as the node's own count of connections."""
         return [
             entry
             for entry in self.shards[shard_number].values()

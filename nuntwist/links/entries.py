@@ -21,7 +21,8 @@ HexId: TypeAlias = Annotated[str, Meta(min_length=16, max_length=16)]
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=_HIGHEST)]
 Total: TypeAlias = Annotated[int, Meta(ge=_LOWEST, le=_HIGHEST)]
 Cut: TypeAlias = tuple[HexId, Count, Count, Total]
-"""A counter total that a set or a removal has cancelled: its replica id, run, index and amount."""
+"""Records that a ``set`` or ``remove`` has cancelled the increments of one replica: the replica id,
+the log indexes of its first and its last cancelled increment, and their sum."""
 Dot: TypeAlias = tuple[HexId, Count]
 """Identifies a write: its replica id and its log index."""
 

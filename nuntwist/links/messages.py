@@ -34,7 +34,8 @@ VERSION: Final = 2
 MOST_ROWS: Final = 1_000
 """The maximum number of keys in a received chunk."""
 MOST_PASSES: Final = 4
-"""The maximum number of passes in a sync."""
+"""The maximum number of groups in which a sync sends the keys. Keys that the rules look up go in
+earlier groups than all others (:mod:`nuntwist.links.passes`)."""
 MOST_ENTRIES: Final = 100_000
 """The maximum number of entries and version vector elements in a chunk, counted together."""
 LONGEST_CHUNK: Final = 32 << 20

@@ -35,7 +35,7 @@ class Batches:
     """Adds answers and events to the current batch, and commits it.
 
     :param operations: the node's operations, by name.
-    :ivar stalls: answers with errors the calls whose commit takes too long.
+    :ivar stalls: fails the calls whose commit takes too long.
     :ivar concerns: handles sessions whose write concern differs from the node's default.
     :ivar error_listeners: are called with each session that is answered with an error, its call,
         and that error.

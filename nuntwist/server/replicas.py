@@ -14,8 +14,8 @@ from twisted.logger import Logger
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.cluster.bully.election.kinds import find_election
 from nuntwist.cluster.bully.member import Member
-from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.install import Installer
+from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.cluster.peers.connection_manager import ConnectionManager, peer_endpoint

@@ -23,7 +23,8 @@ class Guard:
     """Monitors, for one session, one key that a rule condition has looked up.
 
     :param wanted: the key, or a pattern if the condition asks for any key with a prefix.
-    :param found: whether it existed when the watches were allowed.
+    :param found: whether the key existed when the rules allowed the subscriptions that depend on
+        it.
     :param on_change: is called when the key may have been created or removed.
     :ivar watches: how many subscriptions depend on it.
     """

@@ -98,7 +98,7 @@ class MemoryTransport(StringTransport):
         self.producer = None
 
     def pauseProducing(self) -> None:
-        """Stop delivering input. More than one call is no error."""
+        """Stop delivering input. Repeated calls are harmless."""
         self.producerState = "paused"
 
     def resumeProducing(self) -> None:

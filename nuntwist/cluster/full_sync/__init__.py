@@ -17,5 +17,5 @@ Clients read the old state until the new one is installed. The primary keeps its
 index until the secondary follows again. If the connection is lost, the full sync begins again.
 
 Reading order: ``sender`` (the primary), ``receiver`` (the secondary), ``install``, which uses
-``state_file`` (on disk, safe against a crash at any point) and ``exchange`` (in memory).
+``state_file`` (on disk, safe against a crash at any point) and ``state_swap`` (in memory).
 """

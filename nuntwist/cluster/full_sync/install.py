@@ -3,7 +3,7 @@
 1. Its file is flushed (:mod:`nuntwist.cluster.full_sync.state_file`).
 2. The last entries of the old log that other nodes may not have are copied to a file.
 3. In one reactor turn the file is renamed, the log starts again after it, and the state in memory
-   is exchanged (:mod:`nuntwist.cluster.full_sync.exchange`).
+   is swapped (:mod:`nuntwist.cluster.full_sync.state_swap`).
 4. The old snapshots are removed, and new ones are written. Then the received file is removed.
 
 The node may vote in elections meanwhile, because both the old and the new state contain all
@@ -22,9 +22,9 @@ from twisted.logger import Logger
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.base.metrics import Counters
-from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import NAME, StagedState
+from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StorageUnavailable
@@ -37,13 +37,13 @@ _logger = Logger()
 class Installer:
     """Installs received states.
 
-    :param exchange: exchanges the state in memory.
+    :param exchange: replaces the state in memory.
     :param files: the data directory.
     """
 
     def __init__(
         self,
-        exchange: StateSwap,
+        swap: StateSwap,
         journal: Journal,
         commit: Callable[[], None],
         limits: Limits,
@@ -52,7 +52,7 @@ class Installer:
         files: Files,
         in_thread: InThread,
     ) -> None:
-        self._exchange = exchange
+        self._swap = swap
         self._journal, self._commit = journal, commit
         self._limits, self._counters = limits, counters
         self._snapshots = snapshots
@@ -74,7 +74,7 @@ class Installer:
 
         :param common: the last index at which the log here equals the primary's; None if it is
             not known.
-        :param on_installed: called in the turn in which the states are exchanged; not at all if
+        :param on_installed: called in the turn in which the states are swapped; not at all if
             the state was discarded before.
         :return: fires with None; fails with StorageUnavailable or OSError if nothing has changed.
         """
@@ -89,7 +89,7 @@ class Installer:
             return
         position, counters = staged.begin.position, self._counters
         self._journal.oplog.replace(position, staged.put_in_place)
-        told = self._exchange.run(staged)
+        told = self._swap.run(staged)
         counters.full_syncs += 1
         counters.full_sync_changed_watches += told
         if lost and common is not None:

@@ -116,7 +116,8 @@ class Takeover:
 
     @property
     def looks_for_others(self) -> bool:
-        """Whether this node cannot reach the primary, which has lost more than half of the set."""
+        """Whether this node should contact the other nodes in order to take over: it cannot reach
+        the primary, and the primary reports that it reaches less than half of the other nodes."""
         return self._is_cut_off_below((self.full_reach - 1) / 2)
 
     def is_primary_in_minority(self, own_reach: int) -> bool:

@@ -98,7 +98,8 @@ class FieldOrder(Order):
         self._depth = depth
         # The build has read all keys before this one, so writes to those must update the order.
         self._built_to = b""
-        # The items of long values are cached by key, so that a removal need not parse the value.
+        # For long values, the encoded sort key is cached, so that a removal need not parse the JSON
+        # again.
         self._of_long: dict[bytes, bytes] = {}
         self.size = 0
         self.windows: dict[bytes, dict[ItemFollower, None]] = {}

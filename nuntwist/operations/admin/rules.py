@@ -84,7 +84,8 @@ class RuleOperations:
 
     @operation(Needs.ADMIN | Needs.DATABASE)
     def check_access(self, session: Session, question: Question) -> Verdict:
-        """Report whether the rules would allow a visitor an action now, ignoring rate limits."""
+        """Report whether a visitor could perform an action now under the rules. Rate limits are
+        ignored."""
         database, (user, roles, action, key, value) = selected(session), question
         rules = _required(database)
         if roles and user is None:

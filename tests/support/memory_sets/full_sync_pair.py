@@ -17,7 +17,6 @@ from nuntwist.cluster.bully.replication.messages import (
 )
 from nuntwist.cluster.bully.replication.receiver import LogReceiver
 from nuntwist.cluster.bully.replication.sender import LogSender
-from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
     SyncBegin,
@@ -28,6 +27,7 @@ from nuntwist.cluster.full_sync.messages import (
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import FLOW_LIMIT, SyncSender
 from nuntwist.cluster.full_sync.state_file import NAME
+from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.peers.frames import FrameReader, Message, encode
 from nuntwist.interfaces import IOplog

@@ -60,7 +60,7 @@ function create({ db, refresh }) {
   const list = input({ required: true, value: "rl *", class: "mono" });
   const token = newToken();
   const submit = async () => {
-    // If the permissions were refused, the user already exists, so a retry only sets them.
+    // If an earlier submit created the user but its permissions were refused, only set those.
     if (!name.disabled) {
       // Check first, because `create-user` would replace the token of an existing user.
       const { version } = await db.request("get", { key: USER_PREFIX + name.value });

@@ -1,4 +1,4 @@
-"""Exchanges the state in memory for a received one, in one reactor turn.
+"""Replaces the state in memory with a received one, in one reactor turn.
 
 A database that exists in both states remains the same object, so sessions that have selected it
 stay connected, and watchers of single keys get events for the changed keys. Classic sessions that
@@ -28,7 +28,7 @@ from nuntwist.watches.order_cache import OrderCache
 
 @dataclass(eq=False)
 class StateSwap:
-    """Exchanges the state of one node.
+    """Swaps the state of one node with a received one.
 
     :param _access: ends the sessions and subscriptions that the new state no longer allows.
     """
@@ -43,7 +43,7 @@ class StateSwap:
     _orders: OrderCache
 
     def run(self, staged: StateLoader) -> int:
-        """Exchange the states, and send an event to the watchers of each key whose new value
+        """Swap in the new state, and send an event to the watchers of each key whose new value
         differs from the last value that they received.
 
         :return: the number of such keys.
@@ -66,7 +66,7 @@ class StateSwap:
         return self._batches.replace_state(replace)
 
     def _replace(self, staged: StateLoader) -> list[tuple[Database, Database]]:
-        """Exchange the states.
+        """Swap in the new state.
 
         :return: each database that exists in both states, paired with its old content.
         """

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, LogEntry
-from nuntwist.cluster.full_sync.exchange import differ, is_same
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import StateLoader
+from nuntwist.cluster.full_sync.state_swap import differ, is_same
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.storage.backups.backup import Backup
