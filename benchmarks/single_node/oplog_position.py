@@ -63,5 +63,5 @@ def _first_from(log: FileOplog, after: int) -> float:
     ops = next(log.read(after))
     taken = (time.perf_counter() - began) * 1000
     if ops[0][INDEX] != after + 1:
-        raise ValueError(f"asked for operation {after + 1}, got {ops[0][INDEX]}")
+        raise ValueError(f"asked for entry {after + 1}, got {ops[0][INDEX]}")
     return taken

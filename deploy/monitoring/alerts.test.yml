@@ -181,7 +181,7 @@ tests:
           - exp_labels: {job: nuntwist, instance: a, severity: warning, database: shop, link: ship}
             exp_annotations:
               summary: "The clocks of a and of the site ship differ."
-              description: "The faster clock wins conflicts and ends lifetimes early. Set both by NTP."
+              description: "The faster clock wins conflicts and expires keys early. Set both by NTP."
 
   - interval: 1m
     input_series:

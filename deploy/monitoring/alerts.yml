@@ -99,7 +99,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clocks of {{ $labels.instance }} and of the site {{ $labels.link }} differ."
-          description: "The faster clock wins conflicts and ends lifetimes early. Set both by NTP."
+          description: "The faster clock wins conflicts and expires keys early. Set both by NTP."
 
       - alert: NuntwistLinkBehind
         expr: nuntwist_link_lag_seconds{worker=~"0|"} > 300

@@ -142,7 +142,7 @@ def stat(as_json: bool) -> int:
         }
         say(json.dumps(total, ensure_ascii=False))
     else:
-        say(f"{counted(len(reports), 'segment')}, {size} bytes, {count} operations")
+        say(f"{counted(len(reports), 'segment')}, {size} bytes, {count} entries")
     if base is None and all(report.damage is None for report in reports):
         return 0
     return complain(f"The log is damaged: {ASK_REPAIR}")
@@ -177,7 +177,7 @@ def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str
                 else:
                     complain(f"{one.name} ends with an {_incomplete(one)}.")
         except CorruptData as damage:
-            return complain(f"{damage}; the operations before it were printed.")
+            return complain(f"{damage}; the entries before it were printed.")
     return 0
 
 
@@ -329,20 +329,20 @@ def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
     if todo.begin_after is None and any(cut.damage is None for cut in todo.cuts):
         yield "All databases will be read from the log at the next start."
     if todo.lost is None:
-        yield "No operation is lost."
+        yield "No log entry is lost."
         return
     first, last = todo.lost
     if todo.begin_after is not None:
         yield (
-            f"The node keeps what its snapshots hold. Writes after operation {first - 1} are lost,"
+            f"The node keeps what its snapshots hold. Writes after entry {first - 1} are lost,"
             " unless a later snapshot of a single database has them."
         )
     else:
         lost = f"from {first} on" if last is None else f"{first} to {last}"
-        yield f"Operations {lost} are lost; the log ends at operation {todo.last}."
+        yield f"Entries {lost} are lost; the log ends at entry {todo.last}."
     if alone and todo.first != 1:
         yield (
-            f"The log begins with operation {todo.first}, and there are no snapshots beside it:"
+            f"The log begins with entry {todo.first}, and there are no snapshots beside it:"
             " where there are none in S3 either, restore the whole data directory from a backup."
         )
     if in_set:
@@ -364,10 +364,10 @@ def _in_words(report: SegmentReport) -> str:
     parts = [f"{report.file_size} bytes"]
     if report.epochs:
         times = f"{_time(report.stamps[0])} to {_time(report.stamps[1])}"
-        parts.insert(0, f"operations {report.first} to {report.last}")
+        parts.insert(0, f"entries {report.first} to {report.last}")
         parts += [times, f"epoch {_epoch(report.epochs[-1][0])}"]
     else:
-        parts.insert(0, "no operations")
+        parts.insert(0, "no entries")
     if report.torn:
         parts.append(_incomplete(report))
     if report.damage is not None:

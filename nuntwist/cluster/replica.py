@@ -295,7 +295,7 @@ class Replica:
         self._members = [entry for entry in self._members if entry[INDEX] <= index]
         counters = self.counters
         counters.tails_cut += 1
-        counters.operations_cut += count
+        counters.entries_cut += count
         self._logger.warn(
             "{count} entries after {index} were removed from the log, because the primary does"
             " not have them; nun-db oplog dump {file}, in the data directory, shows them, and"

@@ -43,7 +43,7 @@ class MonotonicClock:
     :param reactor: runs the timers in its thread; it is not changed.
     """
 
-    _log = Logger()
+    _logger = Logger()
     seconds = staticmethod(monotonic)
     wall = staticmethod(wall_time)
 
@@ -122,7 +122,7 @@ class MonotonicClock:
                     call.func(*call.args, **call.kw)
                 except BaseException:
                     # As in the reactor, the other timers go on whatever one of them raises.
-                    self._log.failure("a timer has failed")
+                    self._logger.failure("a timer has failed")
         self._set_alarm(heap[0][0] if heap else math.inf)
 
     def _watch(self) -> None:

@@ -51,9 +51,9 @@ EVENTS: Final = {
         "connections closed as unread answers had over {input_total:,} bytes in total"
     ),
     "late_handshakes": "connections closed as their handshake took over {handshake:g} s",
-    "late_commands": "connections closed as a command had not ended after {command:g} s",
+    "late_commands": "connections closed as a command was incomplete after {command:g} s",
     "idle_closed": "WebSocket connections closed as they did not answer a ping in time",
-    "cut_off": f"closed connections aborted as the client took nothing for {CLOSING_SECONDS:g} s",
+    "cut_off": f"closed connections aborted as the client read nothing for {CLOSING_SECONDS:g} s",
     "proxies_refused": "connections refused on a port for proxies (haproxy:)",
     "pages_refused": "web pages refused because of their origin (NUN_ALLOWED_ORIGINS)",
     "nodes_refused": "connections of nodes refused because of their certificate (NUN_PEER_CA)",
@@ -70,12 +70,12 @@ class LogThrottle:
 
     There is no timer: suppressed events are reported only with the next event that is logged.
 
-    :param log: called with the number of events, the address of the last one, and the reason.
+    :param report: called with the number of events, the address of the last one, and the reason.
     """
 
-    def __init__(self, clock: IClock, log: Callable[[int, str, str], object]) -> None:
+    def __init__(self, clock: IClock, report: Callable[[int, str, str], object]) -> None:
         self._seconds = clock.seconds
-        self._write = log
+        self._write = report
         self._next: dict[str, float] = {}
         self._events: dict[str, int] = {}
 

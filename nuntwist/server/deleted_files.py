@@ -106,7 +106,7 @@ class DeletedFiles:
         # Every client that writes sees this reason, so it must not reveal a path.
         self.oplog.refuse("files of this node were deleted or replaced; see its log")
         self._logger.critical(
-            "{why}, so writes are refused; reads and watches go on. Only this process still has all"
-            " of its data: save it with `nun-db backup FILE` before you stop the node",
+            "{why}, so writes are refused; reads and watches continue. Only this process still has"
+            " all of its data: save it with `nun-db backup FILE` before you stop the node",
             why=why,
         )

@@ -246,7 +246,7 @@ def make_observer(config: NodeConfig, put: Put) -> ILogObserver:
     """Make the observer that writes events as the configuration says.
 
     Text that other code prints on standard error (twistd logs it as events of ``stderr``) passes at
-    every level, because it may say why the process ends.
+    every level, because it may say why the process exits.
     """
     render = renderer(config)
 

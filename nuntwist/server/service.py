@@ -238,9 +238,8 @@ class NodeService(Service):
         entries have reached the disk.
         """
         self._logger.critical(
-            "the log could not be written, so this process ends; no client was told that a write"
-            " succeeded which the log does not have. Check the disk, then start the node again:"
-            " {reason}",
+            "the log could not be written, so this process exits; every acknowledged write is in"
+            " the log. Check the disk, then start the node again: {reason}",
             reason=reason,
         )
         exit_with_failure()

@@ -42,7 +42,7 @@ LAST_KEYS: Final = 2_500
 LAST_BYTES: Final = 4 << 20
 """If keys change faster than chunks are sent, a backlog of up to this many keys and bytes is sent
 in one step."""
-WINDOW_BYTES: Final = 1 << 20
+MOST_UNSENT_QUERY_BYTES: Final = 1 << 20
 """Collecting the changes of live queries pauses while more than this many bytes of them are
 unsent."""
 MOST_KEYS: Final = 25_000
@@ -241,7 +241,7 @@ class CatchUp:
         scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
         now, size = scheduler.seconds(), sum(map(len, one.windows))
         deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, LONGEST_STEP)
-        has_room, is_setback = size <= WINDOW_BYTES, False
+        has_room, is_setback = size <= MOST_UNSENT_QUERY_BYTES, False
         for name, topic in session.windows.items():
             known = one.collected.get(name, one.since)
             is_stale = topic.match()
@@ -262,7 +262,7 @@ class CatchUp:
                 size += len(text)
                 one.size += len(text)
                 self._subscriptions.charge(session, len(text))
-            is_full = len(one.keys) > LAST_KEYS or size > WINDOW_BYTES
+            is_full = len(one.keys) > LAST_KEYS or size > MOST_UNSENT_QUERY_BYTES
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
 

@@ -94,7 +94,7 @@ class Installer:
         counters.full_sync_changed_watches += told
         if lost and common is not None:
             counters.tails_cut += 1
-            counters.operations_cut += lost
+            counters.entries_cut += lost
         _logger.info(
             "full sync installed, up to log entry {index}; {told} watched keys had another value"
             " before",

@@ -2,7 +2,7 @@
 
 ======== ===================================================================================
 /healthz 200 while the process answers; on a worker, also its main process
-/readyz  200 while this node can take writes, else 503 with the reason in one line
+/readyz  200 while this node accepts writes, else 503 with the reason in one line
 /metrics metrics in the text format of Prometheus
 ======== ===================================================================================
 
@@ -140,7 +140,7 @@ class Monitoring(Resource):
         yield _labelled(
             CounterMetricFamily,
             "commands",
-            "Commands of the clients of this node. A write that it forwards is counted here only.",
+            "Commands from this node's clients. A forwarded write is not counted on the primary.",
             "command",
             dict(sorted(commands.items())),
         )
@@ -177,8 +177,8 @@ class Monitoring(Resource):
         others = {in_short(one.address): one for one in view.replicas if not one.is_self}
         lags = {name: one.lag for name, one in others.items() if one.lag is not None}
         connected = {name: float(one.connected) for name, one in others.items()}
-        lacks = "On the primary: operations that a replica does not have yet."
-        reached = "1 where this node is connected to a replica."
+        lacks = "On the primary: log entries that a replica does not have yet."
+        reached = "1 while this node is connected to a replica."
         yield _labelled(GaugeMetricFamily, "replica_lag_operations", lacks, "replica", lags)
         yield _labelled(GaugeMetricFamily, "replica_connected", reached, "replica", connected)
         yield from _of_links(self.links())
@@ -204,30 +204,30 @@ class Monitoring(Resource):
 
         failing = oplog.refusal is not None
         pending = max(0, view.last - journal.durable)
-        yield "log_size_bytes", "Size of the log on the disk.", oplog.size
-        yield "log_operations", "Operations that the log holds.", oplog.count
-        yield "log_last_index", "Index of the last operation in the log.", view.last
+        yield "log_size_bytes", "Size of the operation log on disk.", oplog.size
+        yield "log_operations", "Entries in the operation log.", oplog.count
+        yield "log_last_index", "Index of the last entry in the log.", view.last
         yield "log_committed_index", "Index up to which a majority has the log.", view.committed
-        yield "log_pending_operations", "Operations not as durable as NUN_DURABILITY asks.", pending
+        yield "log_pending_operations", "Entries not as durable as NUN_DURABILITY asks.", pending
         yield "log_failing", "1 while the disk is full or broken, so that writes fail.", failing
 
         # The counter is zero after a restart, so also consider the snapshot that was loaded.
         last = max(counters.snapshot_at, stamp_milliseconds(catalogue.admin.saved_stamp) / 1e3)
         if last:
             name = "snapshot_last_success_timestamp_seconds"
-            yield name, "When snapshots succeeded last, in seconds since 1970.", last
+            yield name, "When the last round of snapshots succeeded, in seconds since 1970.", last
         took = counters.snapshot_seconds
         yield "snapshot_duration_seconds", "How long the last round of snapshots took.", took
 
         takes_writes = self.replica_set().obstacle() is None
-        yield "takes_writes", "1 while this node can take writes.", takes_writes
-        yield "is_primary", "1 where this node is the primary.", _role(view) == "Primary"
-        yield "is_reader", "1 where this node never votes or leads.", _role(view) == "Reader"
-        yield "has_primary", "1 where this node knows a primary.", view.primary is not None
+        yield "takes_writes", "1 while this node accepts writes.", takes_writes
+        yield "is_primary", "1 while this node is the primary.", _role(view) == "Primary"
+        yield "is_reader", "1 while this node is a reader, without a vote.", _role(view) == "Reader"
+        yield "has_primary", "1 while this node knows a primary.", view.primary is not None
         yield "epoch", "Number of the epoch; each new primary begins one.", view.epoch
         behind = self.replica_set().behind()
         if behind is not None:
-            text = "On a secondary: committed operations that it does not have yet."
+            text = "On a secondary: committed log entries that it does not have yet."
             yield "replication_lag_operations", text, behind
 
 
@@ -239,8 +239,8 @@ class _Merged(dict[str, Metric]):
 def worker_metrics(is_up: bool, restarts: int) -> list[Metric]:
     """Return the metrics that the main process keeps about a worker, even one that is down."""
     return [
-        GaugeMetricFamily("nuntwist_worker_up", "1 while a worker takes clients.", is_up),
-        CounterMetricFamily("nuntwist_worker_restarts", "Times that a worker has ended.", restarts),
+        GaugeMetricFamily("nuntwist_worker_up", "1 while a worker accepts clients.", is_up),
+        CounterMetricFamily("nuntwist_worker_restarts", "Exits of a worker process.", restarts),
     ]
 
 
@@ -272,12 +272,16 @@ def _refusals(counts: Mapping[tuple[str, str, str, str], int]) -> Metric:
 
 def _of_links(reports: Sequence[LinksReport]) -> Iterator[Metric]:
     conflicts = {one.database: one.conflicts for one in reports}
-    text = "Keys that linked sites have written at the same time, until somebody decides."
+    text = "Keys with unresolved concurrent writes from linked sites."
     yield _labelled(GaugeMetricFamily, "link_conflicts", text, "database", conflicts)
     for name, field, text in (
-        ("connected", "connected", "1 where a link is connected."),
+        ("connected", "connected", "1 while a link is connected."),
         ("lag_seconds", "lag", "age of the oldest change that the other site has not confirmed."),
-        ("last_contact_timestamp_seconds", "last_contact", "when the other site was last heard."),
+        (
+            "last_contact_timestamp_seconds",
+            "last_contact",
+            "when the other site last sent data.",
+        ),
         ("clock_skew_seconds", "clock_skew", "how far the clock of the other site is ahead."),
     ):
         labels = ["database", "link"]

@@ -10,7 +10,7 @@ import threading
 
 
 def _end_with_main_process() -> None:
-    """Exit at EOF on standard input, which comes when the main process ends for any reason."""
+    """Exit at EOF on standard input, which comes when the main process exits for any reason."""
     os.read(0, 1)
     os._exit(1)
 

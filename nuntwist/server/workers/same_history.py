@@ -107,7 +107,7 @@ class SameHistory:
                 main = await self._ask_main(before.committed)
                 break
             except CommandError:
-                # The main process is paused. If it is gone instead, this worker ends with it.
+                # The main process is paused. If it is gone instead, this worker exits with it.
                 await deferLater(self._clock, SERVING_SECONDS)
         now = summarize(self._node, main.committed)
         pairs = (
@@ -143,5 +143,5 @@ class SameHistory:
             self._leave()
 
     def _leave(self) -> None:
-        _logger.error("this worker no longer has the same history as its main process, so it ends")
+        _logger.error("this worker no longer has the same history as its main process, so it exits")
         self._end()

@@ -34,7 +34,7 @@ DIRECTORY: Final = "workers"
 CHANNEL: Final = 3
 """The descriptor of the socket pair in a worker. The listening sockets follow it."""
 FIRST_DELAY: Final = 0.25
-"""Seconds until a worker that has ended is started again. The delay doubles with each failure."""
+"""Seconds until a worker that has exited is started again. The delay doubles with each failure."""
 LONGEST_DELAY: Final = 30.0
 """The maximum restart delay. The delay is reset after a worker has run for this long."""
 STOP_SECONDS: Final = 10.0
@@ -91,13 +91,13 @@ def remove_worker_data(dbs_dir: str) -> None:
 
 
 class WorkerProcess(ProcessProtocol):
-    """The process of one worker, which is started again whenever it ends.
+    """The process of one worker, which is started again whenever it exits.
 
     :param number: the number of the worker, from 1.
     :param sockets: the descriptors of the listening sockets.
     :param handlers: the functions that the worker may call, by name.
     :ivar channel: the channel to the most recently started process.
-    :ivar restarts: how often the process has ended, or could not be started.
+    :ivar restarts: how often the process has exited, or could not be started.
     """
 
     transport: Any
@@ -163,7 +163,7 @@ class WorkerProcess(ProcessProtocol):
         return WorkerView(self._plan.address, down, None if down else self._obstacle)
 
     def _check(self) -> None:
-        # A check fails only when the process ends, which ``processEnded`` handles.
+        # A check fails only when the process exits, which ``processEnded`` handles.
         self.channel.call("check").addCallbacks(self._checked, lambda _: None)
 
     def _checked(self, obstacle: str | None) -> None:
@@ -212,8 +212,8 @@ class WorkerProcess(ProcessProtocol):
             self._stopped.callback(None)
             return
         end: Any = reason.value
-        how = f"by signal {end.signal}" if end.signal else f"with status {end.exitCode}"
-        self._start_later(f"has ended {how}")
+        how = f"on signal {end.signal}" if end.signal else f"with status {end.exitCode}"
+        self._start_later(f"has exited {how}")
 
     def _start_later(self, what: str) -> None:
         self.restarts += 1
@@ -229,7 +229,7 @@ class WorkerProcess(ProcessProtocol):
         self._timer = self._clock.callLater(self._delay, self.start)
 
     def stop(self) -> Deferred[None]:
-        """Stop the worker gracefully; fires with None when its process has ended."""
+        """Stop the worker gracefully; fires with None when its process has exited."""
         self._cancel_timer()
         self._watchdog.stop()
         self._stopped = Deferred()
@@ -288,7 +288,7 @@ class Workers:
             process.start()
 
     def stop(self) -> Deferred[None]:
-        """Stop the workers; fires with None when all have ended, and their data is removed."""
+        """Stop the workers; fires with None when all have exited, and their data is removed."""
         stopped: Deferred[Any] = DeferredList([process.stop() for process in self._processes])
         return stopped.addCallback(lambda _: remove_worker_data(self._dbs_dir))
 

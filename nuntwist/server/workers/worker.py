@@ -75,7 +75,7 @@ class WorkerService(NodeService):
         Deferred.fromCoroutine(history.run()).addErrback(self._comparison_failed)
 
     def _comparison_failed(self, failure: Failure) -> None:
-        self._logger.failure("this worker cannot compare its log, so it ends", failure=failure)
+        self._logger.failure("this worker cannot compare its log, so it exits", failure=failure)
         exit_with_failure()
 
     def _expelled(self, sentence: str) -> Deferred[None]:
@@ -86,7 +86,7 @@ class WorkerService(NodeService):
         """Answer a check of the main process with the reason why writes fail here, if any."""
         if self._replicas.has_left:
             # The main process keeps the data, and a new worker starts from an empty directory.
-            self._logger.error("this worker has left its set, so it ends")
+            self._logger.error("this worker has left its set, so it exits")
             exit_with_failure()
         if self._channel.is_silent and self.running:
             self._logger.warn("the main process answers again")

@@ -183,7 +183,7 @@ class FileOplog(LogContents):
     def begin_after(self, position: Position) -> None:
         """Make an empty log continue after a position, such as that of a snapshot."""
         if self.count:
-            raise ValueError("the log holds log entries")
+            raise ValueError("the log is not empty")
         try:
             self._replace_all(position)
         except OSError as error:

@@ -69,7 +69,7 @@ def test_a_node_alone_with_a_worker_acts_as_one_node(start: Start, tmp_path: Pat
         assert close_code(page.rest()[-1][1]) == 1001
     assert state_of(worker) == psutil.STATUS_ZOMBIE
     assert not (node.data / "workers").exists()
-    no_trace_of_trouble(node.log, ["worker 1 has ended with status 0"])
+    no_trace_of_trouble(node.log, ["worker 1 has exited with status 0"])
 
     del node.variables["NUN_WORKERS"]
     with node.start().select("d") as direct:
@@ -80,7 +80,7 @@ def test_a_killed_worker_returns_and_none_outlives_a_killed_node(start: Start) -
     node = start("--workers", "2")
     os.kill(worker_of(node), signal.SIGKILL)
     worker = worker_of(node, 2)
-    assert "worker 1 has ended by signal 9" in node.log
+    assert "worker 1 has exited on signal 9" in node.log
     os.kill(node.pid, signal.SIGKILL)
     wait_until(lambda: state_of(worker) == psutil.STATUS_ZOMBIE, "the end of the worker")
 

@@ -1,7 +1,7 @@
 """A model of the rules of linked databases.
 
-A write has the id (replica id, log index). A site keeps the *entries* of each key, and for each
-replica id the highest index that it has *seen*. An entry that was seen and is not held was
+A write is identified by its *dot*: (replica id, log index). A site keeps the *entries* of each key,
+and a *version vector*. An entry that the vector covers, but that the site does not hold, was
 replaced. Each :class:`Switch` removes one rule, so that a test can show that the rule is needed.
 
 Arbiters, rights, local keys and storage are not modelled. Neither are counted fields, which
@@ -20,7 +20,7 @@ BASE: Final = 400
 """A set writes its number above this bit, and the increments stay below it."""
 
 VersionVector: TypeAlias = Mapping[int, int]
-"""For each replica id, the highest index that was seen."""
+"""For each replica id, the highest index that a site has made or merged."""
 Id: TypeAlias = tuple[int, int]
 """A replica id and an index. A run of increments is named by the id of its first one."""
 
@@ -33,15 +33,15 @@ class Switch(Enum):
     EPOCH_POSITION = auto()
     """A position names the epoch, which a restored directory repeats, and not the replica id."""
     NO_VECTOR = auto()
-    """A merge takes entries that were seen before."""
+    """A merge takes entries that the version vector already covers."""
     DROP_SIBLINGS = auto()
     """A merge keeps only the winner."""
     POSITION_FIRST = auto()
     """The position is logged at the start of a sync."""
     VECTOR_AT_END = auto()
-    """The receiver takes what the source has seen at the end of a sync."""
+    """The receiver takes the version vector that the source has at the end of a sync."""
     NO_CONTEXTS = auto()
-    """A merged key keeps no note of what its source had seen."""
+    """A merged key does not store the version vector of its source."""
     NO_SWEEP = auto()
     """A full listing leaves the keys alone that the source has not listed."""
     NO_ANSWER = auto()
@@ -61,24 +61,24 @@ class Switch(Enum):
     LINK_A_BACKUP = auto()
     """A backup, which has no ids, stays linked."""
     TORN_SNAPSHOT = auto()
-    """A snapshot whose *seen* is newer than its keys stays linked."""
+    """A snapshot whose version vector is newer than its keys stays linked."""
     EXPIRE_ALL = auto()
     """An expiry removes the whole key."""
     NO_RENEWAL = auto()
-    """The deadline of an increment applies only to its own share."""
+    """The deadline of an increment applies only to its own PN-counter total."""
     EXPIRY_DROPS_CUTS = auto()
     """An expiry forgets what the expired values had cancelled."""
 
 
 class Entry(NamedTuple):
-    """A value, the removal of a counter, or the share of one replica id in a counter.
+    """A value, the removal of a counter, or the PN-counter total of one replica id.
 
-    :ivar value: None for a removal or a share.
-    :ivar cuts: for a value or a removal, the run, index and total of each share that it saw.
-    :ivar run: for a share, the id of its first increment.
-    :ivar total: for a share, the sum of the increments of its run.
+    :ivar value: None for a removal or a total.
+    :ivar cuts: for a value or a removal, the run, index and sum of each total that it cancels.
+    :ivar run: for a total, the id of its first increment.
+    :ivar total: for a total, the sum of the increments of its run.
     :ivar expires: the deadline of the write; 0 for none.
-    :ivar renews: for a share, the entries to which it has given its deadline.
+    :ivar renews: for a total, the entries to which it has given its deadline.
     """
 
     replica_id: int
@@ -98,18 +98,18 @@ Entries: TypeAlias = frozenset[Entry]
 class Held(NamedTuple):
     """What a site holds of one key.
 
-    :ivar note: what was seen of this key beyond the *seen* of the site.
+    :ivar context: the part of this key's version vector that exceeds the vector of the site.
     """
 
     entries: Entries
-    note: VersionVector
+    context: VersionVector
 
 
 EMPTY: Final = Held(frozenset(), {})
 
 
 class Position(NamedTuple):
-    """How far a site has received the log of another, and what that one had seen then."""
+    """How far a site has received the log of another, and that one's version vector then."""
 
     name: int
     end: int
@@ -148,7 +148,7 @@ class Surroundings:
 
 
 def join(one: VersionVector, other: VersionVector) -> VersionVector:
-    """Return all that either has seen."""
+    """Return the element-wise maximum of two version vectors."""
     return {
         **one,
         **{replica_id: n for replica_id, n in other.items() if n > one.get(replica_id, 0)},
@@ -156,7 +156,7 @@ def join(one: VersionVector, other: VersionVector) -> VersionVector:
 
 
 def covers(vector: VersionVector, entry: Entry) -> bool:
-    """Tell whether an entry was seen."""
+    """Whether a version vector includes the dot of an entry."""
     return vector.get(entry.replica_id, 0) >= entry.n
 
 
@@ -189,7 +189,7 @@ def shown(entries: Entries) -> int | None:
 
 
 def live(entries: Entries) -> list[Entry]:
-    """Return the values, with the winner first, and the shares that are not wholly cancelled."""
+    """Return the values, with the winner first, and the totals that are not wholly cancelled."""
     cuts = best_cuts(entries)
     return ranked(entries) + [e for e in entries if e.run and e.n > cuts.get(e.run, (0, 0))[0]]
 
@@ -257,14 +257,14 @@ class Site:
         return self.keys.get(key, EMPTY).entries
 
     def context(self, key: str) -> VersionVector:
-        """Return all that was seen of a key."""
-        return join(self.vector, self.keys.get(key, EMPTY).note)
+        """Return the version vector of a key."""
+        return join(self.vector, self.keys.get(key, EMPTY).context)
 
     def _hold(self, key: str, entries: Iterable[Entry], context: VersionVector) -> None:
-        note = {
+        beyond = {
             replica_id: n for replica_id, n in context.items() if n > self.vector.get(replica_id, 0)
         }
-        held = Held(frozenset(entries), {} if Switch.NO_CONTEXTS in self.off else note)
+        held = Held(frozenset(entries), {} if Switch.NO_CONTEXTS in self.off else beyond)
         if held == EMPTY:
             self.keys.pop(key, None)
         else:
@@ -291,7 +291,7 @@ class Site:
         self._put(key, entries, self.context(key))
 
     def increment(self, key: str, by: int, expires: int = 0) -> None:
-        """Add to the share of this replica id. Without a new deadline, that of the key stays."""
+        """Add to the total of this replica id. Without a new deadline, that of the key stays."""
         held = self.entries(key)
         if Switch.NO_TOTALS in self.off:
             self.write(key, (shown(held) or 0) + by)
@@ -322,13 +322,13 @@ class Site:
         """Remove the writes whose deadline has passed."""
         held = self.entries(key)
         due = set(held) if Switch.EXPIRE_ALL in self.off else self.due(key)
-        shares = [e for e in held if e.run]
+        totals = [e for e in held if e.run]
         best = {} if Switch.EXPIRY_DROPS_CUTS in self.off else best_cuts(held)
         best |= {e.run: (e.n, e.total) for e in due if e.run}
-        cuts = tuple(sorted((e.run, *best[e.run]) for e in shares if e.run and e.run in best))
+        cuts = tuple(sorted((e.run, *best[e.run]) for e in totals if e.run and e.run in best))
         removal = self._new_entry()._replace(cuts=cuts)
         values = [e for e in ranked(held) if e not in due]
-        self._put(key, values + shares + [removal] * bool(cuts), self.context(key))
+        self._put(key, values + totals + [removal] * bool(cuts), self.context(key))
 
     def forget(self, key: str) -> None:
         """Drop a removed counter. That is a write like any other."""
@@ -338,7 +338,7 @@ class Site:
     # -- syncs ------------------------------------------------------------------------------
 
     def merge(self, key: str, theirs: Entries, context: VersionVector) -> None:
-        """Take what another site holds of a key, and has seen of it."""
+        """Merge another site's entries and version vector of a key."""
         mine, known = self.entries(key), self.context(key)
         kept = {e for e in mine if e in theirs or not covers(context, e)}
         kept |= {e for e in theirs if Switch.NO_VECTOR in self.off or not covers(known, e)}
@@ -349,7 +349,7 @@ class Site:
             self._put(key, kept, join(known, context))
 
     def finish(self, source: int, vector: VersionVector, position: Position) -> None:
-        """End a sync, and drop the notes that say no more than *seen* does now."""
+        """End a sync, and drop the contexts that the site's version vector now covers."""
         self.vector = join(self.vector, vector)
         self.positions = {**self.positions, source: position}
         for key, held in list(self.keys.items()):
@@ -378,7 +378,7 @@ class Site:
         self._begin_term()
 
 
-def round_of(source: Site, target: Site) -> Iterator[None]:
+def sync_steps(source: Site, target: Site) -> Iterator[None]:
     """Run one sync, a step at a time. Between steps anything may happen, or it may be dropped."""
     off, had = source.off, target.positions.get(source.name, Position(0, 0, {}))
     is_known = 0 < had.end <= len(source.log) and source.name_of(had.end) == had.name

@@ -20,9 +20,9 @@ from tests.simulation.sites.model import (
     Surroundings,
     Switch,
     ranked,
-    round_of,
     shown,
     shown_deadline,
+    sync_steps,
 )
 from tests.simulation.sites.writes import (
     Reading,
@@ -87,7 +87,7 @@ class ModelRun:
         self._cleaning = chance.choice((0, 0, 0.3))
         self._steps_without_writes = chance.choice((0, self._steps // 4))
         self._setting = chance.choice((0.7, 0.7, 0.2))
-        self._rounds: dict[tuple[int, int], Iterator[None]] = {}
+        self._syncs: dict[tuple[int, int], Iterator[None]] = {}
         self._down: set[frozenset[int]] = set()
         self._writes: list[Write] = []
         self._increments = 0
@@ -126,7 +126,7 @@ class ModelRun:
             site.first = len(site.log)
         elif dice < 0.41:
             self._edges = edges_of(chance.choice(SHAPES), len(self._sites), chance)
-            self._rounds.clear()
+            self._syncs.clear()
         elif dice < 0.47:
             self._pass_the_horizon(site, chance.choice(self._keys))
         else:
@@ -200,12 +200,12 @@ class ModelRun:
 
     def _advance(self, source: int, target: int, steps: int) -> None:
         pair = source, target
-        if pair not in self._rounds:
-            self._rounds[pair] = round_of(self._sites[source], self._sites[target])
+        if pair not in self._syncs:
+            self._syncs[pair] = sync_steps(self._sites[source], self._sites[target])
         for _ in range(steps):
-            is_over = next(self._rounds[pair], True)
+            is_over = next(self._syncs[pair], True)
             if is_over:
-                del self._rounds[pair]
+                del self._syncs[pair]
                 return
 
     def _exchange_all(self) -> None:
@@ -215,7 +215,7 @@ class ModelRun:
 
     def _hang_up(self, ends: frozenset[int]) -> None:
         """Drop the syncs in which all of these sites take part."""
-        self._rounds = {pair: one for pair, one in self._rounds.items() if not ends <= set(pair)}
+        self._syncs = {pair: one for pair, one in self._syncs.items() if not ends <= set(pair)}
 
     def _check_step(self) -> None:
         for write in self._writes:
@@ -227,7 +227,7 @@ class ModelRun:
 
     def _heal(self) -> None:
         for _ in range(30):
-            was_busy, logged = bool(self._rounds), sum(len(site.log) for site in self._sites)
+            was_busy, logged = bool(self._syncs), sum(len(site.log) for site in self._sites)
             self._exchange_all()
             for site in self._sites:
                 self._expire(site)
@@ -239,10 +239,10 @@ class ModelRun:
         if len({site.entries(key) for site in self._sites}) > 1:
             raise Violation(f"the sites differ in {key}")
         check_outcome([one for one in self._writes if one.key == key], read(self._sites[0], key))
-        # A note that names a lost write may stay. It changes no value.
-        has_note = any(site.keys.get(key, EMPTY).note for site in self._sites)
-        if has_note and not any(write.is_lost for write in self._writes):
-            raise Violation(f"a note of {key} is left")
+        # A context that names a lost write may stay. It changes no value.
+        has_context = any(site.keys.get(key, EMPTY).context for site in self._sites)
+        if has_context and not any(write.is_lost for write in self._writes):
+            raise Violation(f"a context of {key} is left")
 
 
 def main(seeds: str = "1000", *switches: str) -> int:

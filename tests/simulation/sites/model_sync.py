@@ -38,9 +38,9 @@ class Without(Enum):
     BOOKMARK = auto()
     """An interrupted sync begins again."""
     OLD_VECTOR = auto()
-    """A resumed sync ends with what its source has seen when it resumes."""
+    """A resumed sync ends with the version vector that its source has when it resumes."""
     VECTOR_CHECK = auto()
-    """A sync resumes although its source has lost some of what it had seen."""
+    """A sync resumes although its source has lost writes that its version vector covered."""
     LOG_CHECK = auto()
     """A pass resumes although its source has another log now."""
     EACH_CHUNK = auto()
@@ -114,7 +114,7 @@ class Sync:
     def __init__(self, source: OrderedSite, target: OrderedSite) -> None:
         self._source, self._target, self._without = source, target, source.without
         self._had = target.positions.get(source.name, NOWHERE)
-        self._seen, self._cursors = source.vector, [Cursor(self._had)] * 3
+        self._vector, self._cursors = source.vector, [Cursor(self._had)] * 3
         self._has_sent = False
 
     def steps(self) -> Iterator[None]:
@@ -125,7 +125,7 @@ class Sync:
             join(source.vector, mark.vector) == source.vector or Without.VECTOR_CHECK in without
         ):
             self._cursors = list(mark.cursors)
-            self._seen = source.vector if Without.OLD_VECTOR in without else mark.vector
+            self._vector = source.vector if Without.OLD_VECTOR in without else mark.vector
         else:
             self._begin(VALUES)
             since = self._cursors[VALUES].since
@@ -135,7 +135,7 @@ class Sync:
         yield from self._run(VALUES)
         yield from self._catch_up(RIGHTS, len(source.log))
         until = self._cursors[VALUES].until
-        target.finish(source.name, self._seen, until._replace(vector=self._seen))
+        target.finish(source.name, self._vector, until._replace(vector=self._vector))
         target.mark(source.name, None)
 
     def _is_known(self, position: Position) -> bool:
@@ -148,7 +148,7 @@ class Sync:
         since = had.end if self._is_known(had) else 0
         self._cursors[level] = Cursor(Position(source.name_of(end), end, {}), since, "")
         if level == VALUES:
-            self._seen = source.vector
+            self._vector = source.vector
 
     def _catch_up(self, level: int, index: int) -> Iterator[None]:
         if level < (RIGHTS if Without.REMOVALS_FIRST in self._without else REMOVALS):
@@ -175,7 +175,7 @@ class Sync:
                 yield from self._send(level, key)
             self._cursors[level] = Cursor(until, cursor.since, key + "+" * (key != DONE))
             if key != DONE:
-                self._target.mark(source.name, Bookmark(self._seen, tuple(self._cursors)))
+                self._target.mark(source.name, Bookmark(self._vector, tuple(self._cursors)))
                 yield
 
     def _takes(self, level: int, key: str) -> bool:
@@ -210,11 +210,11 @@ class OrderedRun(ModelRun):
         self._keys, self._counting = KEYS, self._counting / 2
 
     def _advance(self, source: int, target: int, steps: int) -> None:
-        if (source, target) not in self._rounds:
+        if (source, target) not in self._syncs:
             ends = self._ordered[source], self._ordered[target]
-            self._rounds[source, target] = Sync(*ends).steps()
+            self._syncs[source, target] = Sync(*ends).steps()
         for _ in range(steps):
-            if (source, target) in self._rounds:
+            if (source, target) in self._syncs:
                 super()._advance(source, target, 1)
                 self._check_order(self._ordered[target])
 
@@ -245,11 +245,11 @@ class OrderedRun(ModelRun):
 
     def _heal(self) -> None:
         for _ in range(300):
-            self._rounds.clear()
+            self._syncs.clear()
             for one, other in self._edges:
                 self._advance(one, other, 1)
                 self._advance(other, one, 1)
-            if not self._rounds:
+            if not self._syncs:
                 super()._heal()
                 return
         raise Violation("a line that keeps breaking makes no progress")

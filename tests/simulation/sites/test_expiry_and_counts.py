@@ -13,8 +13,7 @@ from typing import Any, Final
 import pytest
 
 from nuntwist.base.log_entry import SET
-from nuntwist.links import counts
-from nuntwist.links import entries as rules
+from nuntwist.links import counts, entries
 from nuntwist.links.site import Site
 from tests.simulation.run import prepare_campaign
 from tests.simulation.sites.run import sites_in_campaign
@@ -25,7 +24,7 @@ Patch = pytest.MonkeyPatch
 
 
 def expire_all(patch: Patch) -> None:
-    patch.setattr(rules, "after_expiry", lambda held, removal, now: [])
+    patch.setattr(entries, "after_expiry", lambda held, removal, now: [])
 
 
 def siblings_never_expire(patch: Patch) -> None:

@@ -91,7 +91,7 @@ def test_the_model_of_syncs_breaks_without_a_rule(rule: Without) -> None:
 
 
 @pytest.mark.parametrize("is_checked", [True, False])
-def test_a_sync_does_not_resume_in_another_log_with_the_same_seen(is_checked: bool) -> None:
+def test_a_sync_does_not_resume_in_another_log_with_the_same_vector(is_checked: bool) -> None:
     """Random histories hardly ever let a site regain all that it had lost, at other indexes."""
     around = Surroundings(random.Random(0))
     first, relay, last = (OrderedSite(name, around) for name in range(3))
@@ -131,8 +131,8 @@ def real_entry(entry: Entry) -> real.Entry:
     if entry.run:
         total = entry.total % PRIME
         renews = tuple(sorted((replica_id_of(other), n) for other, n in entry.renews))
-        share = real.Entry(replica_id, entry.n, entry.stamp, None, entry.expires, real.Kind.TOTAL)
-        return structs.replace(share, run=entry.run[1], total=total, renews=renews)
+        counter = real.Entry(replica_id, entry.n, entry.stamp, None, entry.expires, real.Kind.TOTAL)
+        return structs.replace(counter, run=entry.run[1], total=total, renews=renews)
     cuts = tuple((replica_id_of(run[0]), run[1], n, total % PRIME) for run, n, total in entry.cuts)
     if entry.value is None:
         return real.Entry(replica_id, entry.n, entry.stamp, None, 0, real.Kind.REMOVAL, cuts)

@@ -129,7 +129,7 @@ def vector_at_end(patch: Patch) -> None:
 
 def no_contexts(patch: Patch) -> None:
     patch.setattr(Site, "_store_context", lambda self, context: 0)
-    # Otherwise the next site refuses the entries, because their sender has not seen them.
+    # Otherwise the next site refuses the entries, which their sender's vector does not cover.
     patch.setattr("nuntwist.links.messages._check_chunk", lambda chunk: None)
 
 

@@ -65,7 +65,7 @@ Run = Callable[..., Outcome]
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A log of three segments: operations 1 to 4, 5, and 6 to 7."""
+    """A log of three segments: entries 1 to 4, 5, and 6 to 7."""
     for name, batches in (
         (ONE, [OPS[:3], OPS[3:4]]),
         (TWO, [OPS[4:5]]),
@@ -108,10 +108,10 @@ def test_stat(run: Run, directory: Path) -> None:
     assert (told.status, told.err) == (0, "")
     lines = told.out.splitlines()
     assert lines[0] == (
-        f"{ONE}: operations 1 to 4, {len(before[ONE])} bytes, 2026-01-02T03:04:05.678Z to"
+        f"{ONE}: entries 1 to 4, {len(before[ONE])} bytes, 2026-01-02T03:04:05.678Z to"
         " 2026-01-02T03:04:05.678Z, epoch 3.0000000000000abc"
     )
-    assert lines[3:] == [f"3 segments, {size} bytes, 7 operations"]
+    assert lines[3:] == [f"3 segments, {size} bytes, 7 entries"]
     assert contents(directory) == before
     assert not (directory / "lock").exists()
 
@@ -170,7 +170,7 @@ def test_damage_is_told_with_status_1(run: Run, directory: Path) -> None:
     assert len(told.out.splitlines()) == 4
     assert told.err == (
         f"{TWO} is damaged at byte 16: a record does not match its checksum;"
-        " the operations before it were printed.\n"
+        " the entries before it were printed.\n"
     )
     assert contents(directory) == before
 
@@ -277,7 +277,7 @@ def test_repair_without_yes_only_says_what_it_would_do(run: Run, directory: Path
         f" {size} bytes go to {TWO}.cut-16",
         f"{THREE} is damaged at byte 0: it begins with index 6, but 5 was expected:"
         f" the file goes to {THREE}.cut-0",
-        "Operations 5 to 7 are lost; the log ends at operation 4.",
+        "Entries 5 to 7 are lost; the log ends at entry 4.",
     ]
 
 
@@ -288,7 +288,7 @@ def test_repair(run: Run, directory: Path) -> None:
     assert (told.status, told.err) == (0, "")
     assert f" bytes go to {TWO}.cut-16" in told.out
     assert f"the file goes to {THREE}.cut-0" in told.out
-    assert "Operations 5 to 7 are lost" in told.out
+    assert "Entries 5 to 7 are lost" in told.out
     assert contents(directory) == {
         ONE: before[ONE],
         TWO: before[TWO][:16],
@@ -321,7 +321,7 @@ def test_a_log_without_its_beginning_needs_a_backup(run: Run, directory: Path) -
     (directory / ONE).unlink()
     flip(directory / THREE, -1)
     told = run("repair", "--yes")
-    assert "Operations from 7 on are lost; the log ends at operation 6." in told.out
+    assert "Entries from 7 on are lost; the log ends at entry 6." in told.out
     assert "restore the whole data directory from a backup" in told.out
 
 
@@ -330,7 +330,7 @@ def test_a_repair_that_loses_nothing_says_so(run: Run, directory: Path) -> None:
         file.write(b"xyz")
     told = run("repair", "--yes")
     assert told.status == 0
-    assert told.out.splitlines()[1:] == ["No operation is lost."]
+    assert told.out.splitlines()[1:] == ["No log entry is lost."]
     assert len(run("dump").out.splitlines()) == 7
 
 

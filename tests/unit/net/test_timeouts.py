@@ -119,7 +119,7 @@ def test_a_line_that_does_not_end(node: MemoryNode, logged: list[LogEvent]) -> N
     assert COMMAND <= dribble(client, b"set k " + b"x" * 500, 300.0) <= COMMAND + 5
     assert client.received() == "ok \nerror a command that has begun must end within 60 s \n"
     assert node.node.counters.late_commands == 1
-    assert any("a command had not ended" in event["log_format"] for event in logged)
+    assert any("a command was incomplete" in event["log_format"] for event in logged)
 
 
 def test_a_line_that_is_too_long_has_to_end_too(node: MemoryNode) -> None:

@@ -52,7 +52,7 @@ def log_of(*segments: bytes, names: Sequence[str] = (ONE, TWO, THREE)) -> Memory
 
 
 def three() -> MemoryFiles:
-    """Operations 1 to 4, 5 to 7, and 8 to 9."""
+    """Entries 1 to 4, 5 to 7, and 8 to 9."""
     return log_of(
         segment(run(1, 1), run(2, 3)), segment(run(5, 1), run(6, 2)), segment(run(8, 1), run(9, 1))
     )

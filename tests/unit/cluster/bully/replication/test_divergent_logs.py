@@ -1,4 +1,4 @@
-"""An old primary comes back with operations that the set never had: it keeps them in a file, and
+"""An old primary comes back with entries that the set never had: it keeps them in a file, and
 takes over the state of the others; its watchers get the values that differ."""
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def test_what_only_the_old_primary_had_is_replaced_there() -> None:
     ]
     assert divergent(parted.set, 1) == [file]
     counters = parted.set.nodes[1].node.counters
-    assert (counters.tails_cut, counters.operations_cut, counters.full_syncs) == (1, 6, 1)
+    assert (counters.tails_cut, counters.entries_cut, counters.full_syncs) == (1, 6, 1)
 
 
 def test_secure_keys_are_replaced_as_well() -> None:
@@ -112,7 +112,7 @@ def test_an_old_primary_that_was_restarted_has_not_applied_them() -> None:
     assert_all_alike(parted.set)
     assert divergent(parted.set, 1) == [f"divergent-1-{parted.common + 1}.op"]
     counters = parted.set.nodes[1].node.counters
-    assert (counters.tails_cut, counters.operations_cut, counters.full_syncs) == (1, 6, 0)
+    assert (counters.tails_cut, counters.entries_cut, counters.full_syncs) == (1, 6, 0)
 
 
 def run_random(seed: int, durability: str, restarts: bool) -> None:
@@ -135,7 +135,7 @@ def run_random(seed: int, durability: str, restarts: bool) -> None:
             nodes.delay = chance.choice([0.001, 0.02])
         elif what == "kill" and restarts and not dead:
             node = chance.choice(nodes.ids)
-            undone += nodes.nodes[node].node.counters.operations_cut
+            undone += nodes.nodes[node].node.counters.entries_cut
             nodes.kill(node)
             dead.add(node)
         elif what == "start" and dead:
@@ -165,7 +165,7 @@ def run_random(seed: int, durability: str, restarts: bool) -> None:
         assert nodes.members[me].secondary.trouble is None
     assert_all_alike(nodes)
     cut_off = sum(len(divergent(nodes, me)) for me in nodes.ids)
-    undone += sum(nodes.nodes[me].node.counters.operations_cut for me in nodes.ids)
+    undone += sum(nodes.nodes[me].node.counters.entries_cut for me in nodes.ids)
     assert (cut_off > 0) == (undone > 0)
 
 
