@@ -274,7 +274,7 @@ class Page:
             # It was never sent, or the disk is full. This error promises that nothing has changed.
             session.increments -= method == "increment"
             session.must_show |= is_presence
-        elif isinstance(outcome, OutcomeUnknown) and "not kept" in str(outcome):
+        elif isinstance(outcome, OutcomeUnknown) and "no longer saved" in str(outcome):
             # The table of sessions does not have this one, so the page has to begin anew.
             if self.plan.keeps_all:
                 self._fail("is not known any more")
