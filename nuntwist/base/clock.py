@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 
 class IClock(IReactorTime):
@@ -13,3 +13,9 @@ class IClock(IReactorTime):
 
     def wall() -> float:
         """Return seconds since 1970. Unlike ``seconds``, this jumps when the clock is set."""
+
+
+def cancel_timer(timer: IDelayedCall | None) -> None:
+    """Cancel a timer, unless there is none or it has already fired or been cancelled."""
+    if timer is not None and timer.active():
+        timer.cancel()

@@ -32,8 +32,7 @@ class ArbitersOfSet:
     """Reports this node's arbiters to the primary, which collects the reports of all nodes."""
 
     def __init__(self, peers: Peers, arbitration: Arbitration) -> None:
-        self._peers = peers
-        self._arbitration = arbitration
+        self._peers, self._arbitration = peers, arbitration
         self._assume_until = 0.0
         self._sent: Arbiters | None = None
         self._reported: dict[int, tuple[int, ...]] = {}

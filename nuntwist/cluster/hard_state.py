@@ -81,8 +81,7 @@ class Identity:
     """
 
     def __init__(self, files: Files, chance: random.Random) -> None:
-        self._files = files
-        self._chance = chance
+        self._files, self._chance = files, chance
         self.epoch = NO_EPOCH
         self.hard_state = HardState()
         self.copied = False

@@ -35,12 +35,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import MEMBERS_KEY
-from nuntwist.errors import (
-    NO_PRIMARY,
-    NOT_PRIMARY,
-    NeedsFullSync,
-    StorageUnavailable,
-)
+from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, NeedsFullSync, StorageUnavailable
 from nuntwist.interfaces import Received
 from nuntwist.pipeline import fast_path
 from nuntwist.pipeline.batches import Batches
@@ -73,11 +68,8 @@ class Replica:
         on_lead: Callable[[Epoch], None],
     ) -> None:
         self.journal, self.batches, self.counters = journal, batches, counters
-        self.state = state
-        self.catalogue = catalogue
-        self._foreign_stamps = foreign_stamps
-        self.info = info
-        self._on_lead = on_lead
+        self.state, self.catalogue, self._foreign_stamps = state, catalogue, foreign_stamps
+        self.info, self._on_lead = info, on_lead
         self._waiting: deque[LogEntry] = deque()
         # The log entries that change the membership and are not applied yet.
         self._members: list[LogEntry] = []

@@ -17,6 +17,7 @@ from typing import Final
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
+from nuntwist.base.clock import cancel_timer
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.replica import Replica
 from nuntwist.commit.journal import Staleness
@@ -32,8 +33,7 @@ class StalenessTracker:
     """Updates ``Journal.staleness`` as the node loses its primary and catches up again."""
 
     def __init__(self, peers: Peers, replica: Replica) -> None:
-        self._peers = peers
-        self._replica = replica
+        self._peers, self._replica = peers, replica
         self._journal = replica.journal
         self._timer: IDelayedCall | None = None
 
@@ -45,8 +45,7 @@ class StalenessTracker:
 
     def stop(self) -> None:
         """Cancel the timer."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._timer = None
 
     def caught_up(self) -> None:

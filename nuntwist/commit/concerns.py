@@ -20,7 +20,7 @@ from typing import Any, Final
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, CommandError, Error, ErrorKind, outcome_unknown
 from nuntwist.protocol.calls.call import Operation
@@ -45,9 +45,7 @@ class WriteConcerns:
     """
 
     def __init__(self, journal: Journal, commit: Callable[[], None], clock: IClock) -> None:
-        self._journal = journal
-        self._commit = commit
-        self._clock = clock
+        self._journal, self._commit, self._clock = journal, commit, clock
         self._writers: dict[Deferred[None], None] = {}
         self.default = Concern(False, TIMEOUT_MS)
         self.allows_primary = True
@@ -114,8 +112,7 @@ class WriteConcerns:
         timer = self._clock.callLater(milliseconds / 1000.0, done.cancel)
 
         def ended(result: Any) -> Any:
-            if timer.active():
-                timer.cancel()
+            cancel_timer(timer)
             if isinstance(result, Failure) and not result.check(CommandError):
                 is_late = result.check(CancelledError)
                 raise CommandError(error if is_late else NO_LONGER_PRIMARY)

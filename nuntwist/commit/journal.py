@@ -63,8 +63,7 @@ class Journal:
     log: ReplicatedLog
 
     def __init__(self, oplog: IOplog, stamps: StampClock) -> None:
-        self.oplog = oplog
-        self.stamps = stamps
+        self.oplog, self.stamps = oplog, stamps
         self.majority = self.is_stalled = False
         self.epoch = NO_EPOCH
         self.index: int = oplog.last.index

@@ -21,7 +21,7 @@ from typing import Final
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.commit.concerns import WriteConcerns
 from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, UNCOMMITTED, Error, outcome_unknown
@@ -90,8 +90,7 @@ class Stalls:
 
     def stop(self) -> None:
         """Cancel the timer."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._timer = None
 
     def _check(self) -> None:

@@ -38,8 +38,7 @@ class View:
     """
 
     def __init__(self, database: Database, index: int) -> None:
-        self._database = database
-        self._index = index
+        self._database, self._index = database, index
         self._kept: list[list[LogEntry] | None] = [[] for _ in range(SHARDS)]
         database.scans.append(self)
 

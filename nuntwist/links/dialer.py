@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
+from nuntwist.base.clock import cancel_timer
 from nuntwist.client.connection import Connection, Settings, Status
 from nuntwist.client.errors import TEMPORARY, NuntwistError
 from nuntwist.links.exchange import MOST_IN_FLIGHT, Exchange, Parts
@@ -79,8 +80,7 @@ class Dialer:
     def stop(self) -> None:
         """Close the connection, and do not reconnect."""
         self._has_stopped = True
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._end(self._connection, LinkEnded("the link was stopped"))
 
     def _unsealed(self, token: bytes | None) -> None:

@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Action
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
@@ -103,8 +103,7 @@ class Links:
 
     def review(self) -> None:
         """Start and stop links so that they match the stored configuration, and check timeouts."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         leads = self.parts.journal.not_primary is None and not self._has_stopped
         wanted = {one: None for one in self.catalogue.by_name.values() if one.links and leads}
         for database, linked in tuple(self._linked.items()):

@@ -27,7 +27,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 
 CHECK_SECONDS: Final = 0.05
 """How often the thread looks for a late alarm. A step of the wall clock delays a timer by about
@@ -98,8 +98,7 @@ class MonotonicClock:
             self._stale = 0
 
     def _set_alarm(self, time: float) -> None:
-        if self._alarm is not None and self._alarm.active():
-            self._alarm.cancel()
+        cancel_timer(self._alarm)
         self._alarm, self._alarm_at = None, time
         if time < math.inf:
             self._alarm = self._reactor.callLater(max(0.0, time - monotonic()), self._run)

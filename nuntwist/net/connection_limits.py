@@ -118,8 +118,7 @@ class ConnectionLimit:
         trusted: TrustedProxies,
     ) -> None:
         self._total, self._per_address = total, per_address
-        self._refused = refused
-        self._trusted = trusted
+        self._refused, self._trusted = refused, trusted
         self._count = 0
         self._by_address = Counter[str]()
 
@@ -186,8 +185,7 @@ class BufferMemory:
     """
 
     def __init__(self, limit: int, closed: Callable[[str], object]) -> None:
-        self._limit = limit
-        self._closed = closed
+        self._limit, self._closed = limit, closed
         self._sizes: dict[Any, int] = {}
         self.total = 0
 
@@ -253,10 +251,7 @@ class ConnectionPolicy:
     """
 
     def __init__(
-        self,
-        counters: Counters,
-        clock: IClock,
-        settings: PolicySettings | None = None,
+        self, counters: Counters, clock: IClock, settings: PolicySettings | None = None
     ) -> None:
         settings = settings or PolicySettings()
         self._counters = counters

@@ -81,9 +81,7 @@ class PortFactory:
     def __init__(
         self, factory: Any, policy: ConnectionPolicy, proxied: bool = False, spare: int = 0
     ) -> None:
-        self._factory = factory
-        self._policy = policy
-        self._proxied = proxied
+        self._factory, self._policy, self._proxied = factory, policy, proxied
         self.limit = policy.connections
         self.spare = spare
 
@@ -116,8 +114,7 @@ class ProxyHeaderProtocol(Protocol):
     transport: Any
 
     def __init__(self, factory: Any, policy: ConnectionPolicy) -> None:
-        self._factory = factory
-        self._policy = policy
+        self._factory, self._policy = factory, policy
         self._held = b""
 
     def connectionMade(self) -> None:
@@ -176,8 +173,7 @@ class ListeningReactor:
         peer_ca: str = "",
         inherited: int | None = None,
     ) -> None:
-        self._inherited = inherited
-        self._reactor = reactor
+        self._inherited, self._reactor = inherited, reactor
         self._wrap = lambda factory: PortFactory(factory, policy, proxied, spare)
         self._peer_ca = peer_ca
         self.contexts: list[ReloadableContext] = []
@@ -255,10 +251,8 @@ class Listeners:
         self, reactor: Any, policy: ConnectionPolicy, certificates: Certificates, peer_ca: str
     ) -> None:
         self._ports: list[IListeningPort] = []
-        self._reactor = reactor
-        self._policy = policy
-        self._certificates = certificates
-        self._peer_ca = peer_ca
+        self._reactor, self._policy = reactor, policy
+        self._certificates, self._peer_ca = certificates, peer_ca
 
     def listen(
         self,

@@ -253,10 +253,8 @@ class TcpFactory(Factory):
         peers: Callable[[], IProtocol | None] | None = None,
         certified: bool = False,
     ) -> None:
-        self.pipeline = pipeline
-        self.policy = policy
-        self.peers = peers
-        self.certified = certified
+        self.pipeline, self.policy = pipeline, policy
+        self.peers, self.certified = peers, certified
         self.clients: dict[TcpProtocol, None] = {}
 
     def buildProtocol(self, addr: Any) -> TcpProtocol:

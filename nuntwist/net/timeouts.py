@@ -64,12 +64,7 @@ class Timeout:
     :param expire: called with the expired connection; it may restart the timeout.
     """
 
-    def __init__(
-        self,
-        limit: float,
-        clock: IClock,
-        expire: Callable[[Any], object],
-    ) -> None:
+    def __init__(self, limit: float, clock: IClock, expire: Callable[[Any], object]) -> None:
         self.limit = limit
         self._call_later = clock.callLater
         self._seconds = clock.seconds
@@ -131,11 +126,7 @@ class Closing:
     :param aborted: called with the address of each client whose connection had to be aborted.
     """
 
-    def __init__(
-        self,
-        clock: IClock,
-        aborted: Callable[[str], object],
-    ) -> None:
+    def __init__(self, clock: IClock, aborted: Callable[[str], object]) -> None:
         self._timeout = Timeout(LINGER_SECONDS, clock, self._check)
         self._aborted = aborted
         self._progress: dict[Any, tuple[int, int]] = {}

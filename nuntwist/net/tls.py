@@ -259,8 +259,7 @@ class Certificates:
     _logger = Logger()
 
     def __init__(self, clock: IClock, peer_ca: str) -> None:
-        self._clock = clock
-        self._peer_ca = peer_ca
+        self._clock, self._peer_ca = clock, peer_ca
         self._listeners: list[tuple[str, ReloadableContext]] = []
         self._daily = LoopingCall(self.check_expiry)
 

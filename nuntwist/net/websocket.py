@@ -574,8 +574,7 @@ class WebSocketFactory(WebSocketServerFactory):
     ) -> None:
         # Keep version numbers out of the Server header.
         super().__init__(server="nuntwist", reactor=reactor)
-        self.pipeline = pipeline
-        self.policy = policy
+        self.pipeline, self.policy = pipeline, policy
         self.origins = Origins(origins, local_only)
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}

@@ -16,6 +16,7 @@ from typing import Final
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Principal
+from nuntwist.base.clock import cancel_timer
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.operations.common import selected
@@ -55,10 +56,8 @@ class Presence:
         reachable: Callable[[], set[bytes] | None],
         has_primary: Callable[[], bool],
     ) -> None:
-        self._pipeline = pipeline
-        self._catalogue = catalogue
-        self._expiry = expiry
-        self._address = address
+        self._pipeline, self._catalogue = pipeline, catalogue
+        self._expiry, self._address = expiry, address
         self._grace = pipeline.limits.presence_grace
         self._reachable, self._has_primary = reachable, has_primary
         self._without_primary_since: float | None = None
@@ -83,8 +82,7 @@ class Presence:
     def stop(self) -> None:
         """Stop checking owners. If this node stays down, the primary removes its sessions' keys."""
         self._has_stopped = True
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
 
     def name(self, session: Session, secret: bytes) -> None:
         """Name a session, and close an earlier connection with the same name.

@@ -28,12 +28,7 @@ from nuntwist.errors import (
     shorten,
 )
 from nuntwist.operations.common import selected
-from nuntwist.operations.reads import (
-    check_length,
-    check_pattern,
-    check_query,
-    has_had_rights,
-)
+from nuntwist.operations.reads import check_length, check_pattern, check_query, has_had_rights
 from nuntwist.pipeline.batches import Batches
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Watching

@@ -175,12 +175,7 @@ class NodeService(Service):
         self._writing = self._threads("writing")
         self._oplog = self._make_log(files, identity)
         self._storage = make_storage(
-            StorageSetup(
-                config,
-                files,
-                self._writing,
-                is_new=identity.epoch == NO_EPOCH,
-            )
+            StorageSetup(config, files, self._writing, is_new=identity.epoch == NO_EPOCH)
         )
         for part in (self._oplog, self._storage):
             try:
@@ -199,10 +194,7 @@ class NodeService(Service):
             oplog=self._oplog,
             storage=self._storage,
             secrets=ScryptSecrets(
-                self._threads("hashing"),
-                os.urandom,
-                sealing=config.peer_secret,
-                threads=THREADS,
+                self._threads("hashing"), os.urandom, sealing=config.peer_secret, threads=THREADS
             ),
             clock=self._clock,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,

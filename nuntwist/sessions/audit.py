@@ -54,8 +54,7 @@ class Audit:
         self, catalogue: Catalogue, operations: Mapping[str, Operation], source: object = None
     ) -> None:
         self._logger = Logger(namespace=NAMESPACE, source=source)
-        self._catalogue = catalogue
-        self._operations = operations
+        self._catalogue, self._operations = catalogue, operations
 
     def outcome(self, session: Session, call: Call, outcome: _Outcome) -> _Outcome:
         """Log a call when its outcome is known; returns the outcome."""

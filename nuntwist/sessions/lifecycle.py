@@ -27,14 +27,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import (
-    DROPPED,
-    FULL_SYNC,
-    REPLACED,
-    SIGNED_OUT,
-    ReadScope,
-    Session,
-)
+from nuntwist.sessions.session import DROPPED, FULL_SYNC, REPLACED, SIGNED_OUT, ReadScope, Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
 
 MANY_WATCHERS: Final = 100
@@ -68,15 +61,9 @@ class Connections:
         notify: Callable[[Database, LogEntry], None],
         clock: IClock,
     ) -> None:
-        self._counters = counters
-        self._subscriptions = subscriptions
-        self._delivery = delivery
-        self._enqueue = enqueue
-        self.assign_account = assign_account
-        self._commit = commit
-        self._work = work
-        self._notify = notify
-        self._clock = clock
+        self._counters, self._subscriptions, self._delivery = counters, subscriptions, delivery
+        self._enqueue, self.assign_account, self._commit = enqueue, assign_account, commit
+        self._work, self._notify, self._clock = work, notify, clock
         self._counts: dict[Database, LogEntry] = {}
         self.left_listeners: list[Callable[[Session, Database], None]] = []
         self.opened_listeners: list[Callable[[Session], None]] = []

@@ -37,9 +37,7 @@ class Delivery:
     def __init__(
         self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
     ) -> None:
-        self._limits = limits
-        self._resume = resume
-        self._counters = counters
+        self._limits, self._resume, self._counters = limits, resume, counters
         self._queue: deque[Session] = deque()
         self._held: dict[Session, None] = {}
         self._drained: dict[Session, Deferred[None]] = {}

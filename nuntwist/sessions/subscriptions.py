@@ -96,8 +96,7 @@ class Subscriptions:
     def __init__(self, limits: Limits, counters: Counters, delivery: Delivery) -> None:
         self._limit = limits.watch_total
         self._most, self._most_of_visitor_session = limits.watches, limits.visitor_watches
-        self._counters = counters
-        self._delivery = delivery
+        self._counters, self._delivery = counters, delivery
         self._holders: dict[Session, None] = {}
         self.tracker = ChangeTracker()
         self._windows: dict[tuple[Database, bytes, object], WindowTopic] = {}

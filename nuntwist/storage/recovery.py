@@ -66,17 +66,11 @@ class Recovery:
     _logger = Logger()
 
     def __init__(
-        self,
-        catalogue: Catalogue,
-        oplog: IOplog,
-        storage: IStorage,
-        is_new: bool = False,
+        self, catalogue: Catalogue, oplog: IOplog, storage: IStorage, is_new: bool = False
     ) -> None:
         self.applied = 0
         self._held_to = 0
-        self._catalogue = catalogue
-        self._oplog = oplog
-        self._storage = storage
+        self._catalogue, self._oplog, self._storage = catalogue, oplog, storage
         self._gone: set[int] = set()
         self._listed: dict[int, bytes] = {}
         self._without_log = is_new and oplog.count == 0

@@ -33,6 +33,7 @@ from nuntwist.access.policy import Policy
 from nuntwist.access.rules.definitions import Rules, ranges_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.clock import cancel_timer
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.scheduler import Scheduler
@@ -175,8 +176,7 @@ class OrderCache:
 
     def stop(self) -> None:
         """Cancel the timer."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
 
     # -- visitors ------------------------------------------------------------------------------
 

@@ -171,8 +171,7 @@ class ChangeHistory:
     _logger = Logger()
 
     def __init__(self, journal: Journal, counters: Counters) -> None:
-        self._counters = counters
-        self._journal = journal
+        self._counters, self._journal = counters, journal
         self._blocks: dict[int, _Block] = {}
         self._size = 0
 

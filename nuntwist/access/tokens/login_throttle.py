@@ -67,8 +67,7 @@ class LoginThrottle:
     """
 
     def __init__(self, limit: int, clock: IClock) -> None:
-        self._limit = limit
-        self._clock = clock
+        self._limit, self._clock = limit, clock
         self._records = Recent[str, _Record](ADDRESSES)
         self._key = os.urandom(32)
         self._right = Recent[bytes, None](REMEMBERED)

@@ -254,10 +254,8 @@ class ScryptSecrets:
         sealing: bytes = b"",
         threads: int = 4,
     ) -> None:
-        self._in_thread = in_thread
-        self.random_bytes = random_bytes
-        self._log_n = log_n
-        self._sealing = sealing
+        self._in_thread, self.random_bytes = in_thread, random_bytes
+        self._log_n, self._sealing = log_n, sealing
         self._key = random_bytes(32)
         self.hash_of_no_token = _to_text(_HASH, log_n, random_bytes(16), random_bytes(LENGTH))
         self._right = Results[bool](REMEMBERED)

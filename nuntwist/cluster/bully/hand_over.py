@@ -31,9 +31,7 @@ class HandOver:
     """Transfers the role of primary from this node to another member."""
 
     def __init__(self, voter: Voter, replica: Replica, primary: Primary) -> None:
-        self._voter = voter
-        self._replica = replica
-        self._primary = primary
+        self._voter, self._replica, self._primary = voter, replica, primary
         self._refused_since: float | None = None
 
     def run(self, for_good: bool = True) -> Deferred[None]:

@@ -30,8 +30,7 @@ class WaitingMessages:
     def __init__(self, voter: Voter, secondary: Secondary, discovery: Discovery) -> None:
         self._voter = voter
         self._peers = voter.peers
-        self._secondary = secondary
-        self._discovery = discovery
+        self._secondary, self._discovery = secondary, discovery
         self._delay = DELAY * max(1.0, voter.peers.options.timing.election_timeout)
         self._since: float | None = None
         self._told_at: float | None = None

@@ -37,7 +37,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.cluster.forwarding.requests import (
     REQUEST_BYTES,
     REQUEST_ITEMS,
@@ -114,8 +114,7 @@ class _Open:
         """Discard the primary's answer, because it was delivered or because a failover may undo
         it."""
         self.outcome = None
-        if self.timer is not None and self.timer.active():
-            self.timer.cancel()
+        cancel_timer(self.timer)
         self.timer = None
 
 
@@ -127,16 +126,10 @@ class Forwarder(WriteForwarder):
     """
 
     def __init__(
-        self,
-        pipeline: Pipeline,
-        clock: IClock,
-        wait: float,
-        obstacle: Callable[[], Error | None],
+        self, pipeline: Pipeline, clock: IClock, wait: float, obstacle: Callable[[], Error | None]
     ) -> None:
-        self._pipeline = pipeline
-        self._clock = clock
-        self._wait = wait
-        self._obstacle = obstacle
+        self._pipeline, self._clock = pipeline, clock
+        self._wait, self._obstacle = wait, obstacle
         self._send: Send | None = None
         self._address = b""
         self._lost_at = clock.seconds()
@@ -520,8 +513,7 @@ class Forwarder(WriteForwarder):
             self._timer = self._clock.callLater(delay, self._give_up)
 
     def _clear_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._timer = None
 
 

@@ -43,8 +43,7 @@ class ForwardingService:
         trouble: Callable[[], str | None],
     ) -> None:
         self._cipher = RequestCipher(peers.options.key)
-        self._peers = peers
-        self._trouble = trouble
+        self._peers, self._trouble = peers, trouble
         self._held_by: Error | None = None
         self._scheduler = pipeline.scheduler
         self._executor = Executor(

@@ -55,9 +55,7 @@ class Installer:
         self._swap = swap
         self._journal, self._commit = journal, commit
         self._limits, self._counters = limits, counters
-        self._snapshots = snapshots
-        self._files = files
-        self._in_thread = in_thread
+        self._snapshots, self._files, self._in_thread = snapshots, files, in_thread
 
     def stage(self, begin: SyncBegin) -> StagedState:
         """Create the file and the empty catalogue that receive the new state.

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
@@ -57,11 +57,8 @@ class SyncReceiver:
         clock: IClock,
     ) -> None:
         self.is_wanted = False
-        self._on_installed = on_installed
-        self._scheduler = scheduler
-        self._installer = installer
-        self._send = send
-        self._clock = clock
+        self._on_installed, self._scheduler, self._installer = on_installed, scheduler, installer
+        self._send, self._clock = send, clock
         self._number = 0
         self._common: int | None = None
         self._staged: StagedState | None = None
@@ -104,8 +101,7 @@ class SyncReceiver:
         self.is_wanted, self._common, self._number = False, None, 0
 
     def _forget(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         staged, self._staged = self._staged, None
         if staged is not None:
             self._scheduler.work(staged.discard())

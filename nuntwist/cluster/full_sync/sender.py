@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.limits import Limits
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
@@ -64,8 +64,7 @@ class _Transfer:
     """
 
     def __init__(self, backup: Backup, timer: IDelayedCall) -> None:
-        self.backup = backup
-        self.timer = timer
+        self.backup, self.timer = backup, timer
         self.in_flight = 0
         self.all_sent = False
         self.room: Deferred[None] | None = None
@@ -109,13 +108,10 @@ class SyncSender:
         on_sent: Callable[[int], None] | None,
         is_committed: bool = False,
     ) -> None:
-        self._is_committed = is_committed
-        self._catalogue = catalogue
+        self._is_committed, self._catalogue = is_committed, catalogue
         self._journal, self._scheduler = journal, scheduler
         self._commit, self._limits = commit, limits
-        self._epoch = epoch
-        self._send = send
-        self._clock = clock
+        self._epoch, self._send, self._clock = epoch, send, clock
         self._transfers: dict[int, _Transfer] = {}
         self._on_sent = on_sent
 
@@ -202,8 +198,7 @@ class SyncSender:
         """Send nothing more to a node."""
         transfer = self._transfers.pop(node, None)
         if transfer is not None:
-            if transfer.timer.active():
-                transfer.timer.cancel()
+            cancel_timer(transfer.timer)
             transfer.backup.close()
             transfer.wake()
 

@@ -32,15 +32,9 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.addresses import in_short, peer_name
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, Message, encode
-from nuntwist.cluster.peers.handshake import (
-    LONGEST,
-    NOT_THE_SAME_SECRET,
-    Handshake,
-    Peer,
-    Stage,
-)
+from nuntwist.cluster.peers.handshake import LONGEST, NOT_THE_SAME_SECRET, Handshake, Peer, Stage
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import error_text
 
@@ -274,6 +268,5 @@ class PeerProtocol(Protocol):
         self._timer = self.clock.callLater(seconds, call)
 
     def _clear_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._timer = None

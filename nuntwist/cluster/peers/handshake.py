@@ -109,8 +109,7 @@ class Handshake:
     """
 
     def __init__(self, me: Peer, key: bytes, chance: random.Random, connecting: bool) -> None:
-        self._me = me
-        self._key = key
+        self._me, self._key = me, key
         nonce = chance.randbytes(16).hex().encode()
         self._mine = b"peer %d %016x %016x %b" % (VERSION, me.node, me.run, nonce)
         self._greetings = b""

@@ -166,8 +166,7 @@ class _Connection:
     """
 
     def __init__(self, address: Address, prefix: str, reactor: IReactorFromThreads) -> None:
-        self.reactor = reactor
-        self.prefix = prefix
+        self.reactor, self.prefix = reactor, prefix
         self.permission_error = ""
         """The last permissions error. The server reports these separately from the failed call."""
         self._address = address

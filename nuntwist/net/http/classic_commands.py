@@ -13,10 +13,7 @@ from typing import Any
 from twisted.web.server import Request
 
 from nuntwist.net.connection import LINE_BYTES, RateLimiter
-from nuntwist.net.http.responses import (
-    answer,
-    cors_headers,
-)
+from nuntwist.net.http.responses import answer, cors_headers
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, first_messages
 from nuntwist.protocol.framing import TOO_LONG, parts_of, split_commands
@@ -31,8 +28,7 @@ class CommandRequest:
 
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
         channel: Any = request.channel
-        self._request = request
-        self._pipeline = pipeline
+        self._request, self._pipeline = request, pipeline
         self._commands: list[bytes] = []
         self._output: list[bytes] = []
         self._parts: deque[bytes] = deque()

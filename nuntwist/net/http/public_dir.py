@@ -311,11 +311,8 @@ class _Download:
 
     def __init__(self, request: Request, file: _File, unsent: range, queue: _DownloadQueue) -> None:
         channel: Any = request.channel
-        self._request = request
-        self._channel = channel
-        self._file = file
-        self._unsent = unsent
-        self._queue = queue
+        self._request, self._channel, self._file = request, channel, file
+        self._unsent, self._queue = unsent, queue
         self._is_paused = self._is_stopped = False
         self.policy: ConnectionPolicy = channel.site.policy
         request.registerProducer(self, True)

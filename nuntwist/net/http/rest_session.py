@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.web.server import Request
 from zope.interface import implementer
 
+from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import VALUE
 from nuntwist.database.json_values import to_json, version_of
 from nuntwist.errors import Error, ErrorKind
@@ -217,8 +218,7 @@ class EventStream(HttpExchange):
         request.finish()
 
     def finished(self, result: object) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._timer = self.request.producer = None
         super().finished(result)
 

@@ -18,18 +18,11 @@ from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.classic_commands import CommandRequest
-from nuntwist.net.http.console import (
-    CONSOLE,
-    console_paths,
-    console_response,
-)
+from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public_dir import PublicFiles
-from nuntwist.net.http.responses import (
-    answer,
-    cors_headers,
-)
+from nuntwist.net.http.responses import answer, cors_headers
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem

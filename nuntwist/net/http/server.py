@@ -25,11 +25,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.responses import (
-    HEAD_TOO_LARGE,
-    SERVER,
-    plain_response,
-)
+from nuntwist.net.http.responses import HEAD_TOO_LARGE, SERVER, plain_response
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
@@ -380,8 +376,7 @@ class HttpSite(Site):
         )
         self.policy = policy
         self.frames: Any = None
-        self.pipeline = pipeline
-        self.body_limit = body_limit
+        self.pipeline, self.body_limit = pipeline, body_limit
 
     def log(self, request: Any) -> None:
         """Write no access log; important events are logged where they happen."""

@@ -12,12 +12,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.errors import (
-    CommandError,
-    StorageUnavailable,
-    shorten,
-    storage_unavailable,
-)
+from nuntwist.errors import CommandError, StorageUnavailable, shorten, storage_unavailable
 from nuntwist.operations.common import all_named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.sessions.session import Session

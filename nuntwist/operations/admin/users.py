@@ -22,12 +22,7 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, ErrorKind, shorten
-from nuntwist.operations.common import (
-    Hashing,
-    depends_on_all,
-    refuse_if_dropped,
-    selected,
-)
+from nuntwist.operations.common import Hashing, depends_on_all, refuse_if_dropped, selected
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.write_calls import Outcome, Writes
 from nuntwist.operations.writes.writer import Writer

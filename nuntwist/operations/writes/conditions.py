@@ -5,9 +5,7 @@ from __future__ import annotations
 from nuntwist.access.policy import Action
 from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.database import json_values
-from nuntwist.database.database import (
-    Database,
-)
+from nuntwist.database.database import Database
 from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.writes.conventions import CONVENTIONS

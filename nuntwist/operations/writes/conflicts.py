@@ -108,9 +108,7 @@ class DecidedConflicts:
         kept: float = RESOLVED_SECONDS,
     ) -> None:
         self._writer, self._journal = writer, journal
-        self._catalogue = catalogue
-        self._clock = clock
-        self._kept = kept
+        self._catalogue, self._clock, self._kept = catalogue, clock, kept
         self._loop = LoopingCall(self._remove)
         self._loop.clock = clock
 

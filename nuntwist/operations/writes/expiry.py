@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -48,8 +48,7 @@ class Expiry:
         clock: IClock,
     ) -> None:
         self._writer, self._journal, self._scheduler = writer, journal, scheduler
-        self._catalogue = catalogue
-        self._clock = clock
+        self._catalogue, self._clock = catalogue, clock
         self._heap: list[tuple[int, int, bytes]] = []
         self._timer: IDelayedCall | None = None
         self._is_running = self._has_stopped = False
@@ -89,8 +88,7 @@ class Expiry:
 
     def _wait(self) -> None:
         """Set the timer for the key that expires first."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        cancel_timer(self._timer)
         self._timer = None
         if self._heap and not (self._is_running or self._has_stopped):
             left = self._heap[0][0] / 1000.0 - self._clock.wall()

@@ -9,13 +9,9 @@ from msgspec import Struct
 from nuntwist.access.policy import ADMIN, Policy, Principal
 from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.parser import rules_of
-from nuntwist.access.rules.visitor_policy import (
-    VisitorPolicy,
-)
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import (
-    Database,
-)
+from nuntwist.database.database import Database
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session
 

@@ -16,9 +16,7 @@ from nuntwist.access.rules.visitor_policy import (
     rule_error,
 )
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import (
-    Database,
-)
+from nuntwist.database.database import Database
 from nuntwist.errors import SORTING, CommandError, Error
 from nuntwist.operations.writes.plan import Author, Plan
 from nuntwist.operations.writes.write_kinds import KINDS

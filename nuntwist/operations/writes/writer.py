@@ -29,9 +29,7 @@ from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.rate_limits import TokenBuckets
-from nuntwist.access.rules.visitor_policy import (
-    VisitorPolicy,
-)
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import TELL_SECONDS, Limits
 from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, LogEntry, StampClock

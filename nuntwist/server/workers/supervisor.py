@@ -22,7 +22,7 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import worker_address
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.config import NodeConfig
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.protocol.calls.results import WorkerView
@@ -207,7 +207,7 @@ class WorkerProcess(ProcessProtocol):
     def processEnded(self, reason: Failure) -> None:
         self._is_running = self._takes_clients = False
         self._watchdog.stop()
-        self._cancel_timer()
+        cancel_timer(self._timer)
         if self._stopped is not None:
             self._stopped.callback(None)
             return
@@ -230,7 +230,7 @@ class WorkerProcess(ProcessProtocol):
 
     def stop(self) -> Deferred[None]:
         """Stop the worker gracefully; fires with None when its process has exited."""
-        self._cancel_timer()
+        cancel_timer(self._timer)
         self._watchdog.stop()
         self._stopped = Deferred()
         if self._is_running:
@@ -243,10 +243,6 @@ class WorkerProcess(ProcessProtocol):
     def _signal(self, name: str) -> None:
         with contextlib.suppress(ProcessExitedAlready):
             self.transport.signalProcess(name)
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
 
 
 class Workers:

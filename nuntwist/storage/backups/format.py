@@ -168,8 +168,7 @@ class Reader:
     """
 
     def __init__(self, name: str, database: int = 0, stamps: dict[int, int] | None = None) -> None:
-        self._name = name
-        self.database = database
+        self._name, self.database = name, database
         self._stamps = {} if stamps is None else stamps
         self._unread = bytearray()
         self._offset = 0

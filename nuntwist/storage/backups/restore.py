@@ -104,9 +104,7 @@ class Restore:
     ) -> None:
         self._state = state
         self._journal, self._scheduler, self._commit = journal, scheduler, commit
-        self._catalogue = catalogue
-        self._take_if_due = take_if_due
-        self._mode = mode
+        self._catalogue, self._take_if_due, self._mode = catalogue, take_if_due, mode
         self._names = frozenset(names)
         self._reader = Reader("the backup")
         self._staged: dict[bytes, Database] = {}

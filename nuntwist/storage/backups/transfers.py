@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 
 from twisted.logger import Logger
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.storage.backups.backup import Backup
 from nuntwist.storage.backups.restore import Restore
@@ -73,8 +73,7 @@ class Transfers(Generic[_T]):
         found = self._under_way.pop(number, None)
         if found is not None:
             transfer, timer = found
-            if timer.active():
-                timer.cancel()
+            cancel_timer(timer)
             transfer.close()
             if self._ended is not None:
                 self._ended()

@@ -91,9 +91,7 @@ class FileOplog(LogContents):
         durability: str = "os",
         fatal: Callable[[str], object] = lambda reason: None,
     ) -> None:
-        self._in_thread = in_thread
-        self._node = node
-        self._limit = limit
+        self._in_thread, self._node, self._limit = in_thread, node, limit
         self._segment_bytes = limit // SEGMENTS
         self._flush_each_batch = durability == "disk"
         self._waits_for_flush = durability != "os"

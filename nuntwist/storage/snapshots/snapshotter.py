@@ -23,13 +23,7 @@ from itertools import chain, islice
 from typing import Any, TypeVar
 from zlib import crc32
 
-from twisted.internet.defer import (
-    Deferred,
-    DeferredList,
-    DeferredLock,
-    fail,
-    succeed,
-)
+from twisted.internet.defer import Deferred, DeferredList, DeferredLock, fail, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -40,12 +34,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SHARDS, Database
-from nuntwist.errors import (
-    UNCOMMITTED,
-    CommandError,
-    StorageUnavailable,
-    storage_unavailable,
-)
+from nuntwist.errors import UNCOMMITTED, CommandError, StorageUnavailable, storage_unavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 
 _T = TypeVar("_T")
@@ -91,8 +80,7 @@ class Snapshotter:
         self._commit_timeout = limits.snapshot_commit
         self._exclusive_waiting = 0
         self._waiting: dict[Callable[[], None], None] = {}
-        self._catalogue = catalogue
-        self._storage = storage
+        self._catalogue, self._storage = catalogue, storage
         self._journal, self._scheduler, self._commit = journal, scheduler, commit
         self._limits, self._counters = limits, counters
         self._lock = DeferredLock()

@@ -122,11 +122,9 @@ class Bully:
         self.promised = promised
         self.reluctant = False
         self.can_write = True
-        self._promised_to = promised_to
-        self._position = position
+        self._promised_to, self._position = promised_to, position
         self._seniority = -started
-        self._timing = timing
-        self._chance = chance
+        self._timing, self._chance = timing, chance
         self._effects: list[Effect] = []
         # This node may have answered a primary just before its restart, so it votes for no other
         # until that lease is over.

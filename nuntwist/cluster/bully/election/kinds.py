@@ -247,8 +247,7 @@ class BullyKind:
     """
 
     def __init__(self, name: str, may_be_primary: Callable[[Voter, str], bool]) -> None:
-        self.name = name
-        self._may_be_primary = may_be_primary
+        self.name, self._may_be_primary = name, may_be_primary
 
     def make(self, voter: Any) -> IElection:
         """Make an election; see :class:`nuntwist.interfaces.IElectionKind`."""

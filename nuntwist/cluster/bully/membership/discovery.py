@@ -81,9 +81,7 @@ class Discovery:
     ) -> None:
         self._voter = voter
         self._peers = peers = voter.peers
-        self._replica = replica
-        self._primary = primary
-        self._set_changed = set_changed
+        self._replica, self._primary, self._set_changed = replica, primary, set_changed
         self.invited: set[str] = set()
         self.connector = connector
         self._seen_members, self._seen_index = replica.members, replica.members_index

@@ -38,9 +38,7 @@ class LogIntegrity:
     _logger = Logger()
 
     def __init__(self, identity: Identity, replica: Replica, save: Callable[..., None]) -> None:
-        self._identity = identity
-        self._replica = replica
-        self._save = save
+        self._identity, self._replica, self._save = identity, replica, save
 
     def check_log(self) -> None:
         """At a start, compare the log with the hard state. If entries are missing, the node is

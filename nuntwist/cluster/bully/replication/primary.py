@@ -58,8 +58,7 @@ class Primary:
     ) -> None:
         self._voter = voter
         self._peers = voter.peers
-        self._replica = replica
-        self._offer_full_sync = offer_full_sync
+        self._replica, self._offer_full_sync = replica, offer_full_sync
         self.changes: MemberChanges | None = None
         self.committed = self._begins = 0
         self.replication_time = 0.0

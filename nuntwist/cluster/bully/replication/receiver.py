@@ -35,9 +35,7 @@ class LogReceiver:
     """
 
     def __init__(self, replica: Replica, number: int, send: Callable[[object], None]) -> None:
-        self._replica = replica
-        self._number = number
-        self._send = send
+        self._replica, self._number, self._send = replica, number, send
         self.in_sync = False
         self._acknowledged = 0
 

@@ -21,11 +21,7 @@ from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.replica import Replica
-from nuntwist.errors import (
-    CorruptData,
-    NeedsFullSync,
-    StorageUnavailable,
-)
+from nuntwist.errors import CorruptData, NeedsFullSync, StorageUnavailable
 
 RETRY_SECONDS: Final = 1.0
 """Seconds between attempts to follow the primary while the log here refuses records."""
@@ -49,8 +45,7 @@ class Secondary:
     def __init__(
         self, voter: Voter, replica: Replica, full_sync: SyncReceiver, caught_up: Callable[[], None]
     ) -> None:
-        self._caught_up = caught_up
-        self._voter = voter
+        self._caught_up, self._voter = caught_up, voter
         self._peers = peers = voter.peers
         self._replica = replica
         self._follow_at = _NEVER

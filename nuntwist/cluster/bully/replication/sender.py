@@ -96,9 +96,7 @@ class LogSender:
         clock: IClock,
         flow_limit: int = FLOW_LIMIT,
     ) -> None:
-        self._log = log
-        self._number = number
-        self._send = send
+        self._log, self._number, self._send = log, number, send
         self._largest_flow_limit = self._flow_limit = flow_limit
         self._fastest = float("inf")
         self._clock = clock

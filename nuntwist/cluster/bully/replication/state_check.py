@@ -40,9 +40,7 @@ class StateCheck:
     """Computes this node's checksums, and on the primary compares them with the secondaries'."""
 
     def __init__(self, peers: BullyPeers, replica: Replica, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
-        self._peers = peers
-        self._replica = replica
+        self._scheduler, self._peers, self._replica = scheduler, peers, replica
         self._index = 0
         self._checksum: int | None = None
         self._due = peers.clock.seconds() + peers.options.check_every

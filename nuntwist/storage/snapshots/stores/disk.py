@@ -66,9 +66,7 @@ class DiskStorage:
         copy: BucketCopy | None = None,
         chance: random.Random | None = None,
     ) -> None:
-        self.files = files
-        self.in_thread = in_thread
-        self._copy = copy
+        self.files, self.in_thread, self._copy = files, in_thread, copy
         self.snapshots: dict[int, Snapshot] = {}
         self.held: dict[int, SnapshotHeader] = {}
         self.dropped: set[str] = set()
@@ -237,9 +235,7 @@ class _DiskWriter:
     """
 
     def __init__(self, storage: DiskStorage, name: str, new: Snapshot) -> None:
-        self._storage = storage
-        self._name = name
-        self._new = new
+        self._storage, self._name, self._new = storage, name, new
         self._before = storage.snapshots.get(new.header.database_id)
         self._written: dict[int, tuple[Handle, Writer, WriteBack]] = {}
         self._failed: StorageUnavailable | None = None

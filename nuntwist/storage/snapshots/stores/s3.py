@@ -151,8 +151,7 @@ class Prefix:
     """
 
     def __init__(self, client: Any, bucket: str, prefix: str, retries: int = 3) -> None:
-        self._client = client
-        self._bucket = bucket
+        self._client, self._bucket = client, bucket
         self._root = f"{prefix}/" if prefix else ""
         self._retries = retries
 
@@ -256,11 +255,8 @@ class BucketCopy:
         target: Prefix | None,
         inflight: int = 10,
     ) -> None:
-        self._files = files
-        self._is_new = is_new
-        self._source = source
-        self._target = target
-        self._inflight = inflight
+        self._files, self._is_new, self._source = files, is_new, source
+        self._target, self._inflight = target, inflight
         self._known: set[str] = set()
         self._stored = ""
         self._tag: str | None = None
