@@ -104,7 +104,6 @@ class Options(usage.Options):
 class TwistdNode(MultiService):
     """A node as a service of twistd; see the module.
 
-    :param node: the node.
     :param config: says how to log.
     :param output: where the server log is written, from :func:`log_stream`. A file is rotated on
         SIGUSR1, as twistd does with its own.

@@ -76,7 +76,6 @@ class Identity:
     :raise StartError: if the file cannot be read or written.
     :ivar node_id: 64 random bits.
     :ivar epoch: the highest epoch in which the node has voted.
-    :ivar hard_state: see :class:`HardState`.
     :ivar copied: whether the data directory is a copy of the one that the node last used.
     """
 

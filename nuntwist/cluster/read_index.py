@@ -123,8 +123,7 @@ class ReadIndex:
         self._answered(message.question, message.index or None)
 
     def _answered(self, question: int, index: int | None) -> None:
-        done = self._asked.pop(question, None)
-        if done is None:
+        if (done := self._asked.pop(question, None)) is None:
             return
         if index is not None:
             done.callback(index)

@@ -16,6 +16,7 @@ writes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall
@@ -37,6 +38,7 @@ NO_MAJORITY: Final = outcome_unknown(b"no majority has confirmed the write")
 _logger = Logger()
 
 
+@dataclass(eq=False)
 class Stalls:
     """Maintains ``Journal.is_stalled``, and fails held answers.
 
@@ -47,40 +49,34 @@ class Stalls:
     :ivar election_timeout: in seconds; the node's replica set assigns it.
     """
 
-    def __init__(
-        self,
-        journal: Journal,
-        delivery: Delivery,
-        concerns: WriteConcerns,
-        commit: Callable[[], None],
-        release_parked: Callable[[], None],
-        cut_off: Callable[[Session], None],
-        clock: IClock,
-    ) -> None:
-        self._journal, self._delivery, self._concerns = journal, delivery, concerns
-        self._commit, self._cut_off, self._clock = commit, cut_off, clock
-        self._release_parked = release_parked
-        self.election_timeout = 1.0
-        self._timer: IDelayedCall | None = None
-        self._last_visible = 0
-        self._overdue_at = 0.0
+    journal: Journal
+    delivery: Delivery
+    concerns: WriteConcerns
+    commit: Callable[[], None]
+    release_parked: Callable[[], None]
+    cut_off: Callable[[Session], None]
+    clock: IClock
+    election_timeout: float = 1.0
+    _timer: IDelayedCall | None = None
+    _last_visible: int = 0
+    _overdue_at: float = 0.0
 
     # -- detection ---------------------------------------------------------------------------
 
     @property
     def is_overdue(self) -> bool:
         """Whether a stall has outlasted the timeout of a write."""
-        return self._journal.is_stalled and self._clock.seconds() >= self._overdue_at
+        return self.journal.is_stalled and self.clock.seconds() >= self._overdue_at
 
     def expect_commit(self) -> None:
         """Schedule a check that the commit index advances; call this when entries are pending."""
-        if self._timer is None and not self._journal.is_stalled:
-            self._last_visible = self._journal.visible
-            self._timer = self._clock.callLater(STALL_TIMEOUTS * self.election_timeout, self._check)
+        if self._timer is None and not self.journal.is_stalled:
+            self._last_visible = self.journal.visible
+            self._timer = self.clock.callLater(STALL_TIMEOUTS * self.election_timeout, self._check)
 
     def progress(self) -> None:
         """End the stall if more is committed, or the state was replaced."""
-        journal = self._journal
+        journal = self.journal
         if journal.visible != self._last_visible or journal.visible == journal.index:
             _logger.info("the replica set commits writes again")
             journal.is_stalled = False
@@ -94,8 +90,8 @@ class Stalls:
         self._timer = None
 
     def _check(self) -> None:
-        journal = self._journal
-        self._commit()
+        journal = self.journal
+        self.commit()
         self._timer = None
         if journal.visible == journal.index:
             return
@@ -109,15 +105,15 @@ class Stalls:
             index=journal.visible,
         )
         journal.is_stalled = True
-        self._overdue_at = self._clock.seconds() + self._rest_of_timeout()
-        self._release_parked()
-        self._commit()
-        self.answer(self._delivery.holding())
+        self._overdue_at = self.clock.seconds() + self._rest_of_timeout()
+        self.release_parked()
+        self.commit()
+        self.answer(self.delivery.holding())
         journal.update()
 
     def _rest_of_timeout(self) -> float:
         """The seconds of a write's timeout that remain when a stall is detected."""
-        milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
+        milliseconds = self.concerns.default.milliseconds or TIMEOUT_MS
         return max(0.0, milliseconds / 1000.0 - STALL_TIMEOUTS * self.election_timeout)
 
     # -- held answers ------------------------------------------------------------------------
@@ -127,16 +123,16 @@ class Stalls:
         for session in sessions:
             if not session.held:
                 continue
-            if self._journal.not_primary is not None or not _has_writes(session):
+            if self.journal.not_primary is not None or not _has_writes(session):
                 self._answer(session, NO_LONGER_PRIMARY)
             elif self._timer is None:
                 # A primary may only have a slow disk, and an unknown outcome is hard for a client
                 # to handle. So writes get the rest of the timeout of a write concern.
-                self._timer = self._clock.callLater(self._rest_of_timeout(), self._writes_timed_out)
+                self._timer = self.clock.callLater(self._rest_of_timeout(), self._writes_timed_out)
 
     def _writes_timed_out(self) -> None:
-        self._commit()
-        if self._journal.is_stalled:
+        self.commit()
+        if self.journal.is_stalled:
             self._timer = None
             self.fail_writers(NO_MAJORITY)
 
@@ -147,14 +143,14 @@ class Stalls:
         :param error: the error for the writes; reads fail with ``unavailable``.
         :param readers_too: whether the held answers of all other sessions fail as well.
         """
-        for session in self._delivery.holding():
+        for session in self.delivery.holding():
             if readers_too or _has_writes(session):
                 self._answer(session, error)
 
     def _answer(self, session: Session, error: Error) -> None:
         # A watch that fails must leave no subscription behind.
         ends_watches = _is_watch_pending(session)
-        delivery, visible = self._delivery, self._journal.visible
+        delivery, visible = self.delivery, self.journal.visible
         parts: list[bytes] = []
         errors: list[Error] = []
         events: list[Event] = []
@@ -187,7 +183,7 @@ class Stalls:
         if parts:
             delivery.send(session, b"".join(parts))
         if ends_watches and not session.closed:
-            self._cut_off(session)
+            self.cut_off(session)
         delivery.wake(session)
 
 

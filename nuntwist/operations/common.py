@@ -35,8 +35,7 @@ def named(catalogue: Catalogue, name: bytes) -> Database:
 
     :raise CommandError: if there is none.
     """
-    database = catalogue.by_name.get(name)
-    if database is None:
+    if (database := catalogue.by_name.get(name)) is None:
         raise CommandError(NO_SUCH_DATABASE)
     return database
 

@@ -129,8 +129,7 @@ def _gets(
         key = line.removeprefix(b"get ")
         if key == line or (expiring and key in expiring):
             break
-        entry = shards[hash(key) & MASK].get(key)
-        if entry is not None:
+        if (entry := shards[hash(key) & MASK].get(key)) is not None:
             value = entry[VALUE]
             if value is None:
                 value = EMPTY

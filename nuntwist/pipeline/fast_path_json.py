@@ -108,8 +108,7 @@ def _sets(
             break
         key, version = name.encode(), 0
         shard = shards[hash(key) & MASK]
-        old = shard.get(key)
-        if old is not None:
+        if (old := shard.get(key)) is not None:
             version, key = old[VERSION] + 1, old[KEY]
         if version < 0 or key in expiring or len(key) > longest or not 0 < message.id < _IDS:
             break

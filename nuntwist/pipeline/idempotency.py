@@ -158,8 +158,7 @@ class IdempotencyTable:
         name, place = session.idempotency_name, (database.number, session.idempotency_name)
         may_write = session.policy.allows_any(Action.WRITE, Action.INCREMENT, Action.REMOVE)
         kept = self.find(database, name) or SavedAnswers(1 if may_write else once, {})
-        unlogged = self._unlogged.get(place)
-        if unlogged is not None:
+        if (unlogged := self._unlogged.get(place)) is not None:
             kept.lowest = max(kept.lowest, unlogged.lowest)
             both = unlogged.answers | kept.answers
             kept.answers = {one: both[one] for one in sorted(both) if one >= kept.lowest}

@@ -143,8 +143,7 @@ class StateMachine:
             self._notify_listed(entry)
         elif kind == NAME_DATABASE:
             gone = catalogue.name_staged(entry)
-            restored = catalogue.by_id.get(entry[DATABASE])
-            if restored is not None:
+            if (restored := catalogue.by_id.get(entry[DATABASE])) is not None:
                 restored.sort_by_age()
             self._remove(gone, replaced=True)
             self._notify_listed(entry)

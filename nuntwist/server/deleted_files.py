@@ -41,7 +41,6 @@ SHOWN: Final = 3
 class DeletedFiles:
     """Checks the data directory of a running node.
 
-    :param oplog: the log of the node.
     :param storage: keeps its snapshots.
     :param files: the data directory.
     :param directory: its path, for messages.

@@ -81,8 +81,7 @@ class Accounts:
 
     def of(self, address: str, user: Hashable = NOT_LOGGED_IN) -> Account:
         """Return the account of a user at an address; a new one has used no time."""
-        account = self._accounts.get((address, user))
-        if account is None:
+        if (account := self._accounts.get((address, user))) is None:
             usage = self._addresses.get(address) or Usage()
             account = Account(address, usage, user)
         self._addresses[address], self._accounts[address, user] = account.address, account

@@ -18,6 +18,7 @@ is neither logged nor replicated. Its version rises by one with each change.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Final
 
 from nuntwist.access.policy import Principal
@@ -35,6 +36,7 @@ MANY_WATCHERS: Final = 100
 COUNT_SECONDS: Final = 0.1
 
 
+@dataclass(eq=False)
 class Connections:
     """Connects and disconnects the sessions of a node.
 
@@ -49,33 +51,27 @@ class Connections:
     :ivar own: the node's internal sessions, which do not count as connections.
     """
 
-    def __init__(
-        self,
-        counters: Counters,
-        subscriptions: Subscriptions,
-        delivery: Delivery,
-        enqueue: Callable[[Session], None],
-        assign_account: Callable[[Session], None],
-        commit: Callable[[], None],
-        work: Callable[[Iterator[None]], object],
-        notify: Callable[[Database, LogEntry], None],
-        clock: IClock,
-    ) -> None:
-        self._counters, self._subscriptions, self._delivery = counters, subscriptions, delivery
-        self._enqueue, self.assign_account, self._commit = enqueue, assign_account, commit
-        self._work, self._notify, self._clock = work, notify, clock
-        self._counts: dict[Database, LogEntry] = {}
-        self.left_listeners: list[Callable[[Session, Database], None]] = []
-        self.opened_listeners: list[Callable[[Session], None]] = []
-        self.closed_listeners: list[Callable[[Session], None]] = []
-        self.own: dict[Session, None] = {}
+    counters: Counters
+    subscriptions: Subscriptions
+    delivery: Delivery
+    enqueue: Callable[[Session], None]
+    assign_account: Callable[[Session], None]
+    commit: Callable[[], None]
+    work: Callable[[Iterator[None]], object]
+    notify: Callable[[Database, LogEntry], None]
+    clock: IClock
+    _counts: dict[Database, LogEntry] = field(default_factory=dict)
+    left_listeners: list[Callable[[Session, Database], None]] = field(default_factory=list)
+    opened_listeners: list[Callable[[Session], None]] = field(default_factory=list)
+    closed_listeners: list[Callable[[Session], None]] = field(default_factory=list)
+    own: dict[Session, None] = field(default_factory=dict)
 
     def connect(self, session: Session, is_own: bool = False) -> None:
         """Register a new session: that of a client, or an internal one if ``is_own``."""
         if is_own:
             self.own[session] = None
         else:
-            self._counters.connections += 1
+            self.counters.connections += 1
             for listener in self.opened_listeners:
                 listener(session)
 
@@ -85,8 +81,8 @@ class Connections:
         if paused and session.revoked:
             session.connection.abort("signed out")
         elif not paused and not session.closed:
-            self._delivery.note_drained(session)
-            self._enqueue(session)
+            self.delivery.note_drained(session)
+            self.enqueue(session)
 
     def finish(self, session: Session, close_reason: bytes | None = None) -> None:
         """Close a session as soon as all its commands are answered.
@@ -109,7 +105,7 @@ class Connections:
         watching = all_watchers(database)
         everyone = watching | database.selected
         for session in everyone:
-            self._subscriptions.unsubscribe_all(session, database)
+            self.subscriptions.unsubscribe_all(session, database)
             session.drop_token(database)
         for session in database.selected:
             session.forget_database()
@@ -125,7 +121,7 @@ class Connections:
             session.ending, session.close_reason = True, session.close_reason or close_reason
             # Close it in a later turn, so that the command that has dropped the database is
             # answered first.
-            self._enqueue(session)
+            self.enqueue(session)
 
     def end_watches(self, database: Database) -> None:
         """Handle that a full sync has replaced the contents of a database. Close each connection
@@ -137,7 +133,7 @@ class Connections:
                 if isinstance(encoding, ReadScope) or key.endswith(b"*"):
                     ended.update(sessions)
         for session in ended:
-            self._subscriptions.unsubscribe_all(session, database)
+            self.subscriptions.unsubscribe_all(session, database)
             if session.speaks_json or session.paused:
                 # Abort, so that no more output is sent, such as the position of an unfinished
                 # watch.
@@ -145,13 +141,13 @@ class Connections:
                 session.connection.abort("full sync")
                 continue
             session.ending, session.close_reason = True, session.close_reason or FULL_SYNC
-            self._enqueue(session)
+            self.enqueue(session)
 
     def revoke(self, session: Session) -> None:
         """Close a session that may no longer be connected, and drop its queued commands."""
         session.backlog.clear()
         for database in tuple(session.watching):
-            self._subscriptions.unsubscribe_all(session, database)
+            self.subscriptions.unsubscribe_all(session, database)
         session.revoked = True
         if session.paused:
             # The client does not read, so the session could stay open forever.
@@ -161,17 +157,17 @@ class Connections:
         self.deselect(session)
         session.ending, session.close_reason = True, session.close_reason or SIGNED_OUT
         # Close it in a later turn, because the revoking command may not have finished yet.
-        self._enqueue(session)
+        self.enqueue(session)
 
     def end_if_answered(self, session: Session) -> None:
         """Close a session if all its commands are answered; called again after each late answer."""
         if not session.closed and not session.backlog and not session.waiting:
-            self._commit()
+            self.commit()
             if session.held or session.ready:
                 # Continue in a later turn, because finishing an HTTP response runs the next
                 # request.
-                drained = self._delivery.drained(session)
-                drained.addCallback(lambda _: self._enqueue(session))
+                drained = self.delivery.drained(session)
+                drained.addCallback(lambda _: self.enqueue(session))
             else:
                 session.connection.end()
 
@@ -183,25 +179,25 @@ class Connections:
         if session in self.own:
             del self.own[session]
         else:
-            self._counters.connections -= 1
+            self.counters.connections -= 1
         session.backlog.clear()
         many = session.watch_count > AT_ONCE
         for database in tuple(session.watching):
             if many:
                 # Unsubscribe in slices. Events for the closed session are dropped meanwhile.
-                self._work(self._subscriptions.unsubscribe_in_steps(session, database))
+                self.work(self.subscriptions.unsubscribe_in_steps(session, database))
             else:
-                self._subscriptions.unsubscribe_all(session, database)
-        self._commit()
+                self.subscriptions.unsubscribe_all(session, database)
+        self.commit()
         self.deselect(session)
         for database in tuple(session.tokens):
             session.drop_token(database)
-        self._commit()
+        self.commit()
         for listener in self.closed_listeners:
             listener(session)
         # Detach first, because ``forget`` fires the Deferreds that wait for this session.
         session.detach()
-        self._delivery.forget(session)
+        self.delivery.forget(session)
 
     def select(self, session: Session, database: Database, principal: Principal) -> None:
         """Select a database for the commands of a session."""
@@ -235,9 +231,9 @@ class Connections:
         database.store(entry)
         if database not in self._counts:
             if sum(map(len, database.watchers.get(CONNECTIONS_KEY, {}).values())) <= MANY_WATCHERS:
-                self._notify(database, entry)
+                self.notify(database, entry)
                 return
-            self._clock.callLater(
-                COUNT_SECONDS, lambda: self._notify(database, self._counts.pop(database))
+            self.clock.callLater(
+                COUNT_SECONDS, lambda: self.notify(database, self._counts.pop(database))
             )
         self._counts[database] = entry

@@ -249,8 +249,7 @@ class Delivery:
         session.parked.clear()
         self._held.pop(session, None)
         self._waiting_for.pop(session, None)
-        waiting = self._drained.pop(session, None)
-        if waiting is not None:
+        if (waiting := self._drained.pop(session, None)) is not None:
             waiting.callback(None)
 
     def wake(self, session: Session) -> None:

@@ -194,8 +194,7 @@ class Subscriptions:
             policy.looked_up = None
         for wanted in looked_up:
             found = policy.exists(wanted)
-            guard = self._shared_guards.get((session, wanted, found))
-            if guard is None:
+            if (guard := self._shared_guards.get((session, wanted, found))) is None:
                 guard = Guard(session, policy, wanted, found, self.suspect_guards.setdefault)
                 self._shared_guards[session, wanted, found] = guard
             guard.watches += 1
@@ -235,8 +234,7 @@ class Subscriptions:
             text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
             raise CommandError(text, ErrorKind.TOO_LARGE)
         self.subscribe(session, database, name)
-        topic = self._windows.get((database, name, scope))
-        if topic is None:
+        if (topic := self._windows.get((database, name, scope))) is None:
             sessions, group = database.watchers[name][scope], self._group_of(selection)
             topic = WindowTopic(sessions, Window(database, selection), group)
             self._windows[database, name, scope], group.topics[topic] = topic, None
@@ -250,8 +248,7 @@ class Subscriptions:
         order, query = selection.order, selection.query
         assert isinstance(order, KeyOrder | FieldOrder)
         prefix = query.group if isinstance(order, FieldOrder) else query.prefix
-        group = self._groups.get((order, prefix))
-        if group is None:
+        if (group := self._groups.get((order, prefix))) is None:
             group = self._groups[order, prefix] = WindowGroup(self.tracker, order, prefix)
             order.follow(prefix, group)
         return group

@@ -64,8 +64,7 @@ class ChangeTracker:
 
     def record(self, sessions: Sessions, entry: LogEntry) -> None:
         """Record the change of a key for a group of sessions that watch the same key or pattern."""
-        topic = self.key_topics.get(id(sessions))
-        if topic is None:
+        if (topic := self.key_topics.get(id(sessions))) is None:
             topic = self.key_topics[id(sessions)] = KeyTopic(sessions)
         self.sequence = sequence = self.sequence + 1
         topic.changes.pop(entry[KEY], None)
@@ -216,8 +215,7 @@ class WindowGroup(Source):
 
     def items_since(self, matched: int) -> list[bytes]:
         """Return the items that were written after a sequence number, sorted."""
-        found = self._sorted.get(matched)
-        if found is None:
+        if (found := self._sorted.get(matched)) is None:
             found = self._sorted[matched] = []
             for item, sequence in reversed(self._items.items()):
                 if sequence <= matched:

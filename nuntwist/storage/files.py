@@ -467,8 +467,7 @@ class MemoryFiles:
         :raise OSError: if the call is listed in ``failing``.
         :raise Stopped: if ``stop_at`` is reached.
         """
-        number = self.failing.get(call)
-        if number is not None:
+        if (number := self.failing.get(call)) is not None:
             raise _error(number)
         self.steps += 1
         if self.stop_at is not None and self.steps > self.stop_at:
@@ -514,8 +513,7 @@ class MemoryFiles:
 
     def open_read(self, name: str) -> BinaryIO:
         """Open a copy of a file for reading, which does not reflect later changes."""
-        number = self.failing.get("open")
-        if number is not None:
+        if (number := self.failing.get("open")) is not None:
             raise _error(number)
         return io.BytesIO(bytes(self._there(name)))
 
@@ -562,13 +560,11 @@ class MemoryFiles:
         return self._locked
 
     def _forget(self, name: str) -> None:
-        data = self.contents.get(name)
-        if data is not None:
+        if (data := self.contents.get(name)) is not None:
             self.synced.pop(id(data), None)
             self.free(data, 0)
 
     def _there(self, name: str) -> bytearray:
-        data = self.contents.get(name)
-        if data is None:
+        if (data := self.contents.get(name)) is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
         return data

@@ -185,8 +185,7 @@ class OrderCache:
     ) -> Selection | Deferred[None]:
         depth = 0 if query.field is None else query.prefix.count(b"/")
         identity = _VisitorsOrder(database, database.order, rules, query.field, depth)
-        order = self._of_visitors.get(identity)
-        if order is None:
+        if (order := self._of_visitors.get(identity)) is None:
             order = self._of_visitors[identity] = _new_order(identity)
             steps = (None for _ in order.build())
             if database.key_count() <= self._limits.keys_at_once:

@@ -139,8 +139,7 @@ def _refuse_size(secret: bytes) -> None:
 
 
 def _key_of(jwk: Mapping[str, Any]) -> Key:
-    algorithm = _ALGORITHMS.get(str(jwk.get("kty")))
-    if algorithm is None:
+    if (algorithm := _ALGORITHMS.get(str(jwk.get("kty")))) is None:
         raise CommandError(b"a signing key has to be of the kty oct, RSA or EC")
     if jwk.get("alg", algorithm) != algorithm:
         raise CommandError(f"a signing key of the kty {jwk['kty']} is for {algorithm}".encode())
@@ -217,8 +216,7 @@ def _subject(claims: Mapping[str, Any]) -> bytes:
 
 
 def _permissions(claims: Mapping[str, Any]) -> bytes | None:
-    listed = claims.get("permissions")
-    if listed is None:
+    if (listed := claims.get("permissions")) is None:
         return None
     if not isinstance(listed, str) or not listed.isprintable():
         raise CommandError(b"permissions of the token: invalid permission list")

@@ -198,7 +198,6 @@ class HashQueue:
     ) -> Deferred[Any]:
         """Add a check.
 
-        :param address: the address of the client.
         :param failures: recent failed logins from that address.
         :param work: starts the check in a thread.
         :return: fires with its result; fails with CommandError if it is refused.

@@ -110,8 +110,7 @@ def as_list(claim: object) -> list[object]:
 
 
 def _time(claims: Mapping[str, Any], name: str) -> float | None:
-    value = claims.get(name)
-    if value is None:
+    if (value := claims.get(name)) is None:
         return None
     if type(value) in (int, float) and abs(value) <= 1e15:
         return float(value)

@@ -52,8 +52,7 @@ class CallChecker:
 
     def _arguments_fit(self, call: Call, operation: Operation) -> bool:
         """Whether the arguments have the types with which the operation is annotated."""
-        parameters = self._parameters.get(call.operation)
-        if parameters is None:
+        if (parameters := self._parameters.get(call.operation)) is None:
             _session, *rest = inspect.signature(operation.run, eval_str=True).parameters.values()
             parameters = [(one.name, one.annotation) for one in rest]
             self._parameters[call.operation] = parameters

@@ -109,8 +109,7 @@ class Executor:
         for identity, data in message.items:
             if results and (room < 0 or now > deadline):
                 break
-            session = sessions.get(identity)
-            if session is None:
+            if (session := sessions.get(identity)) is None:
                 session = sessions[identity] = self._session_of(sender, identity)
             call = self._checker.decode(data, len(message.items) == 1)
             outcome = NOT_KNOWN if call is None else self._dispatcher.outcome(session, call)

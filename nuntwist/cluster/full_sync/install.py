@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 from twisted.internet.defer import Deferred
@@ -34,6 +35,7 @@ from nuntwist.storage.snapshots.snapshotter import Snapshotter
 _logger = Logger()
 
 
+@dataclass(eq=False)
 class Installer:
     """Installs received states.
 
@@ -41,29 +43,22 @@ class Installer:
     :param files: the data directory.
     """
 
-    def __init__(
-        self,
-        swap: StateSwap,
-        journal: Journal,
-        commit: Callable[[], None],
-        limits: Limits,
-        counters: Counters,
-        snapshots: Snapshotter,
-        files: Files,
-        in_thread: InThread,
-    ) -> None:
-        self._swap = swap
-        self._journal, self._commit = journal, commit
-        self._limits, self._counters = limits, counters
-        self._snapshots, self._files, self._in_thread = snapshots, files, in_thread
+    swap: StateSwap
+    journal: Journal
+    commit: Callable[[], None]
+    limits: Limits
+    counters: Counters
+    snapshots: Snapshotter
+    files: Files
+    in_thread: InThread
 
     def stage(self, begin: SyncBegin) -> StagedState:
         """Create the file and the empty catalogue that receive the new state.
 
         :raise OSError: if its file cannot be created.
         """
-        catalogue = Catalogue(self._limits.quota)
-        return StagedState(begin, catalogue, self._files, self._in_thread)
+        catalogue = Catalogue(self.limits.quota)
+        return StagedState(begin, catalogue, self.files, self.in_thread)
 
     def install(
         self, staged: StagedState, common: int | None, on_installed: Callable[[], None]
@@ -77,7 +72,7 @@ class Installer:
         :return: fires with None; fails with StorageUnavailable or OSError if nothing has changed.
         """
         work = partial(self._install, staged, common, on_installed)
-        return staged.flush().addCallback(lambda _: self._snapshots.run_exclusively(work))
+        return staged.flush().addCallback(lambda _: self.snapshots.run_exclusively(work))
 
     async def _install(
         self, staged: StagedState, common: int | None, on_installed: Callable[[], None]
@@ -85,9 +80,9 @@ class Installer:
         lost = 0 if staged.discarded else (await self._keep_end(common))
         if staged.discarded:
             return
-        position, counters = staged.begin.position, self._counters
-        self._journal.oplog.replace(position, staged.put_in_place)
-        told = self._swap.run(staged)
+        position, counters = staged.begin.position, self.counters
+        self.journal.oplog.replace(position, staged.put_in_place)
+        told = self.swap.run(staged)
         counters.full_syncs += 1
         counters.full_sync_changed_watches += told
         if lost and common is not None:
@@ -100,13 +95,13 @@ class Installer:
             told=told,
         )
         on_installed()
-        await self._snapshots.discard_all()
+        await self.snapshots.discard_all()
 
     async def _keep_end(self, common: int | None) -> int:
         """Copy the entries that may exist only in this log to a file; return their number."""
-        journal = self._journal
+        journal = self.journal
         oplog = journal.oplog
-        self._commit()
+        self.commit()
         begin = oplog.first - 1
         after = max(begin, journal.committed if common is None else common)
         for index in dict.fromkeys((after, begin)):
@@ -139,12 +134,12 @@ class Installer:
         :return: the index after which the log must be kept, because a restart would replay it on
             the state file; None if there is no such file.
         """
-        base: int = self._journal.oplog.base
+        base: int = self.journal.oplog.base
         if covered < base:
             return base
         try:
             with suppress(FileNotFoundError):
-                self._files.remove(NAME)
+                self.files.remove(NAME)
         except OSError as error:
             _logger.error(
                 "the file {name} cannot be removed, so the log keeps growing; check the data"

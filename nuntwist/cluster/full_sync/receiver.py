@@ -15,6 +15,7 @@ changes nothing.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall
@@ -38,6 +39,7 @@ RETRY_SECONDS: Final = 5.0
 """Seconds until a state that could not be installed is requested again."""
 
 
+@dataclass(eq=False)
 class SyncReceiver:
     """Requests, receives and installs the full syncs of a secondary.
 
@@ -48,21 +50,16 @@ class SyncReceiver:
 
     _logger = Logger()
 
-    def __init__(
-        self,
-        scheduler: Scheduler,
-        installer: Installer,
-        send: Callable[[SyncRequest | SyncAck], None],
-        on_installed: Callable[[], None],
-        clock: IClock,
-    ) -> None:
-        self.is_wanted = False
-        self._on_installed, self._scheduler, self._installer = on_installed, scheduler, installer
-        self._send, self._clock = send, clock
-        self._number = 0
-        self._common: int | None = None
-        self._staged: StagedState | None = None
-        self._timer: IDelayedCall | None = None
+    scheduler: Scheduler
+    installer: Installer
+    send: Callable[[SyncRequest | SyncAck], None]
+    on_installed: Callable[[], None]
+    clock: IClock
+    is_wanted: bool = False
+    _number: int = 0
+    _common: int | None = None
+    _staged: StagedState | None = None
+    _timer: IDelayedCall | None = None
 
     @property
     def _installs(self) -> bool:
@@ -93,7 +90,7 @@ class SyncReceiver:
         if not self._installs:
             self._forget()
             self.is_wanted = True
-            self._send(SyncRequest(self._number))
+            self.send(SyncRequest(self._number))
 
     def end(self) -> None:
         """Abandon the full sync, because this node no longer follows its primary."""
@@ -104,7 +101,7 @@ class SyncReceiver:
         cancel_timer(self._timer)
         staged, self._staged = self._staged, None
         if staged is not None:
-            self._scheduler.work(staged.discard())
+            self.scheduler.work(staged.discard())
 
     def received(self, message: SyncNeeded | SyncBegin | SyncData) -> None:
         """Handle a message of the primary.
@@ -130,7 +127,7 @@ class SyncReceiver:
     def _begin(self, message: SyncBegin) -> None:
         if self.is_wanted:
             self._forget()
-            self._staged = self._installer.stage(message)
+            self._staged = self.installer.stage(message)
             self._logger.info(
                 "full sync from the primary has started, up to log entry {index}",
                 index=message.position.index,
@@ -138,15 +135,15 @@ class SyncReceiver:
 
     def _take(self, staged: StagedState, data: bytes) -> None:
         staged.feed(data)
-        self._send(SyncAck(self._number, len(data)))
+        self.send(SyncAck(self._number, len(data)))
         if staged.complete:
-            done = self._installer.install(staged, self._common, self._installed)
+            done = self.installer.install(staged, self._common, self._installed)
             done.addErrback(self._failed, staged)
 
     def _installed(self) -> None:
         self._staged = self._common = None
         self.is_wanted = False
-        self._on_installed()
+        self.on_installed()
 
     def _failed(self, reason: Failure, staged: StagedState | None) -> None:
         reason.trap(StorageUnavailable, OSError)
@@ -158,4 +155,4 @@ class SyncReceiver:
                 seconds=RETRY_SECONDS,
                 error=str(reason.value),
             )
-            self._timer = self._clock.callLater(RETRY_SECONDS, self.request)
+            self._timer = self.clock.callLater(RETRY_SECONDS, self.request)

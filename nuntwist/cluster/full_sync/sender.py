@@ -11,6 +11,7 @@ connection is lost, or the log grows too long meanwhile, the full sync restarts.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -81,10 +82,10 @@ class _Transfer:
             room.callback(None)
 
 
+@dataclass(eq=False)
 class SyncSender:
     """The full syncs that one node sends.
 
-    :param catalogue: the catalogue of the node.
     :param commit: ends the current batch.
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
@@ -95,25 +96,17 @@ class SyncSender:
 
     _logger = Logger()
 
-    def __init__(
-        self,
-        catalogue: Catalogue,
-        journal: Journal,
-        scheduler: Scheduler,
-        commit: Callable[[], None],
-        limits: Limits,
-        epoch: Callable[[], int | None],
-        send: Callable[[int, Message], None],
-        clock: IClock,
-        on_sent: Callable[[int], None] | None,
-        is_committed: bool = False,
-    ) -> None:
-        self._is_committed, self._catalogue = is_committed, catalogue
-        self._journal, self._scheduler = journal, scheduler
-        self._commit, self._limits = commit, limits
-        self._epoch, self._send, self._clock = epoch, send, clock
-        self._transfers: dict[int, _Transfer] = {}
-        self._on_sent = on_sent
+    catalogue: Catalogue
+    journal: Journal
+    scheduler: Scheduler
+    commit: Callable[[], None]
+    limits: Limits
+    epoch: Callable[[], int | None]
+    send: Callable[[int, Message], None]
+    clock: IClock
+    on_sent: Callable[[int], None] | None
+    is_committed: bool = False
+    _transfers: dict[int, _Transfer] = field(default_factory=dict)
 
     @property
     def count(self) -> int:
@@ -122,33 +115,33 @@ class SyncSender:
 
     def offer(self, node: int) -> None:
         """Tell a secondary to request a full sync, because it cannot catch up from this log."""
-        number = self._epoch()
+        number = self.epoch()
         if number is not None:
             self.end(node)
-            self._send(node, SyncNeeded(number))
+            self.send(node, SyncNeeded(number))
 
     def requested(self, node: int, message: SyncRequest) -> None:
         """Begin to send the state to a node, and abort an earlier transfer to that node."""
-        if message.number != self._epoch():
+        if message.number != self.epoch():
             return
         self.end(node)
-        self._commit()
-        journal = self._journal
-        begin, backup = whole_state(self._catalogue, journal, message.number)
-        timer = self._clock.callLater(TIMEOUT, self._expired, node)
+        self.commit()
+        journal = self.journal
+        begin, backup = whole_state(self.catalogue, journal, message.number)
+        timer = self.clock.callLater(TIMEOUT, self._expired, node)
         transfer = self._transfers[node] = _Transfer(backup, timer)
         steps = self._steps(node, transfer, begin)
-        self._scheduler.work(steps).addErrback(lambda why: why.trap(StorageUnavailable))
+        self.scheduler.work(steps).addErrback(lambda why: why.trap(StorageUnavailable))
 
     def _steps(
         self, node: int, transfer: _Transfer, begin: SyncBegin
     ) -> Iterator[Deferred[Any] | None]:
         # Flush first, so that the secondary gets nothing that this node could still lose.
-        yield self._journal.oplog.sync()
-        if self._is_committed:
-            yield self._journal.when_committed(begin.position.index)
+        yield self.journal.oplog.sync()
+        if self.is_committed:
+            yield self.journal.when_committed(begin.position.index)
         if self._transfers.get(node) is transfer:
-            self._send(node, begin)
+            self.send(node, begin)
         while self._transfers.get(node) is transfer and not transfer.all_sent:
             if transfer.in_flight >= FLOW_LIMIT:
                 transfer.room = Deferred()
@@ -157,19 +150,19 @@ class SyncSender:
             data = transfer.backup.read(PIECE)
             transfer.all_sent = len(data) < PIECE
             transfer.in_flight += len(data)
-            self._send(node, SyncData(begin.number, data))
+            self.send(node, SyncData(begin.number, data))
             yield None
 
     def acknowledged(self, node: int, message: SyncAck) -> None:
         """Count a piece as acknowledged, so that the next one can be sent."""
         transfer = self._transfers.get(node)
-        if transfer is None or message.number != self._epoch():
+        if transfer is None or message.number != self.epoch():
             return
         transfer.in_flight -= message.size
         transfer.timer.reset(TIMEOUT)
         transfer.wake()
-        if transfer.complete and self._on_sent is not None:
-            self._on_sent(node)
+        if transfer.complete and self.on_sent is not None:
+            self.on_sent(node)
 
     def keep_after(self) -> int | None:
         """Return which log entries the running full syncs still need. If the log has grown too
@@ -177,7 +170,7 @@ class SyncSender:
 
         :return: the index after which the log must keep all entries; None without a full sync.
         """
-        journal, limits = self._journal, self._limits
+        journal, limits = self.journal, self.limits
         if self._transfers and journal.oplog.size > LONG_LOG * limits.replay:
             self._logger.warn(
                 "full syncs to {count} nodes begin again, because the log grew too long meanwhile:"
@@ -196,8 +189,7 @@ class SyncSender:
 
     def end(self, node: int) -> None:
         """Send nothing more to a node."""
-        transfer = self._transfers.pop(node, None)
-        if transfer is not None:
+        if (transfer := self._transfers.pop(node, None)) is not None:
             cancel_timer(transfer.timer)
             transfer.backup.close()
             transfer.wake()

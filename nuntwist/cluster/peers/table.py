@@ -218,8 +218,7 @@ class Peers:
 
     def send(self, node: int, message: Any) -> None:
         """Send a message to a node; it is dropped if there is no connection."""
-        connection = self.connections.get(node)
-        if connection is not None:
+        if (connection := self.connections.get(node)) is not None:
             connection.send(message)
 
     def send_to_primary(self, message: Any) -> None:

@@ -210,8 +210,7 @@ class Writes:
         :param key: the key in base64; ``value`` is in base64 too.
         :param stored_lifetime: the stored lifetime of the key, in base64; empty if it has none.
         """
-        database = self.catalogue.by_id.get(number)
-        if database is None:
+        if (database := self.catalogue.by_id.get(number)) is None:
             # A database that was dropped and created again has a new id, so it is not found either.
             raise CommandError(NO_DATABASE_TO_REPLAY, ErrorKind.NOT_FOUND)
         write = Write("classic", "set", _decoded(key), _decoded(value))

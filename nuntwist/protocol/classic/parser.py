@@ -63,8 +63,7 @@ def split(
     word, _, rest = text.partition(b" ")
     if not word:
         raise CommandError(b"empty command")
-    command = commands.get(word)
-    if command is None:
+    if (command := commands.get(word)) is None:
         raise CommandError(b"unknown command: " + shorten(word))
     arguments: list[Value] = []
     for argument in command.arguments:

@@ -60,8 +60,7 @@ def parse(text: bytes, methods: Mapping[str, Method], commands: Mapping[bytes, C
     if not _is_id(number):
         why = f"an id is a number, or a string of up to {LONGEST_ID} bytes"
         return _refused("invalid_request", why, b"null")
-    method = methods.get(message.method)
-    if method is None:
+    if (method := methods.get(message.method)) is None:
         call = _refused("unknown_method", f"there is no such method: {message.method}")
     else:
         call = call_of(method, message.params, commands)

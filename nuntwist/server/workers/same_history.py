@@ -13,6 +13,7 @@ keeps comparing, and exits if the logs diverge.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred
@@ -68,6 +69,7 @@ def _differ(one: object, other: object) -> bool:
     return bool(one and other and one != other)
 
 
+@dataclass(eq=False)
 class SameHistory:
     """Compares the log of a worker with that of its main process.
 
@@ -76,40 +78,35 @@ class SameHistory:
     :param end: is called when the worker must stop serving clients at once.
     """
 
-    def __init__(
-        self,
-        node: Node,
-        ask_main: Callable[[int], Deferred[LogSummary]],
-        admit: Callable[[], None],
-        end: Callable[[], None],
-        clock: IClock,
-    ) -> None:
-        self._node, self._ask_main, self._clock = node, ask_main, clock
-        self._admit, self._end = admit, end
+    node: Node
+    ask_main: Callable[[int], Deferred[LogSummary]]
+    admit: Callable[[], None]
+    end: Callable[[], None]
+    clock: IClock
 
     async def run(self) -> None:
         """Compare until the worker has to end."""
         await self._wait_for_main()
-        set_id = summarize(self._node).set_id
+        set_id = summarize(self.node).set_id
         # Check right after a full sync: it may come from another set, whose data must not be served
         # even until the next comparison.
-        self._node.journal.reset_listeners.append(lambda: self._check_set(set_id))
-        self._admit()
+        self.node.journal.reset_listeners.append(lambda: self._check_set(set_id))
+        self.admit()
         while not (await self._compare())[1]:
-            await deferLater(self._clock, SERVING_SECONDS)
+            await deferLater(self.clock, SERVING_SECONDS)
         self._leave()
 
     async def _compare(self) -> tuple[LogSummary, bool]:
         """Return the summary of the main process, and whether it contradicts the log here."""
         while True:
-            before = summarize(self._node)
+            before = summarize(self.node)
             try:
-                main = await self._ask_main(before.committed)
+                main = await self.ask_main(before.committed)
                 break
             except CommandError:
                 # The main process is paused. If it is gone instead, this worker exits with it.
-                await deferLater(self._clock, SERVING_SECONDS)
-        now = summarize(self._node, main.committed)
+                await deferLater(self.clock, SERVING_SECONDS)
+        now = summarize(self.node, main.committed)
         pairs = (
             (main.set_id, now.set_id),
             (main.asked_epoch, before.epoch),
@@ -124,7 +121,7 @@ class SameHistory:
             main, is_other = await self._compare()
             # Keep the same goal until it is reached, because a busy main process is always ahead.
             goal = goal or main
-            here = summarize(self._node, goal.committed)
+            here = summarize(self.node, goal.committed)
             if here.committed >= goal.committed:
                 has_goal = goal.epoch in (None, here.asked_epoch)
                 if has_goal and here.is_serving and main.is_serving and not is_other:
@@ -136,12 +133,12 @@ class SameHistory:
                     "this worker has found another history than its main process has, so it takes"
                     " no clients; nun-db status shows the problem of the main process"
                 )
-            await deferLater(self._clock, START_SECONDS)
+            await deferLater(self.clock, START_SECONDS)
 
     def _check_set(self, set_id: int) -> None:
-        if _differ(set_id, summarize(self._node).set_id):
+        if _differ(set_id, summarize(self.node).set_id):
             self._leave()
 
     def _leave(self) -> None:
         _logger.error("this worker no longer has the same history as its main process, so it exits")
-        self._end()
+        self.end()

@@ -29,7 +29,6 @@ class Backup:
     """A backup in progress. Create it only when the journal has no unlogged batch.
 
     :param catalogue: all databases of the node.
-    :param databases: the databases to back up.
     :param for_member: whether to include the internal keys of this replica set, for a full sync.
     :ivar index: the index of the last log entry that the backup contains.
     :ivar entries: the approximate number of keys.

@@ -143,8 +143,7 @@ def strategy_in(file: str, content: bytes) -> bytes:
     """
     if len(content) != _META.size:
         raise CorruptData(file, 0, f"it has {len(content)} bytes, not {_META.size}")
-    strategy = _STRATEGIES.get(_META.unpack(content)[1])
-    if strategy is None:
+    if (strategy := _STRATEGIES.get(_META.unpack(content)[1])) is None:
         raise CorruptData(file, 8, "its strategy is not known")
     return strategy
 

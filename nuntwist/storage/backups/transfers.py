@@ -61,8 +61,7 @@ class Transfers(Generic[_T]):
 
         :raise CommandError: if there is none with this number.
         """
-        found = self._under_way.get(number)
-        if found is None:
+        if (found := self._under_way.get(number)) is None:
             raise CommandError(f"no such {self._kind}".encode(), ErrorKind.NOT_FOUND)
         transfer, timer = found
         timer.reset(IDLE_SECONDS)
@@ -70,8 +69,7 @@ class Transfers(Generic[_T]):
 
     def drop(self, number: int) -> None:
         """Close a transfer, whether or not it is complete. An unknown number is ignored."""
-        found = self._under_way.pop(number, None)
-        if found is not None:
+        if (found := self._under_way.pop(number, None)) is not None:
             transfer, timer = found
             cancel_timer(timer)
             transfer.close()

@@ -55,7 +55,6 @@ class Head(NamedTuple):
 
     :ivar checksum: the checksum of the rest of the header.
     :ivar length: the length of the body, in bytes.
-    :ivar entry_count: the number of log entries.
     :ivar first: the index of the first log entry.
     :ivar committed: the commit index when the record was written.
     """

@@ -71,7 +71,6 @@ LEAST_SENIOR: Final = -(1 << 62)
 class Bully:
     """The election as one node sees it.
 
-    :param me: the id of the node.
     :param members: the ids of all members; this node may not be one.
     :param position: where its log ends.
     :param started: when it was started, in milliseconds since 1970.
@@ -460,8 +459,7 @@ class Bully:
 
     def _fire(self, event: Event, now: float, other: Rank | None = None) -> None:
         before = self.state
-        after = TRANSITIONS.get((before, event))
-        if after is None:
+        if (after := TRANSITIONS.get((before, event))) is None:
             return
         self.state = after
         if after in (State.FOLLOWING, State.ELECTED):

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
-from twisted.logger import Logger, LogLevel
+from twisted.logger import LogLevel
 from zope.interface import implementer
 
 from nuntwist.base.log_entry import Epoch
@@ -35,8 +35,6 @@ class BullyElection:
 
     :param may_be_primary: whether the node at an address may be primary.
     """
-
-    _logger = Logger()
 
     def __init__(self, voter: Voter, may_be_primary: Callable[[str], bool]) -> None:
         members, options = voter.peers.members, voter.peers.options

@@ -180,8 +180,7 @@ class DiskStorage:
 
     def _drop(self, number: int) -> Deferred[None]:
         self.held.pop(number, None)
-        gone = self.snapshots.pop(number, None)
-        if gone is None:
+        if (gone := self.snapshots.pop(number, None)) is None:
             return succeed(None)
         self.dropped.add(manifest_name(number))
         return self.remove(gone.files)

@@ -26,7 +26,6 @@ BUILT_IN = ("disk", S3)
 class StorageSetup:
     """The parts of a node that a storage may use.
 
-    :ivar config: the configuration of the node.
     :ivar files: the data directory.
     :ivar in_thread: runs a function in a thread and gives a Deferred of its result.
     :ivar is_new: whether the node has never had data.

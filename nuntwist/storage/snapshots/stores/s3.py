@@ -23,6 +23,7 @@ from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from hashlib import md5, sha256
 from io import BytesIO
 from typing import Any, BinaryIO, Final, TypeVar
@@ -235,6 +236,7 @@ class Prefix:
         self._client.close()
 
 
+@dataclass(eq=False)
 class BucketCopy:
     """The copy of a node's snapshots in S3.
 
@@ -247,21 +249,16 @@ class BucketCopy:
 
     _logger = Logger()
 
-    def __init__(
-        self,
-        files: Files,
-        is_new: bool,
-        source: Prefix | None,
-        target: Prefix | None,
-        inflight: int = 10,
-    ) -> None:
-        self._files, self._is_new, self._source = files, is_new, source
-        self._target, self._inflight = target, inflight
-        self._known: set[str] = set()
-        self._stored = ""
-        self._tag: str | None = None
-        # The partitions in the bucket; None if the bucket has to be read again.
-        self._there: set[str] | None = None
+    files: Files
+    is_new: bool
+    source: Prefix | None
+    target: Prefix | None
+    inflight: int = 10
+    _known: set[str] = field(default_factory=set)
+    _stored: str = ""
+    _tag: str | None = None
+    # The partitions in the bucket; None if the bucket has to be read again.
+    _there: set[str] | None = None
 
     def open(self, empty: bool) -> None:
         """Download the snapshots if needed, and check that the bucket belongs to this node.
@@ -271,13 +268,13 @@ class BucketCopy:
         :raise StartError: if the copy cannot be used.
         :raise CorruptData: if it is damaged.
         """
-        with suppress(FileNotFoundError), self._files.open_read(KNOWN) as file:
+        with suppress(FileNotFoundError), self.files.open_read(KNOWN) as file:
             self._known = set(file.read().decode("ascii", "replace").split())
         try:
-            if empty and self._source is not None:
-                self._download(self._source)
-            if self._target is not None:
-                self._read(self._target)
+            if empty and self.source is not None:
+                self._download(self.source)
+            if self.target is not None:
+                self._read(self.target)
         except StorageUnavailable as error:
             raise StartError(f"{error}.") from None
         except OSError as error:
@@ -287,7 +284,7 @@ class BucketCopy:
 
     def _download(self, source: Prefix) -> None:
         found = source.get(MANIFEST)
-        if found is None or not (self._is_new or _hash(found[0]) in self._known):
+        if found is None or not (self.is_new or _hash(found[0]) in self._known):
             return
         snapshots = decode(found[0], source.uri(MANIFEST))
 
@@ -299,13 +296,13 @@ class BucketCopy:
             for _ in reader.blocks(one[0]):
                 pass
             reader.finish(part.checksum)
-            replace_durably(self._files, part.name, one[0])
+            replace_durably(self.files, part.name, one[0])
 
         def write_manifest(one: Snapshot) -> None:
-            replace_durably(self._files, manifest_name(one.header.database_id), encode([one]))
+            replace_durably(self.files, manifest_name(one.header.database_id), encode([one]))
 
         self._in_threads(download, [part for one in snapshots for part in one.parts if part])
-        if source is self._target:
+        if source is self.target:
             self._save_known({_hash(found[0])})
         # Write the manifest of $admin last, because it marks the data directory as complete.
         admin = [one for one in snapshots if one.header.database_id == ADMIN_ID]
@@ -342,14 +339,14 @@ class BucketCopy:
         :param snapshots: the snapshots of all databases.
         :raise StorageUnavailable: if the upload failed; the previous copy is still complete.
         """
-        if self._target is None or not snapshots:
+        if self.target is None or not snapshots:
             return
         try:
-            self._store(self._target, snapshots)
+            self._store(self.target, snapshots)
         except OSError as error:
             # A partition file may be missing because its database was dropped during the upload.
             raise StorageUnavailable(
-                f"the snapshots cannot be copied to {self._target.uri()}: {error.strerror}"
+                f"the snapshots cannot be copied to {self.target.uri()}: {error.strerror}"
             ) from None
 
     def _store(self, target: Prefix, snapshots: Collection[Snapshot]) -> None:
@@ -360,7 +357,7 @@ class BucketCopy:
             return
 
         def put(name: str) -> None:
-            with self._files.open_read(name) as file:
+            with self.files.open_read(name) as file:
                 target.put(name, file)
             there.add(name)
 
@@ -380,18 +377,18 @@ class BucketCopy:
 
     def _save_known(self, known: set[str]) -> None:
         self._known = known
-        replace_durably(self._files, KNOWN, "".join(f"{one}\n" for one in sorted(known)).encode())
+        replace_durably(self.files, KNOWN, "".join(f"{one}\n" for one in sorted(known)).encode())
 
     def _in_threads(self, function: Callable[[_T], None], arguments: Iterable[_T]) -> None:
         """Call a function for each argument, in a thread pool. A failure cancels the pending
         calls."""
-        with ThreadPoolExecutor(self._inflight) as threads:
+        with ThreadPoolExecutor(self.inflight) as threads:
             for _ in threads.map(function, arguments):
                 pass
 
     def close(self) -> None:
         """Close the connections."""
-        for one in filter(None, {self._source, self._target}):
+        for one in filter(None, {self.source, self.target}):
             one.close()
 
 

@@ -79,7 +79,7 @@ def test_where_the_copy_is(given: dict[str, str], source: str | None, target: st
     if source is target is None:
         assert made._copy is None
         return
-    prefixes = (made._copy._source, made._copy._target)
+    prefixes = (made._copy.source, made._copy.target)
     assert [one and one.uri() for one in prefixes] == [
         one and f"s3://bucket/{one}" for one in (source, target)
     ]
