@@ -24,7 +24,7 @@ from nuntwist.errors import ConfigError
 
 __all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config"]
 
-SHORTEST_SECRET = 16
+MIN_SECRET = 16
 """A ``NUN_CLUSTER_SECRET`` with fewer characters causes a warning."""
 
 _LISTENERS = ("websocket_endpoints", "http_endpoints", "tcp_endpoints")
@@ -302,9 +302,9 @@ def _warnings(
             f"{sources['password']} holds a semicolon, which ends a command over WebSocket and"
             " HTTP: the admin cannot log in there, nor with nun-db; choose another."
         )
-    if 0 < len(config.cluster_secret) < SHORTEST_SECRET:
+    if 0 < len(config.cluster_secret) < MIN_SECRET:
         yield (
-            f"{sources['cluster_secret']} has fewer than {SHORTEST_SECRET} characters and could be"
+            f"{sources['cluster_secret']} has fewer than {MIN_SECRET} characters and could be"
             " guessed: use a long random one (head -c 32 /dev/urandom | base64)."
         )
     is_public = not all(map(is_local, config.websocket_endpoints))

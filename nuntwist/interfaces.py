@@ -327,7 +327,7 @@ class LogPage(NamedTuple):
 class ISharedLog(Interface):
     """A log in an external engine. Its entries are opaque, and numbered from 1 without gaps.
 
-    An entry has up to ``LARGEST_ENTRY`` bytes. Only committed entries may be returned or announced.
+    An entry has up to ``MAX_ENTRY`` bytes. Only committed entries may be returned or announced.
     Each Deferred fires in the reactor thread, or fails with EngineUnavailable, whose text has no
     credentials. The node cancels a call that takes too long, and then retries; a call that hangs
     must not block later ones for ever. The implementation reconnects by itself.
@@ -358,7 +358,7 @@ class ISharedLog(Interface):
         them."""
 
 
-LARGEST_ENTRY: Final = (512 << 10) + 4096
+MAX_ENTRY: Final = (512 << 10) + 4096
 
 
 @dataclass(frozen=True, slots=True)

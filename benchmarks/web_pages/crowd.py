@@ -39,7 +39,7 @@ WATCHES: Sequence[Params] = (
     {"query": {"pattern": "online/*", "count": True}},
     {"query": {"pattern": "online/*", "limit": 5}},
 )
-ARRIVALS, LONGEST_ARRIVAL = 250, 60.0
+ARRIVALS, MAX_ARRIVAL = 250, 60.0
 """Pages arrive at this rate a second, and faster if they would need more than these seconds."""
 VOTES = 200
 """Votes a second. A small crowd makes fewer, because the rules limit the rate of each user."""
@@ -107,7 +107,7 @@ def _patience(bench: Bench) -> float:
 
 
 def _arrive(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
-    seconds = min(LONGEST_ARRIVAL, len(audience.pages) / ARRIVALS)
+    seconds = min(MAX_ARRIVAL, len(audience.pages) / ARRIVALS)
     bench.say(f"{len(audience.pages):,} pages arrive in {seconds:g} s at the process {node.pid}")
     audience.arrive(seconds)
     with _probes(node) as probes:

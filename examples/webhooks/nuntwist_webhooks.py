@@ -30,7 +30,7 @@ from nuntwist.interfaces import IChangeListener
 from nuntwist.plugins import Changes, Refused
 
 POSITION_KEY = "webhooks/position"
-MOST_KEYS = 1_000
+MAX_KEYS = 1_000
 """The maximum number of keys in one request."""
 
 
@@ -68,8 +68,8 @@ def bodies(database: str, changes: Changes) -> Iterator[bytes]:
     # The plugin is also notified of its own writes of the position. Skip them, or each POST would
     # cause another.
     keys = [key for key in (*changes.values, *changes.removed) if key != POSITION_KEY]
-    for start in range(0, max(len(keys), changes.reset), MOST_KEYS):
-        some = keys[start : start + MOST_KEYS]
+    for start in range(0, max(len(keys), changes.reset), MAX_KEYS):
+        some = keys[start : start + MAX_KEYS]
         data = {
             "database": database,
             "position": changes.position,

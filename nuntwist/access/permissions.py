@@ -22,7 +22,7 @@ from nuntwist.errors import CommandError, ErrorKind
 LETTERS = b"rwixlas"
 _NO_KEY = b"-"
 _EXACT = b"="
-MOST_PATTERNS = 1_000
+MAX_PATTERNS = 1_000
 """The maximum number of patterns in a list. Each command compares its key with all patterns; at
 this limit a read takes about 0.4 ms."""
 
@@ -64,9 +64,9 @@ def check_list(text: bytes) -> None:
     :raise CommandError: if the list is invalid, has too many patterns, or has a pattern with a
         space, which no key can match.
     """
-    if text.count(b",") + text.count(b"|") >= MOST_PATTERNS:
+    if text.count(b",") + text.count(b"|") >= MAX_PATTERNS:
         raise CommandError(
-            b"permission list too long: the limit is %d patterns" % MOST_PATTERNS,
+            b"permission list too long: the limit is %d patterns" % MAX_PATTERNS,
             ErrorKind.TOO_LARGE,
         )
     Permissions(text)

@@ -36,7 +36,7 @@ from nuntwist.cli.python_client import (
 )
 from nuntwist.client.values import MISSING
 
-LARGEST_RULES: Final = 1 << 19
+MAX_RULES: Final = 1 << 19
 """The maximum size of a rules file, in bytes. A node's own limit is lower."""
 State: TypeAlias = dict[str, Any]
 """The answer of one node to ``cluster-state json``."""
@@ -101,8 +101,8 @@ def read_rules(file: str) -> str:
     if file == "-" and sys.stdin is None:
         raise CliError("Standard input is closed.")
     with click.open_file(file, "rb") as opened:
-        data: bytes = opened.read(LARGEST_RULES + 1)
-    if len(data) > LARGEST_RULES:
+        data: bytes = opened.read(MAX_RULES + 1)
+    if len(data) > MAX_RULES:
         raise CliError(f"{printable(file)} is too long for a rules file.")
     try:
         return data.decode("utf-8-sig")

@@ -23,7 +23,7 @@ import click
 from nuntwist.cli.output import CliError
 
 INVALID: Final = "invalid auth\n"
-LEAST_SECONDS: Final = 60.0
+MIN_SECONDS: Final = 60.0
 """The minimum timeout for a step of a backup or restore, which may wait for snapshots and the disk.
 """
 DROP_SECONDS: Final = 5.0
@@ -142,7 +142,7 @@ class RemoteNode:
 
     def send(self, commands: str) -> str:
         """Send commands as the admin; return the response without the reply to ``auth``."""
-        login, timeout = self.login, max(self.timeout, LEAST_SECONDS)
+        login, timeout = self.login, max(self.timeout, MIN_SECONDS)
         answer = self.post(f"{login};{commands}" if login else commands, timeout)
         if login and answer.startswith(INVALID):
             raise Refused(f"{self.host} does not accept this user and password.")

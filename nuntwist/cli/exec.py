@@ -25,7 +25,7 @@ from nuntwist.protocol.classic.parser import split
 from nuntwist.protocol.framing import split_commands
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
-LARGEST_KEYS: Final = 1 << 20
+MAX_KEYS: Final = 1 << 20
 """The maximum size of a signing key file, in bytes. The keys must fit into one command."""
 _CREATED: Final = re.compile("create-db success")
 _DATA: Final = re.compile(
@@ -229,9 +229,9 @@ def _keys_in(path: str) -> str:
     from nuntwist.access.tokens.jwt import keys_from
 
     with open(path, "rb") as file:
-        content = file.read(LARGEST_KEYS + 1)
-    if len(content) > LARGEST_KEYS:
-        raise CliError(f"{path} has over {LARGEST_KEYS} bytes.")
+        content = file.read(MAX_KEYS + 1)
+    if len(content) > MAX_KEYS:
+        raise CliError(f"{path} has over {MAX_KEYS} bytes.")
     try:
         text = content.decode().strip()
         text = _from_pem(text) if text.startswith("-----") else text

@@ -37,7 +37,7 @@ from nuntwist.cli.python_client import (
 
 BATCH_KEYS: Final = 1_000
 """The number of keys that ``ls`` fetches in one request."""
-LARGEST_INPUT: Final = 64 << 20
+MAX_INPUT: Final = 64 << 20
 """The maximum size of a value on standard input, in bytes. A node's limit is usually lower."""
 CHECK_SECONDS: Final = 0.2
 """The interval at which an idle ``watch`` checks whether its standard output is still open."""
@@ -70,8 +70,8 @@ def json_value(argument: str | None) -> Raw:
         text = argument.encode()
     elif sys.stdin is None or (argument is None and sys.stdin.isatty()):
         raise click.UsageError("Give a VALUE, as an argument or on standard input")
-    elif len(text := sys.stdin.buffer.read(LARGEST_INPUT + 1)) > LARGEST_INPUT:
-        raise CliError(f"Standard input has over {LARGEST_INPUT >> 20} MiB.")
+    elif len(text := sys.stdin.buffer.read(MAX_INPUT + 1)) > MAX_INPUT:
+        raise CliError(f"Standard input has over {MAX_INPUT >> 20} MiB.")
     try:
         text.decode()
         return Raw(_compact(json.decode(text, type=Raw)))

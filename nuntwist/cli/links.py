@@ -26,11 +26,11 @@ from nuntwist.cli.python_client import (
     require_terminal,
     yes_option,
 )
-from nuntwist.links.status import MOST_SKEW
+from nuntwist.links.status import MAX_SKEW
 
 POLL_SECONDS: Final = 0.2
 """The interval at which ``link add`` checks whether the link has connected."""
-LONGEST_TOKEN: Final = 1 << 16
+MAX_TOKEN: Final = 1 << 16
 """The maximum length of a token on standard input, in bytes."""
 
 
@@ -82,7 +82,7 @@ def _read_token(user: str) -> str:
         if sys.stdin.isatty():
             token = getpass.getpass(printable(f"Token of {user} at the other site: "))
         else:
-            token = sys.stdin.buffer.readline(LONGEST_TOKEN).decode()
+            token = sys.stdin.buffer.readline(MAX_TOKEN).decode()
     except EOFError:
         token = ""
     except UnicodeDecodeError:
@@ -164,7 +164,7 @@ def link_status(node: RemoteNode, name: str, as_json: bool) -> None:
     ]
     say_table(("LINK", "DIRECTION", "USER", "CONNECTED", "LAST CONTACT", "LAG", "PROBLEM"), rows)
     for one in state["links"]:
-        if abs(skew := one.get("clock_skew") or 0.0) > MOST_SKEW:
+        if abs(skew := one.get("clock_skew") or 0.0) > MAX_SKEW:
             how = f"{abs(skew):.0f} s {'ahead of' if skew > 0 else 'behind'}"
             say(printable(f"The clock of {one['name']} is {how} this site's; set both by NTP."))
     if state["conflicts"]:

@@ -45,7 +45,7 @@ PROBE_TICKS: Final = 7
 LOST_TICKS: Final = 9
 """After this many ticks without a message, the connection is considered lost."""
 FIRST_DELAY: Final = 0.25
-LONGEST_DELAY: Final = 15.0
+MAX_DELAY: Final = 15.0
 """The initial and the maximum back-off between connection attempts, in seconds. It doubles each
 time."""
 CLOSE_SECONDS: Final = 1.0
@@ -324,7 +324,7 @@ class Connection:
         self.problem = f"{self._url}: {reason}"
         self._disconnect(is_final=False)
         # With full jitter, thousands of clients come back over some seconds, not all at once.
-        longest = min(LONGEST_DELAY, FIRST_DELAY * 2 ** min(self._failures, 16))
+        longest = min(MAX_DELAY, FIRST_DELAY * 2 ** min(self._failures, 16))
         self._failures += 1
         self._timer = self._host.call_later(least + self._chance.random() * longest, self._open)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:

@@ -21,7 +21,7 @@ UNANSWERED: Final = 64
 """The most writes in flight. A node keeps this many results per session for retries."""
 REPEAT_SECONDS: Final = 1_800.0
 """How long a node is guaranteed to recognise a retried write, in seconds."""
-MOST_WAITING: Final = 100_000
+MAX_WAITING: Final = 100_000
 """The most requests that may be queued or in flight."""
 
 Reply: TypeAlias = Callable[[Any], object]
@@ -99,10 +99,10 @@ class Requests:
 
     def add(self, request: Request) -> None:
         """Append a request to the queue, or fail it if the queue is full."""
-        if len(self._waiting) + len(self._sent) < MOST_WAITING:
+        if len(self._waiting) + len(self._sent) < MAX_WAITING:
             self._waiting[request] = None
         else:
-            request.reply(TooLarge(f"{MOST_WAITING} requests are already pending"))
+            request.reply(TooLarge(f"{MAX_WAITING} requests are already pending"))
 
     def ask(self, method: str, params: dict[str, Any], reply: Reply) -> None:
         """Send a request at once, on this connection only."""

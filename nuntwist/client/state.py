@@ -22,12 +22,12 @@ from nuntwist.client.errors import TEMPORARY, NuntwistError, RateLimited, TooLar
 from nuntwist.client.requests import Requests
 from nuntwist.client.values import MISSING, Body, Entry, Move, matches
 
-MOST_PATTERNS: Final = 1_000
+MAX_PATTERNS: Final = 1_000
 """The most patterns that a node accepts in one request."""
-MOST_REMOVED: Final = 100_000
+MAX_REMOVED: Final = 100_000
 """The most unread removals of a watch that began with ``since``."""
-MOST_MESSAGES: Final = 10_000
-MOST_MESSAGE_BYTES: Final = 64 << 20
+MAX_MESSAGES: Final = 10_000
+MAX_MESSAGE_BYTES: Final = 64 << 20
 """The limits on a listener's unread messages; beyond them the oldest are dropped."""
 _logger = logging.getLogger("nuntwist.client")
 
@@ -155,7 +155,7 @@ class Watch(Subscription):
     def is_too_far_behind(self) -> bool:
         """Whether too many removals are unread. They are unbounded only in a watch that began with
         ``since``: it does not know which keys its reader has, so it must keep every removal."""
-        return not self._knows_all and len(self._changes) > len(self._versions) + MOST_REMOVED
+        return not self._knows_all and len(self._changes) > len(self._versions) + MAX_REMOVED
 
     def take(self, position: str) -> Delta | None:
         if not (self._changes or self._has_news):
@@ -183,7 +183,7 @@ class Listener(Subscription):
         """Queue a message."""
         self._messages.append(message)
         self._size += len(message.value)
-        while len(self._messages) > MOST_MESSAGES or self._size > MOST_MESSAGE_BYTES:
+        while len(self._messages) > MAX_MESSAGES or self._size > MAX_MESSAGE_BYTES:
             if not self.dropped:
                 _logger.warning("messages to %s are dropped: read them faster", self.pattern)
             self.dropped += 1
@@ -269,8 +269,8 @@ class State:
             else:
                 others.append(one)
         for position, some in by_position.items():
-            for start in range(0, len(some), MOST_PATTERNS):
-                self._ask(some[start : start + MOST_PATTERNS], position)
+            for start in range(0, len(some), MAX_PATTERNS):
+                self._ask(some[start : start + MAX_PATTERNS], position)
         for one in others:
             self._request(one)
 

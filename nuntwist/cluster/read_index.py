@@ -24,7 +24,7 @@ from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.interfaces import IOplog
 
 TOO_MANY: Final = Error(ErrorKind.RATE_LIMITED, b"too many linearizable reads wait")
-MOST_WAITING: Final = 10_000
+MAX_WAITING: Final = 10_000
 """The maximum number of pending requests on one node."""
 
 
@@ -72,7 +72,7 @@ class ReadIndex:
             connection to it is lost. It can be cancelled.
         """
         peers = self._peers
-        if len(self._asked) >= MOST_WAITING:
+        if len(self._asked) >= MAX_WAITING:
             return fail(CommandError(TOO_MANY))
         question = next(self._numbers)
 

@@ -50,7 +50,7 @@ SHORT_QUEUE: Final = 32
 """Requests that may wait before the node counts as busy."""
 HEAVY_SHARE: Final = 0.4
 """The share of the node that all heavy accounts get together while others are active."""
-LONGEST_CHARGE: Final = 0.5
+MAX_CHARGE: Final = 0.5
 """The most seconds charged for one task. A longer time means that the process was suspended."""
 ACTIVE_SECONDS: Final = 1.0
 """For how long after its last request a session counts as active."""
@@ -189,7 +189,7 @@ class Scheduler:
     def charge_forwarded(self, account: Account, seconds: float) -> None:
         """Charge an account for time used on the primary. Only the primary pauses it for that."""
         if seconds > 0.0:
-            self._add(account, min(seconds, LONGEST_CHARGE), self.seconds())
+            self._add(account, min(seconds, MAX_CHARGE), self.seconds())
 
     def _add(self, account: Account, seconds: float, now: float) -> None:
         account.add(seconds, now)
@@ -198,7 +198,7 @@ class Scheduler:
             self._highest_level = account.level
 
     def _charge(self, account: Account, seconds: float, now: float) -> None:
-        seconds = min(seconds, LONGEST_CHARGE)
+        seconds = min(seconds, MAX_CHARGE)
         if seconds > 0.0:
             self._add(account, seconds, now)
         if not self._is_heavy(account, now):

@@ -12,15 +12,15 @@ from twisted.internet.interfaces import IDelayedCall
 from nuntwist.base.clock import cancel_timer
 from nuntwist.client.connection import Connection, Settings, Status
 from nuntwist.client.errors import TEMPORARY, NuntwistError
-from nuntwist.links.exchange import MOST_IN_FLIGHT, Exchange, Parts
+from nuntwist.links.exchange import MAX_IN_FLIGHT, Exchange, Parts
 from nuntwist.links.messages import LinkEnded
 from nuntwist.links.site import Site
 from nuntwist.links.status import LinkStatus
 
 FIRST_DELAY: Final = 0.1
-LONGEST_DELAY: Final = 5.0
+MAX_DELAY: Final = 5.0
 """The minimum and maximum delay before reconnecting, in seconds. Each failure doubles the delay."""
-LONGEST_AFTER_REFUSAL: Final = 60.0
+MAX_AFTER_REFUSAL: Final = 60.0
 """The maximum delay after the link was refused, which usually lasts until an admin intervenes."""
 STEADY_SECONDS: Final = 0.25
 """If a connection carried frames for this long, the dialer retries the same URL with the minimum
@@ -29,9 +29,9 @@ delay. On an unreliable network a long sync needs many connections, and every de
 QUICK_ATTEMPTS: Final = 100
 """How many times to retry with the minimum delay when the other site accepts the login but not the
 link. Behind workers or a load balancer, a connection reaches the primary only by chance."""
-LONGEST_MESSAGE: Final = 1 << 20
+MAX_MESSAGE: Final = 1 << 20
 """The maximum size of a message from the other site, in bytes. A valid frame is much smaller."""
-MOST_UNANSWERED: Final = 8 * MOST_IN_FLIGHT
+MAX_UNANSWERED: Final = 8 * MAX_IN_FLIGHT
 """The maximum number of frames that the other site may leave unanswered. A correct site stays far
 below this limit."""
 NOT_OPENED: Final = "its token was sealed with another secret; add the link again"
@@ -98,7 +98,7 @@ class Dialer:
             self.site.database.name.decode(),
             self._token,
             self.status.user,
-            max_message_bytes=LONGEST_MESSAGE,
+            max_message_bytes=MAX_MESSAGE,
             on_status=lambda status: self._status_changed(connection, status),
             on_event=self._event,
             needs_current=False,
@@ -132,7 +132,7 @@ class Dialer:
         def send(text: str) -> None:
             nonlocal unanswered
             unanswered += 1
-            if unanswered > MOST_UNANSWERED:
+            if unanswered > MAX_UNANSWERED:
                 raise LinkEnded("the other site sends frames, but does not answer any")
             if connection is self._connection:
                 connection.requests.ask("link", {"text": text}, answered)
@@ -163,7 +163,7 @@ class Dialer:
         if (was_steady or self.status.successes > self._successes) and not reason.is_refusal:
             self._failures = self._misses = 0
         self._successes = self.status.successes
-        longest = LONGEST_AFTER_REFUSAL if reason.is_refusal else LONGEST_DELAY
+        longest = MAX_AFTER_REFUSAL if reason.is_refusal else MAX_DELAY
         self._failures += 1
         # Only the primary of a set accepts a link, so try all URLs before increasing the delay.
         cycles, tried = divmod(self._failures, len(self._urls))

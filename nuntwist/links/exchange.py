@@ -2,7 +2,7 @@
 
 Each site runs two coroutines. One sends a sync whenever the database has changed, and the other
 merges incoming chunks. Both handle one chunk per reactor turn, so they barely delay clients. A
-chunk is split into *pieces* that fit into a message. At most ``MOST_IN_FLIGHT`` pieces are
+chunk is split into *pieces* that fit into a message. At most ``MAX_IN_FLIGHT`` pieces are
 unacknowledged, so a slow network or disk does not increase memory use.
 
 An exchange may be interrupted at any time. The receiver logs the new position and version vector
@@ -32,7 +32,7 @@ from nuntwist.links import sync
 from nuntwist.links.counts import can_count
 from nuntwist.links.interrupted_chunks import SentChunk
 from nuntwist.links.messages import (
-    LONGEST_CHUNK,
+    MAX_CHUNK,
     Chunk,
     Hello,
     LinkEnded,
@@ -54,7 +54,7 @@ from nuntwist.watches.resume import ChangeHistory
 
 PIECE_BYTES: Final = 32 << 10
 """The maximum size of a piece. Even at 16 kbit/s, a piece arrives within ``SILENCE_SECONDS``."""
-MOST_IN_FLIGHT: Final = 16
+MAX_IN_FLIGHT: Final = 16
 """The maximum number of unacknowledged pieces."""
 PAUSE_SECONDS: Final = 0.005
 """The minimum time between two syncs, so that a busy site batches its writes."""
@@ -68,7 +68,7 @@ STRIDE: Final = 1_000
 """An empty sync is logged only if it advances the position by this many indexes. Logging every one
 would make two sites trigger each other forever. Logging none would leave the stored position so old
 that the sender's log no longer contains it."""
-MOST_SITES: Final = 1_000
+MAX_SITES: Final = 1_000
 """The maximum number of other sites for which one database stores a position."""
 UNRELATED: Final = (
     "the two databases hold unrelated data; to replace one of them, link an empty database"
@@ -107,12 +107,12 @@ def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
 
 
 def check_room(known: Collection[str], site: str) -> None:
-    """Check that adding a site to the known ones does not exceed ``MOST_SITES``.
+    """Check that adding a site to the known ones does not exceed ``MAX_SITES``.
 
     :raise LinkEnded: if it does.
     """
-    if site not in known and len(known) >= MOST_SITES:
-        why = f"a database may have {MOST_SITES} links; remove those that are not used"
+    if site not in known and len(known) >= MAX_SITES:
+        why = f"a database may have {MAX_SITES} links; remove those that are not used"
         raise LinkEnded(why, is_refusal=True)
 
 
@@ -175,7 +175,7 @@ class Exchange:
                 return
             if word == "ack" and self._unacknowledged:
                 self.status.interrupted.sent.pop(self._unacknowledged.popleft(), None)
-            elif len(self._inbox) < MOST_IN_FLIGHT + 2 and len(payload) <= PIECE_BYTES:
+            elif len(self._inbox) < MAX_IN_FLIGHT + 2 and len(payload) <= PIECE_BYTES:
                 self._inbox.append((word, payload))
             else:
                 raise malformed("too many pieces are in flight, or one is too long")
@@ -294,9 +294,9 @@ class Exchange:
             word, payload = await self._take(*words)
             if word == "begin":
                 data = self.status.interrupted.receive(payload.decode("latin-1")[:16])
-            elif len(data) + len(payload) > LONGEST_CHUNK:
+            elif len(data) + len(payload) > MAX_CHUNK:
                 self.status.interrupted.receive("")
-                raise malformed(f"a chunk may have at most {LONGEST_CHUNK} bytes")
+                raise malformed(f"a chunk may have at most {MAX_CHUNK} bytes")
             else:
                 data += payload
             if word == last:
@@ -481,7 +481,7 @@ class Exchange:
 
     async def _send_chunk(self, chunk: Chunk) -> None:
         data = msgpack.encode(chunk)
-        if len(data) > LONGEST_CHUNK:
+        if len(data) > MAX_CHUNK:
             raise too_long(chunk.rows[-1].key)
         self._fix_lineage_id(chunk)
         # Send only committed writes. A client retries a write that a failover has lost, so an
@@ -518,6 +518,6 @@ class Exchange:
             await self._send_piece(last, data[final:], chunk_id)
 
     async def _send_piece(self, word: str, payload: bytes, completed: str = "") -> None:
-        await self._until(lambda: len(self._unacknowledged) < MOST_IN_FLIGHT)
+        await self._until(lambda: len(self._unacknowledged) < MAX_IN_FLIGHT)
         self._unacknowledged.append(completed)
         self._send(frame(word, payload))

@@ -31,14 +31,14 @@ from nuntwist.storage.backups.entries import WrongEntry, check, printable
 
 VERSION: Final = 2
 """The version of the link protocol. ``tests/unit/test_message_shapes.py`` pins the schemas."""
-MOST_ROWS: Final = 1_000
+MAX_ROWS: Final = 1_000
 """The maximum number of keys in a received chunk."""
-MOST_PASSES: Final = 4
+MAX_PASSES: Final = 4
 """The maximum number of groups in which a sync sends the keys. Keys that the rules look up go in
 earlier groups than all others (:mod:`nuntwist.links.passes`)."""
-MOST_ENTRIES: Final = 100_000
+MAX_ENTRIES: Final = 100_000
 """The maximum number of entries and version vector elements in a chunk, counted together."""
-LONGEST_CHUNK: Final = 32 << 20
+MAX_CHUNK: Final = 32 << 20
 """The maximum size of a chunk, in bytes. Only a key with many large siblings comes near it."""
 _ID: Final = re.compile(r"[0-9a-f]{16}")
 _WIRE_NAMES: Final = {"lineage_id": "family", "vector": "seen", "contexts": "notes"}
@@ -64,7 +64,7 @@ def malformed(why: object) -> LinkEnded:
 
 def too_long(key: bytes) -> LinkEnded:
     """Return the error for a key whose values do not fit into a chunk."""
-    why = f"the values of {printable(key).decode()} have over {LONGEST_CHUNK >> 20} MiB together"
+    why = f"the values of {printable(key).decode()} have over {MAX_CHUNK >> 20} MiB together"
     return LinkEnded(f"{why}; remove the key, or give it a shorter value", is_refusal=True)
 
 
@@ -119,7 +119,7 @@ class Bookmark(Struct, array_like=True):
 
     passes: HexId
     vector: dict[HexId, Count]
-    cursors: Annotated[list[Cursor], Meta(max_length=MOST_PASSES)]
+    cursors: Annotated[list[Cursor], Meta(max_length=MAX_PASSES)]
 
 
 class Start(Struct, rename=_WIRE_NAMES):
@@ -167,12 +167,12 @@ class Chunk(Struct, omit_defaults=True, rename=_WIRE_NAMES):
     """
 
     vector: dict[HexId, Count]
-    rows: Annotated[list[Row], Meta(max_length=MOST_ROWS)] = []
-    contexts: Annotated[list[dict[HexId, Count]], Meta(max_length=MOST_ROWS)] = []
+    rows: Annotated[list[Row], Meta(max_length=MAX_ROWS)] = []
+    contexts: Annotated[list[dict[HexId, Count]], Meta(max_length=MAX_ROWS)] = []
     listed: tuple[bytes, bytes] | None = None
     finish: Finish | None = None
     bookmark: Bookmark | None = None
-    others: Annotated[list[bytes], Meta(max_length=MOST_ROWS)] = []
+    others: Annotated[list[bytes], Meta(max_length=MAX_ROWS)] = []
 
 
 def frame(word: str, payload: bytes = b"") -> str:
@@ -230,8 +230,8 @@ def _check_chunk(chunk: Chunk) -> None:
     # The receiver joins every context with the chunk's version vector, so the size of that vector
     # is counted once per context.
     size = sum(map(len, vectors)) + len(chunk.contexts) * len(chunk.vector)
-    if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MOST_ENTRIES:
-        raise ValueError(f"a chunk may have at most {MOST_ENTRIES} entries")
+    if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MAX_ENTRIES:
+        raise ValueError(f"a chunk may have at most {MAX_ENTRIES} entries")
     _check_ids(*{replica_id for one in vectors for replica_id in one})
     if len({row.key for row in chunk.rows}) < len(chunk.rows):
         raise ValueError("a chunk contains a key twice")

@@ -52,7 +52,7 @@ from nuntwist.links import counts
 from nuntwist.links import entries as crdt
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.messages import (
-    LONGEST_CHUNK,
+    MAX_CHUNK,
     Bookmark,
     Chunk,
     Finish,
@@ -66,10 +66,10 @@ from nuntwist.pipeline.state_machine import StateMachine
 
 SHARED: Final = matched_by(b"*")
 """The keys that links replicate: all that do not begin with ``$``."""
-_MOST_AHEAD: Final = 1_000
+_MAX_AHEAD: Final = 1_000
 """If the stamp of a log entry is more than this many milliseconds ahead of the wall clock, the wall
 clock is used to rank the write in conflicts."""
-_MOST_EPHEMERAL: Final = 1_000
+_MAX_EPHEMERAL: Final = 1_000
 """The maximum number of keys that :func:`is_empty` examines. A larger database is treated as
 non-empty even if all its keys are ephemeral."""
 _ITEM_BYTES: Final = 40
@@ -127,9 +127,9 @@ def record_of(database: Database, key: bytes) -> Record:
 
 def is_empty(database: Database) -> bool:
     """Whether a database has no keys that a link would replicate. Its keys must be sorted."""
-    keys = database.order.scan(SHARED, _MOST_EPHEMERAL)
+    keys = database.order.scan(SHARED, _MAX_EPHEMERAL)
     lifetimes = (database.lifetimes.of(database.find(key)) for key in keys)
-    return len(keys) < _MOST_EPHEMERAL and all(one and one.owner for one in lifetimes)
+    return len(keys) < _MAX_EPHEMERAL and all(one and one.owner for one in lifetimes)
 
 
 class Site:
@@ -218,7 +218,7 @@ class Site:
     def _is_ahead(self, stamp: int) -> bool:
         """Whether a stamp is far ahead of the wall clock. Stamps in the log never decrease, so they
         stay ahead after a fast clock is corrected, and would win every conflict."""
-        return stamp_milliseconds(stamp - self._journal.stamps.wall()) > _MOST_AHEAD
+        return stamp_milliseconds(stamp - self._journal.stamps.wall()) > _MAX_AHEAD
 
     def after_write(
         self, entry: LogEntry, held: Record | None, by: int | None, is_answer: bool
@@ -407,7 +407,7 @@ class Site:
             kept = crdt.merged(held.entries, known, row.entries, theirs[row.context_number])
             if any(one.kind is Kind.VALUE and one.value is None for one in kept):
                 raise malformed("a value is missing")
-            if len(kept) > 1 and _size_of(kept) > LONGEST_CHUNK:
+            if len(kept) > 1 and _size_of(kept) > MAX_CHUNK:
                 raise too_long(row.key)
             # Log nothing for an unchanged key, or two sites would sync forever. The exception is a
             # row with an entry that was already replaced here: rewriting the record sends the

@@ -13,14 +13,14 @@ from nuntwist.base.metrics import Counters
 from nuntwist.links.interrupted_chunks import InterruptedChunks
 from nuntwist.storage.backups.entries import printable
 
-MOST_LOGGED_PROBLEMS: Final = 20
+MAX_LOGGED_PROBLEMS: Final = 20
 """The maximum number of distinct problems that are logged for a link until it works again."""
 QUIET_SECONDS: Final = 60.0
 """The same problem is not logged again within this time, even if the link has worked meanwhile."""
-LONGEST_PROBLEM: Final = 500
+MAX_PROBLEM: Final = 500
 """The text of a problem is truncated to this many bytes, because it may come from the other site.
 """
-MOST_SKEW: Final = 10.0
+MAX_SKEW: Final = 10.0
 """Seconds by which the clocks of two sites may differ without a warning."""
 TIME_BYTES: Final = 8
 _logger = Logger()
@@ -122,7 +122,7 @@ class LinkStatus:
         theirs, now = int.from_bytes(time) / 1e3, self._clock.wall()
         least, most = theirs - now, theirs - min(now, self._sync_began_at)
         self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
-        if abs(skew) > MOST_SKEW and not self._has_logged_skew:
+        if abs(skew) > MAX_SKEW and not self._has_logged_skew:
             self._has_logged_skew = True
             _logger.warn(
                 "the clock of {link.name}, which is linked with {link.database}, is {seconds:.0f} s"
@@ -132,7 +132,7 @@ class LinkStatus:
                 seconds=abs(skew),
                 way="ahead of" if skew > 0 else "behind",
             )
-        elif abs(skew) < MOST_SKEW / 2 and self._has_logged_skew:
+        elif abs(skew) < MAX_SKEW / 2 and self._has_logged_skew:
             self._has_logged_skew = False
             _logger.info("the clocks of {link.name} and of this node agree again", link=self)
 
@@ -154,11 +154,11 @@ class LinkStatus:
         """Record that a connection or an attempt has failed. Each distinct problem is logged
         once."""
         self.is_connected = self._works = False
-        self.problem = problem = printable(problem.encode(), LONGEST_PROBLEM).decode()
+        self.problem = problem = printable(problem.encode(), MAX_PROBLEM).decode()
         self._counters.link_failures += 1
         if self._has_worked_since_logged and self._clock.wall() >= self._logged_at + QUIET_SECONDS:
             self._logged.clear()
-        if problem not in self._logged and len(self._logged) < MOST_LOGGED_PROBLEMS:
+        if problem not in self._logged and len(self._logged) < MAX_LOGGED_PROBLEMS:
             self._logged.add(problem)
             self._logged_at = self._clock.wall()
             self._has_worked_since_logged = self._has_logged_recovery = False

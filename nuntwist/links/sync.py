@@ -27,7 +27,7 @@ from nuntwist.database.ranges import END, NEXT, clip
 from nuntwist.links.entries import beyond
 from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, LinkEnded, Position
 from nuntwist.links.site import Site
-from nuntwist.watches.resume import BLOCK, MOST_READ, ChangeHistory
+from nuntwist.watches.resume import BLOCK, MAX_READ, ChangeHistory
 
 CHUNK_ROWS: Final = 100
 CHUNK_BYTES: Final = 64 << 10
@@ -36,7 +36,7 @@ takes a few milliseconds of CPU time, and 1.4 seconds at 512 kbit/s."""
 CHUNK_BLOCKS: Final = 64
 """After this many blocks of the log, a chunk is sent even if it has no keys. Its bookmark limits
 how much of the log must be read again after a disconnect."""
-MOST_REMEMBERED: Final = 100_000
+MAX_REMEMBERED: Final = 100_000
 """The maximum size of the set of sent keys that a pass keeps to avoid sending a key twice."""
 RULES_CHANGED: Final = "the rules now look up other keys, so the sync restarts"
 
@@ -120,7 +120,7 @@ class Sync:
             self._vector = self._site.vector()
         await self._callbacks.until_visible(until)
         # If the receiver is far behind, listing all keys is cheaper than reading the log.
-        is_near = 0 <= until - since.index <= MOST_READ + 4 * self._site.database.key_count()
+        is_near = 0 <= until - since.index <= MAX_READ + 4 * self._site.database.key_count()
         # Skip the changes that were merged from the receiver, because it already has them.
         index = self._callbacks.skip_copies(since.index) if is_near and self._is_known(since) else 0
         self._cursors[level] = Cursor(self._callbacks.position(until), index)
@@ -179,7 +179,7 @@ class Sync:
                 end = min(until.index, (index // BLOCK + 1) * BLOCK)
                 if (changed := await self._changed(index, end)) is None:
                     return False
-                if len(remembered) > MOST_REMEMBERED:
+                if len(remembered) > MAX_REMEMBERED:
                     remembered.clear()
                 for key in sorted(changed - remembered):
                     # Skip a key whose latest change is in a later block of this pass: it is sent

@@ -23,7 +23,7 @@ from nuntwist.links.site import Site, record_of
 
 HORIZON_SECONDS: Final = 30 * 86_400
 """How long the tombstone of a counter, or of a key that the rules look up, is kept."""
-MOST_TOMBSTONES: Final = 50_000
+MAX_TOMBSTONES: Final = 50_000
 """The number of tombstones of looked-up keys that a database keeps. Up to 50% more can accumulate
 between two checks."""
 _logger = Logger()
@@ -56,7 +56,7 @@ class TombstoneLimit:
         """Whether enough keys were removed since the last scan to justify another one."""
         size = len(self._site.links.valueless)
         self._checked_size = min(self._checked_size, size)
-        return size > max(MOST_TOMBSTONES, self._checked_size + MOST_TOMBSTONES // 2)
+        return size > max(MAX_TOMBSTONES, self._checked_size + MAX_TOMBSTONES // 2)
 
     def enforce(self) -> Iterator[None]:
         """Delete the oldest tombstones above the limit. Yields after each key."""
@@ -66,7 +66,7 @@ class TombstoneLimit:
         while (key := next(valueless.irange(key, END, (False, False)), END)) != END:
             if (index := self._index_of(key)) is not None:
                 heappush(newest, (index, key))
-            if len(newest) > MOST_TOMBSTONES:
+            if len(newest) > MAX_TOMBSTONES:
                 index, oldest = heappop(newest)
                 # The key may have been written again since the scan visited it.
                 if self._index_of(oldest) == index:
@@ -94,5 +94,5 @@ class TombstoneLimit:
                 "the database {name} remembers {most} removals of keys that its rules look up, and"
                 " forgets the oldest ones early; if visitors remove them, lower their rate",
                 name=self._site.database.name.decode(),
-                most=MOST_TOMBSTONES,
+                most=MAX_TOMBSTONES,
             )

@@ -26,7 +26,7 @@ from nuntwist.sessions.session import Inputs, Session
 
 LINE_BYTES: Final = 50
 """The memory overhead of a queued command in bytes, in addition to its text."""
-SHORTEST_WAIT: Final = 0.001
+MIN_WAIT: Final = 0.001
 """The rate limiter ignores delays shorter than this many seconds, to save a timer."""
 
 
@@ -56,7 +56,7 @@ class RateLimiter:
         def receive(session: Session, chunk: tuple[Inputs, bool]) -> None:
             # Compute when the commands received so far will be within the rate.
             self._until = max(self._until, self._policy.seconds() - 1.0) + len(chunk[0]) / rate
-            if not self.is_waiting and self._seconds_left() > SHORTEST_WAIT:
+            if not self.is_waiting and self._seconds_left() > MIN_WAIT:
                 self.is_waiting = True
                 session.connection.pause_reading()
                 self._policy.report("slowed", session.peer)
@@ -70,7 +70,7 @@ class RateLimiter:
 
     def _wait(self, pipeline: Pipeline, session: Session) -> None:
         left = self._seconds_left()
-        if left > SHORTEST_WAIT and not session.closed:
+        if left > MIN_WAIT and not session.closed:
             # Wait in short steps, so that a disconnected client is released soon.
             self._policy.call_later(min(left, 1.0), self._wait, pipeline, session)
             return

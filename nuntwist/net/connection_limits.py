@@ -31,12 +31,12 @@ from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
 
 LOG_SECONDS: Final = 60.0
 """The minimum time between two logged messages with the same reason."""
-MOST_REASONS: Final = 16
+MAX_REASONS: Final = 16
 """The maximum number of distinct reasons; any further ones are logged as ``OTHER_REASONS``."""
 OTHER_REASONS: Final = "other reasons"
 COUNTED_BYTES: Final = 16 << 10
 """:class:`BufferMemory` does not count buffers of up to this many bytes."""
-LONGEST_HEAD: Final = 16 << 10
+MAX_HEAD: Final = 16 << 10
 """How many bytes of an HTTP request are searched for X-Forwarded-For."""
 EVENTS: Final = {
     "refused_connections": (
@@ -81,11 +81,11 @@ class LogThrottle:
 
     def add(self, address: str, reason: str = "") -> None:
         now = self._seconds()
-        if reason not in self._next and len(self._next) >= MOST_REASONS:
+        if reason not in self._next and len(self._next) >= MAX_REASONS:
             for old in [old for old, until in self._next.items() if until <= now]:
                 del self._next[old]
                 self._events.pop(old, None)
-            if len(self._next) >= MOST_REASONS:
+            if len(self._next) >= MAX_REASONS:
                 reason = OTHER_REASONS
         events = self._events[reason] = self._events.get(reason, 0) + 1
         if now >= self._next.get(reason, now):
@@ -306,7 +306,7 @@ class ConnectionPolicy:
         host = getattr(transport.getPeer(), "host", None)
         if not self.trusted.includes(host):
             return peer_name(transport)
-        forwarded = headers_in(request[:LONGEST_HEAD].partition(b"\r\n\r\n")[0], b"x-forwarded-for")
+        forwarded = headers_in(request[:MAX_HEAD].partition(b"\r\n\r\n")[0], b"x-forwarded-for")
         return self.trusted.client_behind(host, forwarded) or peer_name(transport)
 
     def track_input(self, connection: Any, size: int, is_new: bool, waiting: int = 0) -> bool:

@@ -91,9 +91,9 @@ def headers_in(head: bytes, *wanted: bytes) -> list[bytes]:
 
 
 SIGNATURE: Final = b"\r\n\r\n\0\r\nQUIT\n"
-LONGEST_LINE: Final = 107
+MAX_LINE: Final = 107
 """The longest header of version 1, in bytes, by its specification."""
-LONGEST_HEADER: Final = 4096
+MAX_HEADER: Final = 4096
 """The maximum length of the variable part of a version 2 header, in bytes."""
 _HEAD = 16
 _WORD = b"PROXY "
@@ -126,8 +126,8 @@ def read_header(data: bytes) -> tuple[Client | None, int] | None:
 
 
 def _line(data: bytes) -> tuple[Client | None, int] | None:
-    end = data.find(b"\r\n", 0, LONGEST_LINE)
-    if end < 0 and len(data) < LONGEST_LINE:
+    end = data.find(b"\r\n", 0, MAX_LINE)
+    if end < 0 and len(data) < MAX_LINE:
         return None
     match = _LINE.fullmatch(data[: max(end, 0)])
     if match is None:
@@ -139,7 +139,7 @@ def _binary(data: bytes) -> tuple[Client | None, int] | None:
     if len(data) < _HEAD:
         return None
     command, family, size = data[12], data[13], int.from_bytes(data[14:_HEAD], "big")
-    if command not in (_LOCAL, _PROXY) or size > LONGEST_HEADER:
+    if command not in (_LOCAL, _PROXY) or size > MAX_HEADER:
         raise BadHeader("its version, its command or its length is wrong")
     end = _HEAD + size
     if len(data) < end:

@@ -43,23 +43,23 @@ HEAD: Final = 6
 """The header size of a small client frame: two bytes, and four for the mask."""
 _FINAL_TEXT = 0x81
 _MASKED = 0x80
-LONGEST_SMALL: Final = 125
+MAX_SMALL: Final = 125
 """The longest payload whose length fits in the second byte of a frame."""
-LONGEST_TAKEN: Final = 1 << 10
+MAX_TAKEN: Final = 1 << 10
 """The largest payload that :func:`read_small_frames` parses, in bytes; Autobahn parses larger ones.
 """
 AT_ONCE: Final = 16 << 10
 """The most bytes that one call of :func:`read_small_frames` parses: 2,700 frames, about 2 ms."""
 
 
-def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[bytes], int]:
+def read_small_frames(data: bytes, limit: int = MAX_TAKEN) -> tuple[list[bytes], int]:
     """Parse the small text frames at the start of ``data``, up to ``AT_ONCE`` bytes.
 
     :param limit: the maximum message size; longer frames are left for Autobahn to reject.
     :return: their unmasked payloads, and how many bytes of ``data`` they took.
     """
     size = len(data) - HEAD
-    if 0 <= size <= LONGEST_SMALL and data[1] == _MASKED + size and data[0] == _FINAL_TEXT:
+    if 0 <= size <= MAX_SMALL and data[1] == _MASKED + size and data[0] == _FINAL_TEXT:
         # Fast path for exactly one frame, typical of a client that waits for each reply.
         mask = int.from_bytes((data[2:HEAD] * 32)[:size])
         return [(int.from_bytes(data[HEAD:]) ^ mask).to_bytes(size)], HEAD + size
@@ -68,11 +68,11 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
     while at + HEAD <= end and data[at] == _FINAL_TEXT:
         size = data[at + 1] - _MASKED
         start = at + HEAD
-        if not 0 <= size <= LONGEST_SMALL:
+        if not 0 <= size <= MAX_SMALL:
             # Most JSON messages are long enough to need the 16-bit extended length.
-            size = data[at + 2] << 8 | data[at + 3] if size == LONGEST_SMALL + 1 else 0
+            size = data[at + 2] << 8 | data[at + 3] if size == MAX_SMALL + 1 else 0
             start += 2
-            if not LONGEST_SMALL < size <= LONGEST_TAKEN or size > limit:
+            if not MAX_SMALL < size <= MAX_TAKEN or size > limit:
                 break
         stop = start + size
         if stop > end:
@@ -105,9 +105,9 @@ def frame_size(data: bytes) -> int | None:
 
 FRAMES_A_TURN: Final = 32
 """The maximum number of frames that one connection passes to Autobahn before it yields."""
-LONGEST_HEAD: Final = 14
+MAX_HEAD: Final = 14
 """The maximum size of a frame header, in bytes."""
-LONGEST_HANDSHAKE: Final = 16 << 10
+MAX_HANDSHAKE: Final = 16 << 10
 """The maximum size of an upgrade request, in bytes; browsers with many cookies send several KiB."""
 ORIGIN_HEADERS: Final = (b"origin", b"sec-websocket-origin")
 """The headers that name the origin of a page; the second one in drafts before RFC 6455."""
@@ -199,7 +199,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         begun = len(self.data)
         end = (self.data[-3:] + data).find(b"\r\n\r\n")
         size = len(data) if end < 0 else end + 4 - min(begun, 3)
-        if begun + size > LONGEST_HANDSHAKE:
+        if begun + size > MAX_HANDSHAKE:
             self._refuse(*HEAD_TOO_LARGE)
             return b""
         self._dataReceived(data[:size])
@@ -373,8 +373,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             return int(self.current_frame.length - self.current_frame_masker.pointer())
         size = frame_size(data)
         if size is None:
-            return None if len(data) < LONGEST_HEAD else len(data)
-        if size > len(data) and data[1] & 0x7F <= LONGEST_SMALL:
+            return None if len(data) < MAX_HEAD else len(data)
+        if size > len(data) and data[1] & 0x7F <= MAX_SMALL:
             return None
         return size
 

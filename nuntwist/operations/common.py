@@ -16,7 +16,7 @@ from nuntwist.protocol.calls.results import Standing
 from nuntwist.sessions.session import Session
 
 _Result = TypeVar("_Result")
-LONGEST_SHOWN: Final = 200
+MAX_SHOWN: Final = 200
 """The length at which keys and names are truncated in the lists of sessions and refusals."""
 
 
@@ -60,7 +60,7 @@ def all_named(catalogue: Catalogue, text: bytes) -> list[Database]:
     return [catalogue.by_name[name] for name in names]
 
 
-def shown(text: bytes, longest: int = LONGEST_SHOWN) -> str:
+def shown(text: bytes, longest: int = MAX_SHOWN) -> str:
     """Truncate and decode a client's text for display in an admin's list."""
     return shorten(text, longest).decode("utf-8", "replace")
 

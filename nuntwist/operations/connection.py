@@ -14,7 +14,7 @@ from nuntwist.protocol.calls.requests import Concern
 from nuntwist.protocol.classic.commands import help_line
 from nuntwist.sessions.session import Session
 
-LONGEST_MS: Final = 3_600_000
+MAX_MS: Final = 3_600_000
 """The longest timeout of a write concern, in milliseconds."""
 
 
@@ -71,7 +71,7 @@ def parse_concern(text: bytes) -> Concern:
         raise CommandError(b"a write concern is primary or majority")
     milliseconds = None
     if rest:
-        milliseconds = whole_number(rest, 1, LONGEST_MS) if rest.isdigit() else None
+        milliseconds = whole_number(rest, 1, MAX_MS) if rest.isdigit() else None
         if milliseconds is None:
-            raise CommandError(b"a write concern waits 1 to %d milliseconds" % LONGEST_MS)
+            raise CommandError(b"a write concern waits 1 to %d milliseconds" % MAX_MS)
     return Concern(word == b"majority", milliseconds)

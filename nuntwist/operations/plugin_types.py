@@ -17,7 +17,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.database.json_values import stored_text, to_json
 from nuntwist.errors import CommandError, ErrorKind, shorten
 
-LONGEST_REASON = 500
+MAX_REASON = 500
 """The reason of a refusal is truncated to this many bytes."""
 
 
@@ -37,7 +37,7 @@ class Refused(CommandError):
     ) -> None:
         # A line break would end the response early in the line-based classic dialect.
         text = " ".join(reason.split()).encode("utf-8", "replace")
-        super().__init__(shorten(text, LONGEST_REASON), ErrorKind(kind))
+        super().__init__(shorten(text, MAX_REASON), ErrorKind(kind))
 
 
 class ProposedWrite:

@@ -15,9 +15,9 @@ from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, is_secret
 from nuntwist.database.json_values import HIDDEN
-from nuntwist.database.queries.field_order import LONGEST_STRING, sort_key
+from nuntwist.database.queries.field_order import MAX_STRING, sort_key
 from nuntwist.database.queries.listing import Listing
-from nuntwist.database.queries.query import MOST_IN_WINDOW, Query
+from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
 from nuntwist.database.ranges import NEXT
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import depends_on_all, selected
@@ -27,11 +27,11 @@ from nuntwist.sessions.session import Session
 from nuntwist.watches.order_cache import OrderCache
 from nuntwist.watches.resume import position_of
 
-MOST_LISTED: Final = 10_000
+MAX_LISTED: Final = 10_000
 """The maximum number of entries in the answer to a query."""
-LONGEST_ANSWER: Final = 256 << 10
+MAX_ANSWER: Final = 256 << 10
 """The answer to a query is cut off once it exceeds this many bytes."""
-_LONGEST_SORT_KEY: Final = len(sort_key("\0" * LONGEST_STRING))
+_MAX_SORT_KEY: Final = len(sort_key("\0" * MAX_STRING))
 _EACH: Final = 50
 """The estimated overhead of one entry in an answer, in bytes, excluding its key and value."""
 
@@ -105,11 +105,11 @@ class Reads:
         position = position_of(self.journal, session.read_scope, self.journal.index)
         if query.count:
             return Counted(selection.count(), position)
-        limit = min(query.limit, MOST_IN_WINDOW if query.shallow else MOST_LISTED)
+        limit = min(query.limit, MAX_IN_WINDOW if query.shallow else MAX_LISTED)
         names, size, taken = selection.names(limit + 1), 0, 0
         entries: list[LogEntry] = []
         levels: list[tuple[bytes, int]] = []
-        while taken < min(limit, len(names)) and size <= LONGEST_ANSWER:
+        while taken < min(limit, len(names)) and size <= MAX_ANSWER:
             name, taken = names[taken], taken + 1
             entry = database.find(selection.order.key_of(name))
             if selection.is_level(name):
@@ -142,7 +142,7 @@ def check_query(limits: Limits, session: Session, query: Query) -> None:
     check_pattern(limits, session, query.pattern)
     if query.field is not None:
         # The parser has checked `low` and `high`. The cursor is a sort key followed by a key.
-        longest = len(query.after) - _LONGEST_SORT_KEY
+        longest = len(query.after) - _MAX_SORT_KEY
     else:
         # An imported key may exceed the limit, and clients must be able to page past it.
         after = b"" if selected(session).value(query.after) is not None else query.after

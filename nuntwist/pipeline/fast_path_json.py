@@ -23,7 +23,7 @@ from nuntwist.pipeline.idempotency import UNANSWERED
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
 from nuntwist.protocol.jsonrpc.methods import Count
-from nuntwist.protocol.jsonrpc.parser import LONGEST_ID
+from nuntwist.protocol.jsonrpc.parser import MAX_ID
 from nuntwist.sessions.session import Session
 
 _ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
@@ -31,7 +31,7 @@ _KEPT = b'[["Written","%b",[]]]'
 _is_ordinary = re.compile(r"(?![$.])(?:[!-$&-)+-.0-\[\]-~]++|/(?!\.)|[^\x00-\x7f\s])++").fullmatch
 """Matches the keys that need no further check. They have no white space, ``%``, ``*`` or backslash,
 do not begin with ``$``, and have no segment that begins with a dot."""
-_IDS = 10**LONGEST_ID
+_IDS = 10**MAX_ID
 
 
 class _Params(Struct, forbid_unknown_fields=True, gc=False):

@@ -44,7 +44,7 @@ from nuntwist.protocol.calls.requests import Numbering
 from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.session import Session
 
-MOST: Final = 100_000
+MAX_SESSIONS: Final = 100_000
 """The most sessions in the table of a database; the least recently used are evicted."""
 OF_VISITOR: Final = 16
 """The most sessions of one visitor in the table of a database."""
@@ -199,7 +199,7 @@ class IdempotencyTable:
         if own is not None and own[VALUE] is not None:
             losses = [one for one in losses if one is not None and one[INDEX] > own[INDEX]]
         else:
-            if len(sessions) >= MOST:
+            if len(sessions) >= MAX_SESSIONS:
                 losses.append(database.find(next(iter(sessions))))
             losses.append(_oldest_of_visitor(database, session, OF_VISITOR))
         since = (self._clock.wall() - REPEAT_SECONDS) * 1000.0
@@ -223,7 +223,7 @@ class IdempotencyTable:
             kept.lowest = max(kept.lowest, first + 1)
             value = json.encode(kept)
         self._change(database, SET, _key(session), value)
-        if len(database.sessions) > MOST:
+        if len(database.sessions) > MAX_SESSIONS:
             self._change(database, REMOVE, next(iter(database.sessions)))
         if database.visitor_sessions and isinstance(session, bytes):
             oldest = _oldest_of_visitor(database, session, OF_VISITOR + 1)

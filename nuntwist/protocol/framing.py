@@ -46,7 +46,7 @@ def is_text(data: bytes) -> bool:
     return True
 
 
-MOST_PARTS = 1_000
+MAX_PARTS = 1_000
 """The fragments of an incomplete line are joined when there are more than this many."""
 
 
@@ -99,7 +99,7 @@ class LineFramer:
         if self._overlong:
             return
         self._parts.append(data)
-        if len(self._parts) > MOST_PARTS:
+        if len(self._parts) > MAX_PARTS:
             # Otherwise one-byte fragments would use forty times their size in object overhead.
             self._parts = [b"".join(self._parts)]
         self.pending += len(data)

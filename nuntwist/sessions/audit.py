@@ -33,7 +33,7 @@ from nuntwist.sessions.session import Session
 NAMESPACE: Final = "nuntwist.audit"
 """The namespace that :mod:`nuntwist.server.logger` filters by."""
 HIDDEN: Final = "***"
-LONGEST_LIST: Final = 4_096
+MAX_LIST: Final = 4_096
 """The bytes of a permission list that are logged; other arguments are truncated sooner."""
 _LOGINS: Final = {"auth": "auth", "use_db": "use-db", "login": "use-db"}
 """The login operations, each with the command name under which it is logged."""
@@ -95,7 +95,7 @@ class Audit:
         if command.kind == "set" and words[0].startswith(PERMISSION_PREFIX) and words[-1]:
             # This value is a permission list, which is not secret, so it is logged like
             # set-permissions.
-            texts[-1] = _text(words[-1], LONGEST_LIST)
+            texts[-1] = _text(words[-1], MAX_LIST)
         if command.word == "use-db" and len(texts) == 3 and not session.admin:
             database, user = self._catalogue.by_name.get(words[0]), words[1]
             if database is not None and (user == SIGNED or database.user_token(user) is not None):
@@ -123,7 +123,7 @@ def shown(command: Command, arguments: Sequence[bytes | int]) -> list[str]:
             # the beginning of a password with spaces.
             token = command.arguments[number + 1]
             secret = token.kind is not Kind.WORD or not arguments[number + 1]
-        longest = LONGEST_LIST if argument.name == "LIST" else SHOWN
+        longest = MAX_LIST if argument.name == "LIST" else SHOWN
         texts.append(HIDDEN if secret else _text(value, longest))
     return texts
 

@@ -42,13 +42,13 @@ LAST_KEYS: Final = 2_500
 LAST_BYTES: Final = 4 << 20
 """If keys change faster than chunks are sent, a backlog of up to this many keys and bytes is sent
 in one step."""
-MOST_UNSENT_QUERY_BYTES: Final = 1 << 20
+MAX_UNSENT_QUERY_BYTES: Final = 1 << 20
 """Collecting the changes of live queries pauses while more than this many bytes of them are
 unsent."""
-MOST_KEYS: Final = 25_000
+MAX_KEYS: Final = 25_000
 """The most changed keys that may be queued for a session. Beyond that it is closed, and its client
 can resume from its position."""
-LONGEST_STEP: Final = 4
+MAX_STEP: Final = 4
 """The longest time, in turns, that one step may spend refreshing windows. Steps are lengthened when
 the windows change faster than shorter steps can refresh them."""
 STARVED_SECONDS: Final = 10.0
@@ -225,9 +225,9 @@ class CatchUp:
         for topic in topics:
             entries = reversed(list(topic.since(session.known)))
             self._add(session, one, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
-        if len(one.keys) > MOST_KEYS:
+        if len(one.keys) > MAX_KEYS:
             why = "changed keys wait for it; the client reads too slowly for the keys it watches"
-            self._close(session, f"over {MOST_KEYS} {why}")
+            self._close(session, f"over {MAX_KEYS} {why}")
 
     def _add(self, session: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
         size = sum(_EACH + len(key) for key in keys if key not in one.keys)
@@ -240,8 +240,8 @@ class CatchUp:
         time and room. Return whether all of them are current."""
         scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
         now, size = scheduler.seconds(), sum(map(len, one.windows))
-        deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, LONGEST_STEP)
-        has_room, is_setback = size <= MOST_UNSENT_QUERY_BYTES, False
+        deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, MAX_STEP)
+        has_room, is_setback = size <= MAX_UNSENT_QUERY_BYTES, False
         for name, topic in session.windows.items():
             known = one.collected.get(name, one.since)
             is_stale = topic.match()
@@ -262,7 +262,7 @@ class CatchUp:
                 size += len(text)
                 one.size += len(text)
                 self._subscriptions.charge(session, len(text))
-            is_full = len(one.keys) > LAST_KEYS or size > MOST_UNSENT_QUERY_BYTES
+            is_full = len(one.keys) > LAST_KEYS or size > MAX_UNSENT_QUERY_BYTES
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
 
@@ -273,7 +273,7 @@ class CatchUp:
             one.starved_at = now
         one.setbacks += 1
         # Require enough setbacks too: on a busy node, a session may just have had few steps.
-        if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
+        if one.setbacks > 2 * MAX_STEP and now > one.starved_at + STARVED_SECONDS:
             why = "have changed faster than they were refreshed; watch fewer or smaller ones"
             self._close(session, f"for {STARVED_SECONDS:g} s its live queries {why}")
 

@@ -24,7 +24,7 @@ from nuntwist.watches.resume import position_of
 
 BEHIND: Final = 64 << 10
 """The bytes of unsent output above which a session counts as a slow reader."""
-LEAST_CHARGE: Final = 2e-6
+MIN_CHARGE: Final = 2e-6
 """If refreshing a window costs each watcher fewer seconds than this, the watchers are not charged,
 because the accounting would cost as much as the refresh."""
 
@@ -69,7 +69,7 @@ class Notifications:
         began = scheduler.seconds()
         self._subscriptions.refresh(topic)
         spent = scheduler.seconds() - began
-        if spent < LEAST_CHARGE * len(sessions):
+        if spent < MIN_CHARGE * len(sessions):
             scheduler.charge(None, spent)
             return
         for session in sessions:

@@ -57,7 +57,7 @@ node."""
 WORK: Final = 2_000_000
 """The budget for building orders per ``IDLE_SECONDS``, for each IP address and for each user. The
 unit is indexing one key with a short value, which takes about 7 microseconds."""
-LEAST_WORK: Final = 200
+MIN_WORK: Final = 200
 """The fixed cost of building an order, in units of ``WORK``."""
 _STEPS_AT_ONCE: Final = 2
 """How many steps of a build run within the request. Two complete a small order: one reads the keys,
@@ -216,7 +216,7 @@ class OrderCache:
         prefix, count = common_prefix(ranges), keys.count(ranges)
         address = None if session.admin else address_of(session.peer)
         charge = self._account(session, database)
-        charge(LEAST_WORK + self._make_room_for_keys(keys, prefix, address))
+        charge(MIN_WORK + self._make_room_for_keys(keys, prefix, address))
         while (
             address
             and len(self._by_address.get(address, ())) >= self._limits.orders // ADDRESS_DIVISOR

@@ -40,7 +40,7 @@ from nuntwist.database.ranges import Ranges, union
 from nuntwist.errors import CorruptData
 from nuntwist.sessions.session import ReadScope
 
-MOST_READ: Final = 100_000
+MAX_READ: Final = 100_000
 """The most log entries that a resuming client may have missed; beyond that it gets the full
 state."""
 BLOCK: Final = 512
@@ -188,7 +188,7 @@ class ChangeHistory:
         """Return the log index of a position; None if the client cannot resume from it."""
         found, journal = _POSITION.fullmatch(position), self._journal
         index = 0 if found is None else int(found[2])
-        if found is None or not journal.index - MOST_READ <= index <= journal.index:
+        if found is None or not journal.index - MAX_READ <= index <= journal.index:
             return None
         is_known = journal.oplog.epoch_at(index) is not None
         is_same = position_of(journal, scope, index) == position.encode()

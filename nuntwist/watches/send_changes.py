@@ -40,20 +40,20 @@ from nuntwist.watches.notifications import BEHIND, Notifications
 
 SLICE: Final = 256
 """How many sessions or live queries a pass visits before it yields to other passes."""
-LONGEST_VISIT: Final = 0.0002
+MAX_VISIT: Final = 0.0002
 """The most seconds that visiting one session or window should take, even over TLS."""
 REST: Final = 2.0
 BUSY_REST: Final = 5.0
 """How long a source pauses after a pass, as a multiple of the duration of that pass: normally, and
 while many requests are queued."""
-LONGEST_BUSY_REST: Final = 1.2
+MAX_BUSY_REST: Final = 1.2
 """``BUSY_REST`` does not lengthen a pause beyond this many seconds."""
-SHORTEST_REST: Final = 0.002
+MIN_REST: Final = 0.002
 """A pause of fewer seconds than this is skipped, because it is not worth a timer."""
 HELD_COST: Final = 4.0
 """If messages are held for the log, most of their cost arises after the pass. The duration of the
 pass is then multiplied by this factor."""
-LONGEST_LIVE: Final = 256 << 10
+MAX_LIVE: Final = 256 << 10
 """The most bytes of keys and values in one message of a pass; larger ones are sent by catch-up."""
 FEW_WINDOWS: Final = 16
 FEW_TOPICS: Final = 256
@@ -217,18 +217,18 @@ class ChangeSender:
                 if topic.sessions:
                     topic.match()
         # Cap the cost: more means that the process was suspended, which must not lengthen the rest.
-        longest = scheduler.turn_seconds + LONGEST_VISIT * len(followers)
+        longest = scheduler.turn_seconds + MAX_VISIT * len(followers)
         one.cost += min(scheduler.seconds() - began, longest) * weight
         if one.done < len(one.followers):
             self._long_passes.append(one)
         else:
             source.passed(one.sequence)
-            if one.cost * REST < SHORTEST_REST:
+            if one.cost * REST < MIN_REST:
                 self._tracker.rested(source)
             else:
                 rest = one.cost * REST
                 if scheduler.is_busy:
-                    rest = max(rest, min(one.cost * BUSY_REST, LONGEST_BUSY_REST))
+                    rest = max(rest, min(one.cost * BUSY_REST, MAX_BUSY_REST))
                 scheduler.call_later(rest, self._end_rest, source)
         return one.done - before if isinstance(source, Topic) else 0
 
@@ -358,7 +358,7 @@ class ChangeSender:
                 found = topic.since(known)
             for entry in found:
                 size += len(entry[KEY]) + len(entry[VALUE] or b"")
-                if size > LONGEST_LIVE:
+                if size > MAX_LIVE:
                     return None
                 log_entries.append(entry)
             for entry in reversed(log_entries):

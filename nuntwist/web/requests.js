@@ -25,11 +25,11 @@ const UNSURE_MS = 30 * 60_000;
 /** The most writes in flight. The node keeps this many results per session for retries. */
 const UNANSWERED = 64;
 /** The number of requests, and of pending writes, that may wait. */
-const MOST_WAITING = 100_000;
+const MAX_WAITING = 100_000;
 
 /** Throw `too_large` if the queue is full. @param {number} count the number of unanswered calls */
 export const checkRoom = (count) => {
-  if (count >= MOST_WAITING) throw failure("too_large", `${count} calls are already pending`);
+  if (count >= MAX_WAITING) throw failure("too_large", `${count} calls are already pending`);
 };
 
 /** The operations of a call; a call that is no transaction has one.

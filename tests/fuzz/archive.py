@@ -19,7 +19,7 @@ from tests.fuzz.oplog import CHEAP, content_of, use
 from tests.fuzz.target import nothing_fails, put, tried, unbundle, ways_to_cut
 from tests.support.inputs.archives import archive_of
 
-LONGEST_REASON = 300
+MAX_REASON = 300
 
 
 def archive(data: bytes) -> None:
@@ -46,7 +46,7 @@ def archive(data: bytes) -> None:
 def _check_reason(error: CorruptData) -> None:
     """It goes to a terminal, or to a client as one line."""
     assert "\n" not in str(error)
-    assert len(error.reason) <= LONGEST_REASON
+    assert len(error.reason) <= MAX_REASON
     str(error).encode()
 
 
@@ -111,7 +111,7 @@ def lines(data: bytes) -> None:
         found = list(read_lines(data.split(b"\n")))
     except WrongLine as error:
         assert "\n" not in str(error)
-        assert len(str(error)) <= LONGEST_REASON
+        assert len(str(error)) <= MAX_REASON
         str(error).encode()
         return
     for op in found:
@@ -139,7 +139,7 @@ def files(data: bytes) -> None:
         found = list(sources.entries_in("d", keys, values))
     except CorruptData as error:
         str(error).encode()
-        assert len(error.reason) <= LONGEST_REASON
+        assert len(error.reason) <= MAX_REASON
         return
     for op in found:
         _check_entry(op)

@@ -10,7 +10,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
-from nuntwist.cluster.bully.membership.members import MOST_MEMBERS, decode_members
+from nuntwist.cluster.bully.membership.members import MAX_MEMBERS, decode_members
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Outcome
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
 from nuntwist.cluster.peers.connection import PeerProtocol
@@ -155,7 +155,7 @@ def members(data: bytes) -> None:
     """The members of a set: what cannot be read is no set."""
     found = decode_members(data)
     assert 0 <= found.set_id < U64
-    assert len(found.members) <= MOST_MEMBERS
+    assert len(found.members) <= MAX_MEMBERS
     for node, address in found.members.items():
         assert 0 < node < U64
         assert isinstance(address, str)

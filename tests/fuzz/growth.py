@@ -24,8 +24,8 @@ from tests.support.inputs.archives import archive_of
 FACTOR = 4
 QUICK = 1 << 16
 """Bytes of an input of the tests; ``python -m tests.fuzz times`` takes a mebibyte."""
-MOST_PLACES = 60
-MOST_TIMES = 11.0
+MAX_PLACES = 60
+MAX_TIMES = 11.0
 """Between four and sixteen."""
 MEASURED = 5
 """How often what takes too long is measured, before it counts."""
@@ -103,7 +103,7 @@ def worst(name: str, largest: int = 0) -> tuple[float, float, bytes]:
         # The best of some: what is measured beside others is never too short.
         before = max(seconds(target, small), SLACK_SECONDS / 100)
         for _ in range(MEASURED):
-            if taken < max(SLACK_SECONDS, MOST_TIMES * before):
+            if taken < max(SLACK_SECONDS, MAX_TIMES * before):
                 break
             taken = min(taken, seconds(target, whole))
         if taken > SLACK_SECONDS:
@@ -119,7 +119,7 @@ def report(name: str) -> None:
 
 def claims(data: bytes) -> Iterator[bytes]:
     """An input with a length of gigabytes in each place where one may be."""
-    step = len(data) // MOST_PLACES + 1
+    step = len(data) // MAX_PLACES + 1
     for at in range(0, len(data), step):
         for word in WORDS[:: 1 + (step > 1)]:
             yield data[:at] + word + data[at + 4 :]

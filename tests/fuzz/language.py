@@ -7,7 +7,7 @@ from nuntwist.database.json_values import whole_number
 from nuntwist.database.patterns import matches
 from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
 from nuntwist.errors import CommandError
-from nuntwist.operations.connection import LONGEST_MS, parse_concern
+from nuntwist.operations.connection import MAX_MS, parse_concern
 from nuntwist.protocol.classic import parser
 from nuntwist.protocol.classic.commands import BY_WORD, Kind
 from nuntwist.protocol.classic.messages import write_concern
@@ -16,7 +16,7 @@ from tests.fuzz.target import tried, ways_to_cut
 
 LIMIT = 64
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
-LONGEST_ERROR = 400
+MAX_ERROR = 400
 """Bytes of an error text, at most, whatever was sent."""
 _LIMITS = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (INT64_MIN, INT64_MAX)}
 
@@ -61,7 +61,7 @@ def command(data: bytes) -> None:
     call = parser.parse(data)
     if call.error is not None:
         call.error.message.decode()
-        assert len(call.error.message) <= LONGEST_ERROR
+        assert len(call.error.message) <= MAX_ERROR
         return
     found, words = parser.split(data)
     for argument, value in zip(found.arguments, words, strict=True):
@@ -93,7 +93,7 @@ def concern(data: bytes) -> None:
     found = tried(CommandError, parse_concern, data)
     if found is None:
         return
-    assert found.milliseconds is None or 0 < found.milliseconds <= LONGEST_MS
+    assert found.milliseconds is None or 0 < found.milliseconds <= MAX_MS
     (shown,) = write_concern(found)
     assert parse_concern(shown.removeprefix(b"write-concern ").rstrip()) == found
 

@@ -11,7 +11,7 @@ from nuntwist.access.permissions import Permissions
 from nuntwist.access.rules import parser
 from nuntwist.access.tokens.jwt import Claims, Keys, check, keys_from
 from nuntwist.errors import CommandError
-from tests.fuzz.language import LONGEST_ERROR
+from tests.fuzz.language import MAX_ERROR
 from tests.fuzz.target import tried
 
 SECRET = b"0123456789abcdef0123456789abcdef"
@@ -70,6 +70,6 @@ def _said(function: object, *arguments: object) -> object:
         return function(*arguments)  # type: ignore[operator]
     except CommandError as error:
         error.message.decode()
-        assert len(error.message) <= LONGEST_ERROR
+        assert len(error.message) <= MAX_ERROR
         assert b"\n" not in error.message
         return error.message

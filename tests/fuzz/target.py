@@ -21,7 +21,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 T = TypeVar("T")
 
-MOST_PIECES = 1_000
+MAX_PIECES = 1_000
 """Pieces in which an input is delivered, at most."""
 
 
@@ -72,7 +72,7 @@ def ways_to_cut(data: bytes) -> Iterator[list[bytes]]:
         yield []
         return
     yield [data]
-    size = len(data) // MOST_PIECES + 1
+    size = len(data) // MAX_PIECES + 1
     yield [data[at : at + size] for at in range(0, len(data), size)]
     yield cut(data)
 

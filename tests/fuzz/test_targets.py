@@ -33,7 +33,7 @@ NODES = (
     "forwarded",
 )
 """Those that make a node, or a link, several times for each input."""
-MOST_MEMORY = 24 << 20
+MAX_MEMORY = 24 << 20
 """Bytes that a small input may take, whatever it says of its length."""
 CHANGES = st.binary(min_size=2, max_size=2 + 5 * EDIT_SIZE)
 """Which seed, and edits of it, as bytes: one draw costs hypothesis less than twenty."""
@@ -82,7 +82,7 @@ def test_a_length_that_claims_too_much_takes_no_memory(name: str) -> None:
             # Each input is measured alone, because the node of an earlier one is never collected.
             tracemalloc.clear_traces()
             target.run(data)
-            assert tracemalloc.get_traced_memory()[1] < MOST_MEMORY
+            assert tracemalloc.get_traced_memory()[1] < MAX_MEMORY
     finally:
         tracemalloc.stop()
 
@@ -91,7 +91,7 @@ def test_a_length_that_claims_too_much_takes_no_memory(name: str) -> None:
 @pytest.mark.parametrize("name", NAMES)
 def test_time_grows_with_the_input_and_no_faster(name: str) -> None:
     times, seconds, begins = growth.worst(name)
-    assert times < growth.MOST_TIMES, f"{seconds:.3f} s for what begins with {begins!r}"
+    assert times < growth.MAX_TIMES, f"{seconds:.3f} s for what begins with {begins!r}"
 
 
 # -- the harness itself --

@@ -31,7 +31,7 @@ AGAIN_SECONDS: Final = 0.5
 
 LONG_STEPS = (0.0, 0.002, 0.03)
 LONG_STEP = 0.01
-MOST_AHEAD = 0.05
+MAX_AHEAD = 0.05
 """The share of a node's steps that take time, their longest time, and by how many seconds that
 time may be ahead of the clock."""
 SHORT_RESULTS = 2
@@ -164,7 +164,7 @@ class Cluster:
         def seconds() -> float:
             nonlocal now
             # The scheduler's time may run ahead of the clock, but only by a few steps.
-            is_long = chance.random() < long_steps and now < self.clock.now + MOST_AHEAD
+            is_long = chance.random() < long_steps and now < self.clock.now + MAX_AHEAD
             now = max(now, self.clock.now) + (chance.uniform(0.0, LONG_STEP) if is_long else 0.0)
             return now
 

@@ -15,14 +15,14 @@ from nuntwist import __version__
 from nuntwist.access.rules import parser
 from nuntwist.base.limits import OUTPUT_LIMIT, Limits
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
-from nuntwist.database.queries.field_order import LONGEST_STRING
-from nuntwist.database.queries.query import MOST_IN_WINDOW
+from nuntwist.database.queries.field_order import MAX_STRING
+from nuntwist.database.queries.query import MAX_IN_WINDOW
 from nuntwist.errors import CommandError
-from nuntwist.links.exchange import MOST_SITES, SILENCE_SECONDS
-from nuntwist.links.messages import LONGEST_CHUNK
+from nuntwist.links.exchange import MAX_SITES, SILENCE_SECONDS
+from nuntwist.links.messages import MAX_CHUNK
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.operations.admin.links import LONGEST_URLS
-from nuntwist.operations.reads import LONGEST_ANSWER, MOST_LISTED
+from nuntwist.operations.admin.links import MAX_URLS
+from nuntwist.operations.reads import MAX_ANSWER, MAX_LISTED
 from nuntwist.protocol.calls.call import Needs
 from nuntwist.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.protocol.classic.commands import BY_WORD, TABLE
@@ -121,9 +121,9 @@ def test_fixed_limits_are_those_of_the_code() -> None:
         f"request | {rules.handshake:g} s |",
         f"to arrive | {rules.command:g} s |",
         f"| {limits.failed_logins} in a row |",
-        f"sites.md) | {LONGEST_URLS:,} bytes |",
-        f"linked with | {MOST_SITES:,} |",
-        f"one key, together | {LONGEST_CHUNK >> 20} MiB |",
+        f"sites.md) | {MAX_URLS:,} bytes |",
+        f"linked with | {MAX_SITES:,} |",
+        f"one key, together | {MAX_CHUNK >> 20} MiB |",
         f"| silence on a link | {SILENCE_SECONDS:g} s |",
         f"`majority` | {TIMEOUT_MS // 1000} s |",
     )
@@ -133,11 +133,11 @@ def test_fixed_limits_are_those_of_the_code() -> None:
 def test_the_limits_of_queries_are_those_of_the_code() -> None:
     guide, limits = (ROOT / "docs/guide/queries.md").read_text(), Limits()
     both = (
-        f"| {limits.windows:,}, each of {MOST_IN_WINDOW:,} keys |",
+        f"| {limits.windows:,}, each of {MAX_IN_WINDOW:,} keys |",
         f"| {limits.orders:,} of {limits.order_total >> 20} MiB together, and {OF_KEY} that have",
         f"| {WORK:,} keys in {IDLE_SECONDS / 60:g} minutes for an address or a user",
     )
-    own = (f"| {MOST_LISTED:,} keys", f"{LONGEST_ANSWER >> 10} KiB", f"{LONGEST_STRING:,} bytes")
+    own = (f"| {MAX_LISTED:,} keys", f"{MAX_ANSWER >> 10} KiB", f"{MAX_STRING:,} bytes")
     settings = (ROOT / "docs/reference/settings.md").read_text()
     assert [text for text in both if text not in settings] == []
     assert [text for text in (*both, *own) if text not in guide] == []

@@ -34,9 +34,9 @@ from nuntwist.access.rules.templates import ME, KeyForm, Template
 from nuntwist.database.database import RULES_KEY, Database
 from nuntwist.errors import CommandError
 
-LONGEST_FILE: Final = 64 << 10
+MAX_FILE: Final = 64 << 10
 """The maximum size of the text of the rules, in bytes."""
-MOST_TEMPLATES: Final = 200
+MAX_TEMPLATES: Final = 200
 _PERIODS: Final = {"second": 1, "minute": 60, "hour": 3_600, "day": 86_400}
 _UNITS: Final = {"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 _SIZE: Final = re.compile(r"([1-9][0-9]{0,11}) ?(|B|KiB|MiB|GiB)")
@@ -95,13 +95,13 @@ def parse(text: str, is_stored: bool = False) -> Rules:
         schema of unbounded cost, because release 1.0.0 accepted such schemas.
     :raise CommandError: if the text is invalid.
     """
-    if len(text.encode()) > LONGEST_FILE:
-        raise CommandError(b"the rules may have %d bytes" % LONGEST_FILE)
+    if len(text.encode()) > MAX_FILE:
+        raise CommandError(b"the rules may have %d bytes" % MAX_FILE)
     try:
         top = _Table("", tomllib.loads(text))
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise CommandError(f"the rules are not TOML: {error}".encode()) from None
-    auth, keys = top.table("auth"), top.table("keys").tables(MOST_TEMPLATES)
+    auth, keys = top.table("auth"), top.table("keys").tables(MAX_TEMPLATES)
     top.finish()
     anonymous, upload = auth.get("anonymous", _rate), auth.get("upload", _byte_rate)
     providers = [_provider(*one) for one in auth.table("providers").tables(16).items()]

@@ -16,9 +16,9 @@ from urllib.parse import unquote, urldefrag, urljoin
 import jsonschema_rs
 from msgspec.json import Encoder
 
-MOST_SUBSCHEMAS: Final = 200
+MAX_SUBSCHEMAS: Final = 200
 """The maximum number of subschemas in a schema, after its references are expanded."""
-LONGEST_REGEX: Final = 4_096
+MAX_REGEX: Final = 4_096
 """The maximum length of a string with the format ``regex``, whose check takes quadratic time."""
 
 _IN_PLACE: Final = ("allOf", "anyOf", "oneOf", "not", "if", "then", "else")
@@ -138,7 +138,7 @@ def _validator(schema: dict[str, Any]) -> Any:
         "pattern_options": jsonschema_rs.RegexOptions(),
         "retriever": refuse,
         "keywords": {"uniqueItems": _UniqueItems},
-        "formats": {"regex": lambda text: len(text) <= LONGEST_REGEX and is_regex(text)},
+        "formats": {"regex": lambda text: len(text) <= MAX_REGEX and is_regex(text)},
     }
     return jsonschema_rs.validator_for(schema, validate_formats=True, mask="it", **options)
 
@@ -223,8 +223,8 @@ class _Expansion:
         if id(schema) in above:
             raise _Unbounded("its references form a cycle")
         above, self._count = (*above, id(schema)), self._count + 1
-        if self._count > MOST_SUBSCHEMAS:
-            raise _Unbounded(f"it has over {MOST_SUBSCHEMAS} subschemas with references expanded")
+        if self._count > MAX_SUBSCHEMAS:
+            raise _Unbounded(f"it has over {MAX_SUBSCHEMAS} subschemas with references expanded")
         for keyword in _UNBOUNDED:
             if keyword in schema:
                 raise _Unbounded(f"it uses {keyword}")

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-LONGEST_SEGMENT: Final = 256
+MAX_SEGMENT: Final = 256
 """The maximum length of a segment that a variable matches, in bytes."""
 ME: Final = -1
 """The special segment index that stands for ``{me}``, the id of the current user."""
-_VALUE: Final = rb"[^/*{}]{1,%d}" % LONGEST_SEGMENT
+_VALUE: Final = rb"[^/*{}]{1,%d}" % MAX_SEGMENT
 _is_value: Final = re.compile(_VALUE).fullmatch
 _VARIABLE: Final = re.compile(r"\{([A-Za-z_]\w*)\}", re.ASCII)
 _LITERAL: Final = re.compile(r"[^\s\x00-\x1f\x7f*{}]+")

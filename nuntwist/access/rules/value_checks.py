@@ -30,7 +30,7 @@ _FIELD_BYTES: Final = 512
 """The maximum size of one node field, in bytes."""
 _SMALL: Final = 256
 """Slack for the size estimate, in bytes; so few bytes are always cheap to decode."""
-_LONGEST_REASON: Final = 200
+_MAX_REASON: Final = 200
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _fields = json.Decoder(dict[str, Raw]).decode
 
@@ -82,7 +82,7 @@ def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
         failure = rule.schema.failure(value)
     if failure is None:
         return None
-    path, reason = (shorten(one.encode(), _LONGEST_REASON).decode() for one in failure)
+    path, reason = (shorten(one.encode(), _MAX_REASON).decode() for one in failure)
     why = f'the value breaks the rules for "{rule.template.text}"{path and " at "}{path}: {reason}'
     return rule_error(rule, action, why, ErrorKind.INVALID, path=path, reason=reason)
 

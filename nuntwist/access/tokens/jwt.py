@@ -50,7 +50,7 @@ from twisted.logger import Logger
 from nuntwist.access.permissions import check_list
 from nuntwist.access.tokens.secrets import Results, ScryptSecrets
 from nuntwist.access.tokens.verifier import (
-    SMALLEST_RSA,
+    MIN_RSA,
     UNREADABLE,
     Key,
     as_list,
@@ -64,10 +64,10 @@ from nuntwist.database.database import RESERVED_NAMES
 from nuntwist.errors import CommandError
 
 AUDIENCE: Final = "nuntwist"
-MOST_KEYS: Final = 16
+MAX_KEYS: Final = 16
 """The maximum number of signing keys of a database."""
-LONGEST_SECRET: Final = 4 << 10
-SHORTEST_SECRET: Final = 32
+MAX_SECRET: Final = 4 << 10
+MIN_SECRET: Final = 32
 """A secret must have at least as many bytes as the hash of HS256 (RFC 7518, 3.2)."""
 REMEMBERED: Final = 1_000
 """How many databases have cached keys; the least recently used are dropped first."""
@@ -123,18 +123,17 @@ def keys_from(text: bytes) -> Keys:
         raise CommandError(b"signing keys are a JWK set in JSON, or a secret")
     # A set may also contain keys for encryption, which are ignored.
     listed = [one for one in listed if one.get("use", "sig") == "sig"]
-    if not 0 < len(listed) <= MOST_KEYS:
-        raise CommandError(b"there have to be one to %d signing keys" % MOST_KEYS)
+    if not 0 < len(listed) <= MAX_KEYS:
+        raise CommandError(b"there have to be one to %d signing keys" % MAX_KEYS)
     keys = tuple(map(_key_of, listed))
     text = json.dumps({"keys": listed}, separators=(",", ":"), ensure_ascii=True).encode()
     return Keys(keys, text, any(key.algorithm == "HS256" for key in keys))
 
 
 def _refuse_size(secret: bytes) -> None:
-    if not SHORTEST_SECRET <= len(secret) <= LONGEST_SECRET:
+    if not MIN_SECRET <= len(secret) <= MAX_SECRET:
         raise CommandError(
-            b"the secret of signed tokens has to have %d to %d bytes"
-            % (SHORTEST_SECRET, LONGEST_SECRET)
+            b"the secret of signed tokens has to have %d to %d bytes" % (MIN_SECRET, MAX_SECRET)
         )
 
 
@@ -158,7 +157,7 @@ def _key_of(jwk: Mapping[str, Any]) -> Key:
     if algorithm == "HS256":
         _refuse_size(material)
     if algorithm == "RS256" and not is_usable_rsa(material):
-        raise CommandError(b"an RSA key has to have %d bits or more" % SMALLEST_RSA)
+        raise CommandError(b"an RSA key has to have %d bits or more" % MIN_RSA)
     return Key(name, algorithm, material)
 
 

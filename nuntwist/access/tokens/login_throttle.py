@@ -4,7 +4,7 @@ Each address has a failure count, which rises with each failed login and falls b
 ``FORGIVEN_SECONDS`` (a leaky bucket; Turner, 1986). Below the limit nothing is delayed. Above it,
 the logins of that address are tried one at a time, with a pause that doubles with each failure.
 Correct logins are delayed too, or a fast answer would tell an attacker that a guess is right. A
-login that would wait longer than ``LONGEST_WAIT`` is refused.
+login that would wait longer than ``MAX_WAIT`` is refused.
 
 So an address gets a few attempts a minute, however many connections it opens, and its waiting
 logins use neither the hashing threads nor the reactor.
@@ -33,8 +33,8 @@ Login: TypeAlias = tuple[bytes, ...]
 """The command of a login and its arguments."""
 FORGIVEN_SECONDS: Final = 6.0
 FIRST_PAUSE: Final = 0.5
-LONGEST_PAUSE: Final = 30.0
-LONGEST_WAIT: Final = 60.0
+MAX_PAUSE: Final = 30.0
+MAX_WAIT: Final = 60.0
 REFUSAL_SECONDS: Final = 10.0
 """How long a refused login waits for its answer. At that pace fifty connections with wrong tokens
 stay below the limit of guesses."""
@@ -89,7 +89,7 @@ class LoginThrottle:
         """Return the number of recent failures of an address, which decays over time."""
         return self._record(peer).failures
 
-    def wait(self, peer: str, login: Login = (), longest: float = LONGEST_WAIT) -> float | None:
+    def wait(self, peer: str, login: Login = (), longest: float = MAX_WAIT) -> float | None:
         """How long to delay a login, in seconds; None if it is refused.
 
         :param peer: the address of the client, with or without a port.
@@ -111,7 +111,7 @@ class LoginThrottle:
         if wait > longest:
             return None
         # Set the pause before the outcome is known, because other logins arrive meanwhile.
-        record.free = record.now + wait + min(FIRST_PAUSE * 2.0 ** min(over, 60.0), LONGEST_PAUSE)
+        record.free = record.now + wait + min(FIRST_PAUSE * 2.0 ** min(over, 60.0), MAX_PAUSE)
         return wait
 
     def may_now(self, peer: str) -> bool:

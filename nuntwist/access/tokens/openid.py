@@ -47,11 +47,11 @@ PAUSE_SECONDS: Final = 60.0
 """The shortest time between two fetches, so that forged tokens cannot flood a provider."""
 FIRST_PAUSE_SECONDS: Final = 5.0
 """Replaces ``PAUSE_SECONDS`` until a provider first answers, as none of its users can log in."""
-MOST_WAITING: Final = 1_000
+MAX_WAITING: Final = 1_000
 """How many logins may wait for the keys of one provider."""
-MOST_PROVIDERS: Final = 1_000
+MAX_PROVIDERS: Final = 1_000
 """How many providers have cached keys; the least recently used are dropped first."""
-MOST_KEYS: Final = 64
+MAX_KEYS: Final = 64
 """The maximum number of keys that are read from one provider's JWK set."""
 NO_KEY: Final = Error(
     ErrorKind.UNAVAILABLE,
@@ -221,7 +221,7 @@ class ProviderKeys:
         # The cache key includes jwks_uri, as two databases may give one issuer different key URLs.
         name = provider.issuer, provider.jwks_uri
         cached = self._cache[name] = self._cache.pop(name, _Cached())
-        if len(self._cache) > MOST_PROVIDERS:
+        if len(self._cache) > MAX_PROVIDERS:
             del self._cache[next(iter(self._cache))]
         return cached
 
@@ -230,13 +230,13 @@ class ProviderKeys:
         return CommandError(NO_KEY)
 
     def _is_full(self, provider: Provider, cached: _Cached) -> bool:
-        is_full = len(cached.waiting) >= MOST_WAITING
+        is_full = len(cached.waiting) >= MAX_WAITING
         if is_full and not cached.has_overflowed:
             cached.has_overflowed = True
             _logger.warn(
                 "logins are refused because {count} wait for the keys of {issuer}: pages try again"
                 " by themselves; if this lasts, check why the provider answers slowly",
-                count=MOST_WAITING,
+                count=MAX_WAITING,
                 issuer=provider.issuer,
             )
         return is_full
@@ -282,7 +282,7 @@ class ProviderKeys:
         listed = (json_object(await self._fetch(url)) or {}).get("keys")
         if not isinstance(listed, list):
             raise FetchError("its keys are not a JWK set")
-        return [key for jwk in listed[:MOST_KEYS] for key in _keys_of(jwk)]
+        return [key for jwk in listed[:MAX_KEYS] for key in _keys_of(jwk)]
 
     async def _discover(self, issuer: str) -> str:
         text = await self._fetch(issuer.removesuffix("/") + "/.well-known/openid-configuration")

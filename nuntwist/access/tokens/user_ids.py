@@ -15,7 +15,7 @@ from hashlib import sha256
 from typing import Final
 
 from nuntwist.access.rules.definitions import ANONYMOUS
-from nuntwist.access.rules.templates import LONGEST_SEGMENT
+from nuntwist.access.rules.templates import MAX_SEGMENT
 
 _TOKEN: Final = re.compile(rb"anon\.([0-9a-f]{32})\.[0-9a-f]{32}")
 _ENCODED: Final = re.compile(r"[\s\x00-\x1f\x7f/\\*{}%]")
@@ -32,7 +32,7 @@ def user_id(source: bytes, subject: str) -> bytes | None:
         found = source + text.encode()
     except UnicodeEncodeError:
         return None
-    return found if subject and len(found) <= LONGEST_SEGMENT else None
+    return found if subject and len(found) <= MAX_SEGMENT else None
 
 
 def anonymous_secret(token: bytes) -> bytes | None:

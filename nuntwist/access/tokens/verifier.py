@@ -17,9 +17,9 @@ from cryptography.exceptions import UnsupportedAlgorithm
 
 from nuntwist.errors import CommandError
 
-LONGEST_TOKEN: Final = 8 << 10
+MAX_TOKEN: Final = 8 << 10
 """The maximum length of a token, in bytes. It equals the limit on an HTTP request's headers."""
-SMALLEST_RSA: Final = 2048
+MIN_RSA: Final = 2048
 """The minimum size of an RSA key, in bits (RFC 7518, 3.3)."""
 LEEWAY_SECONDS: Final = 5.0
 """How far the issuer's clock may be ahead of this node's clock when ``nbf`` is checked."""
@@ -54,7 +54,7 @@ class Key(NamedTuple):
 
 def unverified(token: bytes) -> tuple[dict[str, Any], dict[str, Any]] | None:
     """Return the header and the claims of a token without verifying it; None if it is malformed."""
-    if len(token) > LONGEST_TOKEN:
+    if len(token) > MAX_TOKEN:
         return None
     try:
         parts = _JWS.decode_complete(token, options={"verify_signature": False})
@@ -68,7 +68,7 @@ def signed_claims(token: bytes, keys: Iterable[Key]) -> dict[str, Any] | None:
 
     :raise CommandError: if the signature is valid, but the payload is not a JSON object.
     """
-    for key in keys if len(token) <= LONGEST_TOKEN else ():
+    for key in keys if len(token) <= MAX_TOKEN else ():
         try:
             payload = _JWS.decode(token, key.material, algorithms=[key.algorithm])
         except UNREADABLE:
@@ -127,4 +127,4 @@ def json_object(text: bytes) -> dict[str, Any] | None:
 
 def is_usable_rsa(material: Any) -> bool:
     """Whether an RSA key is large enough to be safe, and small enough to be fast."""
-    return bool(SMALLEST_RSA <= material.key_size <= 4 * SMALLEST_RSA)
+    return bool(MIN_RSA <= material.key_size <= 4 * MIN_RSA)

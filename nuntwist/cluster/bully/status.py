@@ -24,7 +24,7 @@ from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.protocol.calls.results import ReplicaView, SetView
 
 ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
-MOST_SHOWN: Final = 100
+MAX_SHOWN: Final = 100
 """The maximum number of unreplicated log entries that a report lists."""
 JOIN_SECONDS: Final = 5.0
 """Seconds that the command ``join`` waits for the node to join."""
@@ -138,7 +138,7 @@ class ClusterStatus(SetStatus):
     def pending(self) -> Sequence[str]:
         oplog, count = self.voter.oplog, self.pending_count()
         entries = chain.from_iterable(oplog.read(max(oplog.last.index - count, oplog.first - 1)))
-        return [self._line(entry) for entry in islice(entries, min(count, MOST_SHOWN))]
+        return [self._line(entry) for entry in islice(entries, min(count, MAX_SHOWN))]
 
     def _line(self, entry: LogEntry) -> str:
         # The value is not shown: it may be long, or secret.

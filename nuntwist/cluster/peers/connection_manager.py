@@ -59,9 +59,9 @@ _logger = Logger()
 FIRST_DELAY: Final = 0.1
 """The first delay of the exponential backoff, in seconds."""
 GROWTH: Final = 1.5
-LONGEST_DELAY: Final = 2.0
+MAX_DELAY: Final = 2.0
 """The longest delay of the backoff, and so the longest time until a restarted node is noticed."""
-LONGEST_REFUSED: Final = 10.0
+MAX_REFUSED: Final = 10.0
 """The longest delay if one of the two nodes refuses the other."""
 LASTING_SECONDS: Final = 1.0
 """A connection that has lasted this many seconds is reopened without a delay when it is lost."""
@@ -69,7 +69,7 @@ CHECK_SECONDS: Final = 0.1
 """How often the manager looks for addresses that are due to be dialled."""
 MAX_HANDSHAKES: Final = 64
 """The maximum number of unfinished incoming handshakes."""
-MOST_REASONS: Final = 8
+MAX_REASONS: Final = 8
 """How many different failures are logged for one address until a connection succeeds."""
 REMEDIES: Final = {
     SILENT: "check whether that process hangs",
@@ -379,7 +379,7 @@ class ConnectionManager:
         """Back off after a failed attempt, and log the reason unless it was logged already."""
         self._delay(address)
         is_expected = self._is_connected(address) or address.name not in self._addresses
-        if is_expected or why in address.logged or len(address.logged) >= MOST_REASONS:
+        if is_expected or why in address.logged or len(address.logged) >= MAX_REASONS:
             return
         address.logged.add(why)
         if address.is_own:
@@ -395,7 +395,7 @@ class ConnectionManager:
     def _delay(self, address: _Address) -> None:
         """Schedule the next attempt, with jitter because the other node may try at the same
         time."""
-        longest = LONGEST_DELAY if address.refusal is None else LONGEST_REFUSED
+        longest = MAX_DELAY if address.refusal is None else MAX_REFUSED
         # Cap the exponent so that the float cannot overflow.
         delay = min(longest, FIRST_DELAY * GROWTH ** min(address.failures, 32))
         address.failures += 1

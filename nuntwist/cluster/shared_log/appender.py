@@ -21,9 +21,9 @@ from nuntwist.storage.oplog.record import split
 
 BATCH: Final = 4 << 20
 """The maximum size of a batch in bytes. A larger record forms a batch of its own."""
-MOST_WAITING: Final = 64 << 20
+MAX_WAITING: Final = 64 << 20
 """New writes are refused while more than this many bytes wait to be appended to the engine."""
-CONGESTED: Final = f"over {MOST_WAITING} bytes wait for the engine, which is too slow or away"
+CONGESTED: Final = f"over {MAX_WAITING} bytes wait for the engine, which is too slow or away"
 REFUSED: Final = "the engine refuses writes"
 
 
@@ -79,7 +79,7 @@ class Appender:
             return
         self._waiting.append((last, data))
         self._size += len(data)
-        if self._size > MOST_WAITING:
+        if self._size > MAX_WAITING:
             self._journal.congestion = CONGESTED
 
     @property
@@ -151,7 +151,7 @@ class Appender:
             return False
         self._rest, self._is_begun = rest[PIECE:] if end is None else None, end is None
         self._size, self.appended_at = self._size - len(piece), self._clock.seconds()
-        if self._size <= MOST_WAITING // 2:
+        if self._size <= MAX_WAITING // 2:
             self._journal.congestion = None
         follower.advance(entry, data)
         if end is not None:

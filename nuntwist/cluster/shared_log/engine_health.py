@@ -17,7 +17,7 @@ from nuntwist.commit.replica_set import Obstacle
 
 WRITE_SECONDS: Final = 10.0
 """How long a write waits for the engine. A failover of JetStream takes up to seven seconds."""
-MOST_REASONS: Final = 16
+MAX_REASONS: Final = 16
 """How many different reasons are logged during one outage."""
 _logger = Logger()
 
@@ -54,7 +54,7 @@ class EngineHealth:
             self._counters.engine_failures += 1
             self._reasons.clear()
         # Log each new reason: an engine may first be unreachable and then return without its data.
-        if why not in self._reasons and len(self._reasons) < MOST_REASONS:
+        if why not in self._reasons and len(self._reasons) < MAX_REASONS:
             self._reasons.add(why)
             _logger.warn(
                 "the engine ({engine}) is not available, and this node keeps trying: {why}",

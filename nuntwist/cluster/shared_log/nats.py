@@ -34,13 +34,13 @@ from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
 from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
-from nuntwist.interfaces import LARGEST_ENTRY, Engine, ISharedLog, ISharedLogKind, LogPage
+from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog, ISharedLogKind, LogPage
 
 T = TypeVar("T")
 Json = dict[str, Any]
 
 OLDEST_SERVER: Final = (2, 12)
-NEEDED_PAYLOAD: Final = LARGEST_ENTRY + 1024
+NEEDED_PAYLOAD: Final = MAX_ENTRY + 1024
 """The largest entry with its headers, in bytes."""
 READ_BYTES: Final = 1 << 20
 QUEUED_NOTIFICATIONS: Final = 64

@@ -31,7 +31,7 @@ FIRST_HEARTBEAT_TIMEOUTS: Final = 0.5
 LAST_HEARTBEAT_TIMEOUTS: Final = 8.0
 HEARTBEAT_GROWTH: Final = 1.5
 """The shortest and the longest interval of heartbeats, in election timeouts, and its growth."""
-MOST_PATIENCE_TIMEOUTS: Final = 2 * LAST_HEARTBEAT_TIMEOUTS
+MAX_PATIENCE_TIMEOUTS: Final = 2 * LAST_HEARTBEAT_TIMEOUTS
 """The most election timeouts that a node waits for an entry of a primary that it cannot reach."""
 MINORITY_TIMEOUTS: Final = 3.0
 """For how many election timeouts a primary may reach only a minority before another node claims.
@@ -43,7 +43,7 @@ changed, and for this long, in election timeouts. Without the pauses a busy prim
 claims, because a claim succeeds only if nothing was appended since the claimant's last read."""
 SETTLED_TIMEOUTS: Final = 10.0
 """After how many election timeouts a smaller reach is accepted as the new size of the set."""
-MOST_CANDIDATES: Final = 64
+MAX_CANDIDATES: Final = 64
 """How many addresses of other nodes that may lead are remembered."""
 
 
@@ -69,7 +69,7 @@ class Takeover:
     @property
     def _patience(self) -> float:
         """The seconds of silence after which the primary counts as dead."""
-        longest = MOST_PATIENCE_TIMEOUTS * self._timeout
+        longest = MAX_PATIENCE_TIMEOUTS * self._timeout
         return min(max(self._timeout, 2 * self._unreachable_for), longest)
 
     def entry_appeared(self) -> None:
@@ -90,7 +90,7 @@ class Takeover:
 
     def stop_waiting(self) -> None:
         """Expire the election timer at once, because the primary has resigned."""
-        self._heard_at = self._clock.seconds() - 2 * MOST_PATIENCE_TIMEOUTS * self._timeout
+        self._heard_at = self._clock.seconds() - 2 * MAX_PATIENCE_TIMEOUTS * self._timeout
 
     def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
         """Record the primary's latest epoch and reach, and whether the primary is connected."""
@@ -155,7 +155,7 @@ class Heartbeats:
     def note_candidate(self, address: str) -> None:
         """Remember the address of another node that may lead."""
         self._candidates[address] = None
-        if len(self._candidates) > MOST_CANDIDATES:
+        if len(self._candidates) > MAX_CANDIDATES:
             del self._candidates[next(iter(self._candidates))]
 
     def is_due(self, epoch: int, heard: set[str], appended_at: float) -> bool:

@@ -24,7 +24,7 @@ from nuntwist.database.json_values import parsed
 from nuntwist.database.key_order import Order
 from nuntwist.database.ranges import NEXT, Ranges, clip
 
-LONGEST_STRING: Final = 1_024
+MAX_STRING: Final = 1_024
 """Only this many bytes of a string are used for sorting."""
 EACH: Final = 48
 """The memory overhead of one item, in bytes."""
@@ -51,7 +51,7 @@ def sort_key(value: object) -> bytes:
         bits ^= _ALL_BITS if bits & _SIGN else _SIGN
         return _NUMBER + _SORTED.pack(bits, beyond + _MIDDLE)
     if isinstance(value, str):
-        text = value[:LONGEST_STRING].encode()[:LONGEST_STRING]
+        text = value[:MAX_STRING].encode()[:MAX_STRING]
         return _STRING + text.replace(b"\x00", b"\x00\xff") + _STRING_END
     return _NULL if value is None else _OTHER
 

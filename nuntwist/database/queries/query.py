@@ -14,7 +14,7 @@ from typing import Final
 from nuntwist.database.key_order import BATCH, Order
 from nuntwist.database.ranges import END, NEXT, Ranges, clip
 
-MOST_IN_WINDOW: Final = 1_000
+MAX_IN_WINDOW: Final = 1_000
 """The maximum number of keys in a live query, and of keys plus levels in a shallow query."""
 
 
@@ -34,7 +34,7 @@ class Query:
 
     name: bytes
     pattern: bytes
-    limit: int = MOST_IN_WINDOW
+    limit: int = MAX_IN_WINDOW
     reverse: bool = False
     field: tuple[str, ...] | None = None
     low: bytes = b""

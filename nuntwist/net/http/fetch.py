@@ -20,12 +20,12 @@ from nuntwist.access.tokens.openid import FetchError, may_follow
 
 FETCH_SECONDS: Final = 5.0
 """How long a fetch may take, from the look-up of the name to the end of the last body."""
-LARGEST_DOCUMENT: Final = 256 << 10
+MAX_DOCUMENT: Final = 256 << 10
 """The maximum bytes that a fetch may receive, including headers and redirects. The same limit
 applies after decompression."""
-MOST_REDIRECTS: Final = 3
+MAX_REDIRECTS: Final = 3
 _REDIRECTS: Final = (301, 302, 303, 307, 308)
-_TOO_LARGE: Final = f"the answer has more than {LARGEST_DOCUMENT} bytes"
+_TOO_LARGE: Final = f"the answer has more than {MAX_DOCUMENT} bytes"
 _GZIP: Final = b"\x1f\x8b"
 
 
@@ -46,7 +46,7 @@ class _Connections(HTTPConnectionPool):
 
         def receive(data: bytes) -> None:
             self.received += len(data)
-            if self.received > LARGEST_DOCUMENT:
+            if self.received > MAX_DOCUMENT:
                 self.abort()
             else:
                 parse(data)
@@ -89,7 +89,7 @@ def fetch(reactor: Any, url: str, seconds: float = FETCH_SECONDS) -> Deferred[by
         connections.abort()
         if is_late:
             raise FetchError(f"no complete answer came within {seconds:g} seconds")
-        if connections.received > LARGEST_DOCUMENT:
+        if connections.received > MAX_DOCUMENT:
             raise FetchError(_TOO_LARGE)
         if isinstance(result, Failure):
             # Unwrap connection errors, such as an invalid certificate, which Twisted wraps in a
@@ -105,7 +105,7 @@ def fetch(reactor: Any, url: str, seconds: float = FETCH_SECONDS) -> Deferred[by
 
 async def _get(client: HTTPClient, url: str) -> bytes:
     source = url
-    for _ in range(MOST_REDIRECTS + 1):
+    for _ in range(MAX_REDIRECTS + 1):
         if not may_follow(source, url):
             raise FetchError(f"{url!r} is not a URL with https")
         response = await client.get(url, allow_redirects=False)
@@ -115,12 +115,12 @@ async def _get(client: HTTPClient, url: str) -> bytes:
         if response.code not in _REDIRECTS or not locations:
             raise FetchError(f"{url} answers with the status {response.code}")
         source, url = url, urljoin(url, locations[0])
-    raise FetchError(f"there are more than {MOST_REDIRECTS} redirects")
+    raise FetchError(f"there are more than {MAX_REDIRECTS} redirects")
 
 
 def _unzipped(body: bytes) -> bytes:
     if body.startswith(_GZIP):
-        body = zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(body, LARGEST_DOCUMENT + 1)
-    if len(body) > LARGEST_DOCUMENT:
+        body = zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(body, MAX_DOCUMENT + 1)
+    if len(body) > MAX_DOCUMENT:
         raise FetchError(_TOO_LARGE)
     return body

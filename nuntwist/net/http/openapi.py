@@ -15,7 +15,7 @@ from typing import Any, Final, Union, get_args, get_origin
 from msgspec import Raw, json, structs
 
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.requests import MOST_WRITES
+from nuntwist.protocol.calls.requests import MAX_WRITES
 from nuntwist.protocol.jsonrpc.methods import Change, Method
 from nuntwist.protocol.jsonrpc.queries import QueryParams
 
@@ -132,7 +132,7 @@ def _parameters(params: Any, required: list[str]) -> dict[str, Any]:
     for field in structs.fields(params):
         if field.type == list[Change]:
             operation = {"$ref": "#/components/schemas/Operation"}
-            properties[field.name] = {"type": "array", "items": operation, "maxItems": MOST_WRITES}
+            properties[field.name] = {"type": "array", "items": operation, "maxItems": MAX_WRITES}
         elif field.name == "key":
             properties[field.name] = {"$ref": "#/components/schemas/Key"}
         elif field.name not in _LEFT_OUT:

@@ -208,7 +208,7 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
 
 def _watch(request: Request) -> methods.WatchParams:
     patterns = [_text(one) for one in (request.args or {}).get(b"watch", ())]
-    if not 0 < len(patterns) <= methods.MOST_PATTERNS:
+    if not 0 < len(patterns) <= methods.MAX_PATTERNS:
         raise Problem.of(
             ErrorKind.INVALID, "say what to watch, with up to 1,000 patterns: ?watch=cards/*"
         )

@@ -30,7 +30,7 @@ from nuntwist.protocol.calls.results import Candidate, Conflict, ConflictList, W
 from nuntwist.sessions.session import Session
 
 ALL: Final = b"all"
-LONGEST_URLS: Final = 2_000
+MAX_URLS: Final = 2_000
 """The maximum total length of a link's URLs, in bytes."""
 LISTED: Final = 100
 LISTED_BYTES: Final = 256 << 10
@@ -128,8 +128,8 @@ def _check_urls(urls: bytes) -> list[str]:
 
     :raise CommandError: if one is not the URL of a node.
     """
-    if len(urls) > LONGEST_URLS:
-        raise CommandError(b"the URLs of a link may have %d bytes" % LONGEST_URLS)
+    if len(urls) > MAX_URLS:
+        raise CommandError(b"the URLs of a link may have %d bytes" % MAX_URLS)
     try:
         checked = [websocket_url(one) for one in urls.decode().split(",")]
     except Invalid as error:

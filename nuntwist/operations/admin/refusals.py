@@ -27,8 +27,8 @@ from nuntwist.sessions.session import Session
 
 KEPT: Final = 100
 """The number of distinct refusals that are kept."""
-LONGEST_REASON: Final = 500
-MOST_ROLES: Final = 10
+MAX_REASON: Final = 500
+MAX_ROLES: Final = 10
 _KINDS: Final = (
     *(ErrorKind.UNAUTHORIZED, ErrorKind.FORBIDDEN),
     *(ErrorKind.RATE_LIMITED, ErrorKind.TOO_LARGE),
@@ -68,7 +68,7 @@ class Refusals:
         request, key = _asked(session, call, error)
         database = None if session.database is None else session.database.name
         user, standing, reason = principal.user, standing_of(session), error.message
-        roles = principal.roles[:MOST_ROLES]
+        roles = principal.roles[:MAX_ROLES]
         if is_login:
             database, user, remark = self._login(call)
             standing, roles, reason = "nobody", (), reason + remark
@@ -82,7 +82,7 @@ class Refusals:
             request=request,
             key=None if key is None else shown(key),
             kind=error.kind.value,
-            reason=shown(reason, LONGEST_REASON),
+            reason=shown(reason, MAX_REASON),
             template=None if template is None else str(template),
             action=None if action is None else str(action),
         )

@@ -33,7 +33,7 @@ from nuntwist.watches.resume import index_of
 
 CHECK_SECONDS: Final = 0.25
 """The interval of the check whether a listener must be started or stopped."""
-LONGEST_DELAY: Final = 60.0
+MAX_DELAY: Final = 60.0
 """The longest delay after a failure, in seconds. The delay starts at one second and doubles."""
 
 
@@ -127,7 +127,7 @@ class Listening:
     def _ended(self, failure: Failure | None) -> None:
         self._running = None
         if failure is not None and self._current_term() == self._term:
-            self._delay = min(max(1.0, 2 * self._delay), LONGEST_DELAY)
+            self._delay = min(max(1.0, 2 * self._delay), MAX_DELAY)
             self._not_before = self.scheduler.seconds() + self._delay
             self.calls.failed(self.listener.name, failure, "its changes will be delivered again")
 

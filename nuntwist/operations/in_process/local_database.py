@@ -27,7 +27,7 @@ from nuntwist.protocol.classic import parser as classic
 from nuntwist.protocol.jsonrpc.encoding import result_of
 from nuntwist.protocol.jsonrpc.parser import call_of
 
-MOST_WAITING: Final = 10_000
+MAX_WAITING: Final = 10_000
 """The maximum number of unanswered requests per database."""
 
 
@@ -66,7 +66,7 @@ class LocalRequests:
             is_starting = self.journal.staleness is Staleness.STARTING
             raise CommandError(NOT_CAUGHT_UP if is_starting else NO_SUCH_DATABASE)
         session = self._sessions[name] = self._sessions.get(name) or self.open_session()
-        if len(session.unanswered) >= MOST_WAITING:
+        if len(session.unanswered) >= MAX_WAITING:
             raise CommandError(b"too many requests are unanswered", ErrorKind.RATE_LIMITED)
         if database is not None:
             session.select(database)

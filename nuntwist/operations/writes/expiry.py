@@ -31,7 +31,7 @@ SPARE: Final = 1_000
 """The heap is rebuilt when its outdated entries outnumber the valid ones by this many."""
 RETRY_SECONDS: Final = 1.0
 """The delay before the next attempt while the node is not accepting writes."""
-LONGEST_WAIT: Final = 60.0
+MAX_WAIT: Final = 60.0
 """The longest timer, in seconds. Expiry follows the wall clock, which may jump meanwhile."""
 
 
@@ -92,7 +92,7 @@ class Expiry:
         self._timer = None
         if self._heap and not (self._is_running or self._has_stopped):
             left = self._heap[0][0] / 1000.0 - self._clock.wall()
-            self._timer = self._clock.callLater(min(max(left, 0.0), LONGEST_WAIT), self._start)
+            self._timer = self._clock.callLater(min(max(left, 0.0), MAX_WAIT), self._start)
 
     def _start(self) -> None:
         if self._journal.not_primary is not None:

@@ -36,7 +36,7 @@ from nuntwist.operations.writes.write_kinds import given_text
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.requests import MOST_WRITES, Published, Transaction, Write
+from nuntwist.protocol.calls.requests import MAX_WRITES, Published, Transaction, Write
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
 from nuntwist.watches.order_cache import OrderCache
@@ -72,7 +72,7 @@ class Writes:
 
     @operation(Needs.DATABASE, writes=True)
     def remove_matching(self, session: Session, pattern: bytes) -> Written | Error:
-        """Remove the first ``MOST_WRITES`` keys of a pattern, as one transaction.
+        """Remove the first ``MAX_WRITES`` keys of a pattern, as one transaction.
 
         :return: a result with two values: the number of removed keys, and whether more keys match.
             The number is null if the session may not list all keys of the pattern.
@@ -84,14 +84,14 @@ class Writes:
         if self.orders.when_sorted(database) is not None:
             # Refuse instead of waiting: the session's next write could otherwise overtake this one.
             raise CommandError(SORTING)
-        keys = database.order.scan(ranges, MOST_WRITES + 1)
-        writes = [Write("json", "remove", key) for key in keys[:MOST_WRITES]]
+        keys = database.order.scan(ranges, MAX_WRITES + 1)
+        writes = [Write("json", "remove", key) for key in keys[:MAX_WRITES]]
         result = self.writer.write(Author.of(session), database, writes)
         if isinstance(result, Error):
             return structs.replace(result, index=None)
         may_list = session.policy.ranges(Action.LIST, pattern) == (ranges, True)
         count = str(len(writes)) if may_list else "null"
-        return Written(result.version, (count, str(len(keys) > MOST_WRITES).lower()))
+        return Written(result.version, (count, str(len(keys) > MAX_WRITES).lower()))
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def write_secure(self, session: Session, write: Write) -> Outcome:

@@ -56,12 +56,12 @@ from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.protocol.calls.requests import MOST_WRITES, Write
+from nuntwist.protocol.calls.requests import MAX_WRITES, Write
 from nuntwist.protocol.calls.results import Written
 
 FEW_WRITES: Final = 100
 """Above this many writes, a visitor's rate limits are checked before its rights, to save work."""
-LONGEST_TTL: Final = 100 * 366 * 86_400_000
+MAX_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
 _READ: Final = Action.READ
@@ -90,8 +90,8 @@ class Writer:
             becomes a conflict for an arbiter also returns an error, but the conflict is stored.
         :raise CommandError: if the node is not accepting writes.
         """
-        if len(writes) > MOST_WRITES:
-            text = b"a transaction may have %d operations" % MOST_WRITES
+        if len(writes) > MAX_WRITES:
+            text = b"a transaction may have %d operations" % MAX_WRITES
             return Error(ErrorKind.TOO_LARGE, text)
         rules = author.rules_in(database)
         if rules is None:
@@ -230,7 +230,7 @@ class Writer:
                 # A lifetime removes the key later, so it needs the right to remove.
                 policy.check(Action.REMOVE, key)
         if has_lifetime:
-            if write.ttl_ms is not None and not 0 < write.ttl_ms <= LONGEST_TTL:
+            if write.ttl_ms is not None and not 0 < write.ttl_ms <= MAX_TTL:
                 raise CommandError(b"ttl_ms must be above 0, and a hundred years at most")
             if write.ephemeral and not author.name:
                 raise CommandError(b"an ephemeral key needs a session, named in the login")

@@ -8,7 +8,7 @@ from msgspec import Raw, Struct
 
 from nuntwist.database.versions import ANY_VERSION
 
-MOST_WRITES: Final = 1_000
+MAX_WRITES: Final = 1_000
 """The maximum number of writes in a transaction."""
 TIMEOUT_MS: Final = 5000
 """The default timeout of a write concern."""

@@ -14,11 +14,11 @@ from msgspec import Meta, Raw, Struct, json, structs
 
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.json_values import encode_entry, fields_of, key_of, pattern_of
-from nuntwist.database.queries.query import MOST_IN_WINDOW, Query
+from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import (
-    MOST_WRITES,
+    MAX_WRITES,
     Credentials,
     Numbering,
     Question,
@@ -29,9 +29,9 @@ from nuntwist.protocol.calls.requests import (
 from nuntwist.protocol.calls.results import Counted, Entries, Watching, Written
 from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of
 
-MOST_PATTERNS: Final = 1_000
+MAX_PATTERNS: Final = 1_000
 """The maximum number of patterns in one request."""
-MOST_SESSIONS: Final = 200
+MAX_SESSIONS: Final = 200
 """The maximum number of sessions in one answer of the method ``sessions``."""
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
 
@@ -119,7 +119,7 @@ class WatchParams(Struct, forbid_unknown_fields=True):
     :ivar since: the log position up to which the client already has their changes.
     """
 
-    patterns: Annotated[list[str], Meta(max_length=MOST_PATTERNS)] | None = None
+    patterns: Annotated[list[str], Meta(max_length=MAX_PATTERNS)] | None = None
     since: str = ""
     query: QueryParams | None = None
 
@@ -165,7 +165,7 @@ class QuestionParams(Struct, forbid_unknown_fields=True):
 class SessionsParams(Struct, forbid_unknown_fields=True):
     """Which sessions to list; see :class:`SessionFilter`."""
 
-    limit: Annotated[int, Meta(ge=1, le=MOST_SESSIONS)] = 50
+    limit: Annotated[int, Meta(ge=1, le=MAX_SESSIONS)] = 50
     after: Count = 0
     match: str = ""
     backlog: bool = False
@@ -303,8 +303,8 @@ def _watched(params: WatchParams) -> list[bytes] | Query:
     if params.patterns is not None or params.query is None:
         raise wrong_parameters("give either `patterns` or `query`")
     query = query_of(params.query)
-    if query.limit > MOST_IN_WINDOW:
-        raise wrong_parameters(f"the `limit` of a live query is {MOST_IN_WINDOW} at most")
+    if query.limit > MAX_IN_WINDOW:
+        raise wrong_parameters(f"the `limit` of a live query is {MAX_IN_WINDOW} at most")
     return query
 
 
@@ -384,7 +384,7 @@ def transaction_method(kinds: Container[str]) -> Method:
 
     def call(params: TransactionParams) -> Call:
         # Keep only one write beyond the limit: that is enough for the transaction to be refused.
-        del params.operations[MOST_WRITES + 1 :]
+        del params.operations[MAX_WRITES + 1 :]
         for one in params.operations:
             if one.op not in kinds:
                 raise wrong_parameters(f"there is no such `op`: {one.op:.50}")

@@ -21,7 +21,7 @@ from nuntwist.protocol.framing import is_text
 from nuntwist.protocol.jsonrpc.methods import Method, Numbered, numbering_of
 from nuntwist.protocol.jsonrpc.queries import MISSING
 
-LONGEST_ID: Final = 100
+MAX_ID: Final = 100
 """The maximum length of a request id, in bytes."""
 MALFORMED: Final = (MsgspecError, ValueError, RecursionError)
 """The exceptions that the JSON decoder raises for invalid input."""
@@ -58,7 +58,7 @@ def parse(text: bytes, methods: Mapping[str, Method], commands: Mapping[bytes, C
         return _malformed(text, error)
     number = bytes(message.id)
     if not _is_id(number):
-        why = f"an id is a number, or a string of up to {LONGEST_ID} bytes"
+        why = f"an id is a number, or a string of up to {MAX_ID} bytes"
         return _refused("invalid_request", why, b"null")
     if (method := methods.get(message.method)) is None:
         call = _refused("unknown_method", f"there is no such method: {message.method}")
@@ -88,7 +88,7 @@ def call_of(method: Method, params: bytes | Raw, commands: Mapping[bytes, Comman
 
 def _is_id(text: bytes) -> bool:
     """Whether a JSON value can be the id of a request: a short string, a number or null."""
-    return len(text) <= LONGEST_ID and text[:1] in b'"-0123456789n' and is_text(text)
+    return len(text) <= MAX_ID and text[:1] in b'"-0123456789n' and is_text(text)
 
 
 def _refused(code: str, why: object, number: bytes | None = None) -> Call:

@@ -9,13 +9,13 @@ from typing import Annotated, Final
 from msgspec import Meta, Raw, Struct, field, json, structs
 
 from nuntwist.database.json_values import is_json, pattern_of
-from nuntwist.database.queries.field_order import LONGEST_STRING, sort_key
-from nuntwist.database.queries.query import MOST_IN_WINDOW, Query
+from nuntwist.database.queries.field_order import MAX_STRING, sort_key
+from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
 from nuntwist.database.ranges import END, NEXT
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 
 MISSING: Final = Raw()
-_LONGEST_BOUND: Final = 32 << 10
+_MAX_BOUND: Final = 32 << 10
 """The maximum bytes of ``from``, ``to`` or ``equal``: enough for the longest key, fully escaped."""
 _Text = Annotated[str, Meta(max_length=20_000)]
 
@@ -56,7 +56,7 @@ def query_of(params: QueryParams) -> Query:
     after = params.after.encode() if path is None else _item_of(params.after)
     if params.count and (low, high, after) == (b"", END, b""):
         path = None  # The order makes no difference, so it need not be built.
-    pattern, limit = pattern_of(params.pattern), params.limit or MOST_IN_WINDOW
+    pattern, limit = pattern_of(params.pattern), params.limit or MAX_IN_WINDOW
     # The name is a hash of the parameters as given, not of their normalised form. Otherwise a
     # client that unwatches one query would also end an equivalent one that it had spelled
     # differently.
@@ -94,7 +94,7 @@ def _field_path(order_by: str | None) -> tuple[str, ...] | None:
 
 
 def _bound(name: str, given: Raw, path: tuple[str, ...] | None) -> bytes:
-    if len(given) > _LONGEST_BOUND:
+    if len(given) > _MAX_BOUND:
         raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
     # A list or an object is not a valid bound, so do not spend time on decoding one.
     text = bytes(given)
@@ -105,6 +105,6 @@ def _bound(name: str, given: Raw, path: tuple[str, ...] | None) -> bytes:
         return value.encode()
     if isinstance(value, list | dict):
         raise wrong_parameters(f"`{name}` takes null, a boolean, a number or a string")
-    if isinstance(value, str) and len(value.encode()) >= LONGEST_STRING:
-        raise wrong_parameters(f"`{name}` takes a string of less than {LONGEST_STRING} bytes")
+    if isinstance(value, str) and len(value.encode()) >= MAX_STRING:
+        raise wrong_parameters(f"`{name}` takes a string of less than {MAX_STRING} bytes")
     return sort_key(value)

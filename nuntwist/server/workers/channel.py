@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.dispatch import error_of
 
-MOST_WAITING: Final = 256
+MAX_WAITING: Final = 256
 """The maximum number of unanswered calls in one direction."""
 NO_ANSWER: Final = Error(ErrorKind.UNAVAILABLE, b"another process of this node does not answer")
 
@@ -52,10 +52,10 @@ class Channel(Int32StringReceiver):
 
         :return: fires with its result; fails with CommandError if it has failed, or cannot answer.
         """
-        if not self.connected or self.is_silent or len(self._waiting) >= MOST_WAITING:
+        if not self.connected or self.is_silent or len(self._waiting) >= MAX_WAITING:
             return fail(CommandError(NO_ANSWER))
         number = next(self._numbers)
-        # A cancelled call still counts towards MOST_WAITING, which bounds the calls that are sent
+        # A cancelled call still counts towards MAX_WAITING, which bounds the calls that are sent
         # to a hung process.
         answer = self._waiting[number] = Deferred[Any]()
         self._send(number, name, arguments)

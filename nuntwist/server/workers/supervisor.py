@@ -35,7 +35,7 @@ CHANNEL: Final = 3
 """The descriptor of the socket pair in a worker. The listening sockets follow it."""
 FIRST_DELAY: Final = 0.25
 """Seconds until a worker that has exited is started again. The delay doubles with each failure."""
-LONGEST_DELAY: Final = 30.0
+MAX_DELAY: Final = 30.0
 """The maximum restart delay. The delay is reset after a worker has run for this long."""
 STOP_SECONDS: Final = 10.0
 """How long a worker may take to stop, before it is killed."""
@@ -217,8 +217,8 @@ class WorkerProcess(ProcessProtocol):
 
     def _start_later(self, what: str) -> None:
         self.restarts += 1
-        has_lasted = self._clock.seconds() - self._started_at >= LONGEST_DELAY
-        self._delay = min(max(FIRST_DELAY, 0.0 if has_lasted else 2 * self._delay), LONGEST_DELAY)
+        has_lasted = self._clock.seconds() - self._started_at >= MAX_DELAY
+        self._delay = min(max(FIRST_DELAY, 0.0 if has_lasted else 2 * self._delay), MAX_DELAY)
         _logger.error(
             "worker {worker} {what}, and is started again in {seconds:g} s; the other processes"
             " take its clients",

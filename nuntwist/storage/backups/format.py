@@ -25,7 +25,7 @@ from nuntwist.errors import CorruptData
 
 MAGIC: Final = b"NUNDATA\n"
 FORMAT: Final = 2
-LARGEST_BLOCK: Final = 1 << 27
+MAX_BLOCK: Final = 1 << 27
 """A block that claims to be longer than this is damaged."""
 
 BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
@@ -229,7 +229,7 @@ class Reader:
             if self.ended:
                 raise self._damaged("it has data after its last block")
             kind, length = _START.unpack_from(unread)
-            if length > LARGEST_BLOCK:
+            if length > MAX_BLOCK:
                 raise self._damaged("the length of a block is invalid")
             if len(unread) < _HEAD_SIZE + length:
                 return

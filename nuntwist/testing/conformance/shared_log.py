@@ -21,7 +21,7 @@ from twisted.internet.task import deferLater
 from zope.interface.verify import verifyObject
 
 from nuntwist.errors import EngineUnavailable
-from nuntwist.interfaces import LARGEST_ENTRY, Engine, ISharedLog
+from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog
 
 PATIENCE = 60
 """The timeout of a test, in seconds."""
@@ -142,7 +142,7 @@ class SharedLogConformance:
     @on_reactor
     async def test_the_largest_entries_come_in_short_pages(self, connect: Connect) -> None:
         engine = connect()
-        entries = [Random(seed).randbytes(LARGEST_ENTRY) for seed in range(8)]
+        entries = [Random(seed).randbytes(MAX_ENTRY) for seed in range(8)]
         for log in (engine.entries, engine.checkpoints):
             await fill(log, *entries)
             assert 1 <= len((await log.read(0, 100)).entries) <= 4

@@ -34,7 +34,7 @@ from nuntwist.cluster.peers.connection import (
 )
 from nuntwist.cluster.peers.connection_manager import (
     LASTING_SECONDS,
-    LONGEST_DELAY,
+    MAX_DELAY,
     ConnectionManager,
     peer_endpoint,
 )
@@ -355,7 +355,7 @@ def test_a_partition_is_noticed_and_its_end_too(
     yield deferLater(reactor, 1.5)
     assert not any(place.connections for place in places)
     switch.heal()
-    longest = HANDSHAKE_SILENCE_FACTOR * SILENCE + LONGEST_DELAY + 0.3
+    longest = HANDSHAKE_SILENCE_FACTOR * SILENCE + MAX_DELAY + 0.3
     yield until(lambda: all(place.connections for place in places), "a connection again", longest)
     yield deferLater(reactor, 0.5)
     yield stays(lambda: [place.made for place in places])

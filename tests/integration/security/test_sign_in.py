@@ -23,7 +23,7 @@ from twisted.internet.threads import deferToThread
 from websockets.sync.client import connect
 
 from nuntwist.access.tokens.openid import FetchError
-from nuntwist.net.http.fetch import LARGEST_DOCUMENT, fetch
+from nuntwist.net.http.fetch import MAX_DOCUMENT, fetch
 from tests.support.memory_nodes.rules import QA
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
 
@@ -100,8 +100,8 @@ async def test_a_document_is_fetched(server: Server, path: str) -> None:
         ("/insecure", "not a URL with https"),
         ("/missing", "status 404"),
         ("/cut", "onnection"),
-        ("/huge", f"more than {LARGEST_DOCUMENT} bytes"),
-        ("/headers", f"more than {LARGEST_DOCUMENT} bytes"),
+        ("/huge", f"more than {MAX_DOCUMENT} bytes"),
+        ("/headers", f"more than {MAX_DOCUMENT} bytes"),
         ("/silent", "no complete answer"),
         ("/stalled", "no complete answer"),
     ],

@@ -25,7 +25,7 @@ RATE: Final = 8_000
 """Bytes a second in each direction."""
 SECONDS: Final = 2.0
 """The time between two breaks."""
-MOST_BREAKS: Final = 50
+MAX_BREAKS: Final = 50
 """Breaks after which the backlog must have arrived. Most runs need about 15."""
 KEYS: Final = [f"cargo/{number:03}" for number in range(200)]
 SHORT, LONG = 100, 24_000
@@ -63,7 +63,7 @@ class BadLine:
         self._break(self._between)
         self._write_backlog()
         with ExitStack() as stack:
-            stack.enter_context(patch.multiple(exchange, PIECE_BYTES=1_000, MOST_IN_FLIGHT=16))
+            stack.enter_context(patch.multiple(exchange, PIECE_BYTES=1_000, MAX_IN_FLIGHT=16))
             stack.enter_context(patch.multiple(sync, CHUNK_ROWS=100, CHUNK_BYTES=2_000))
             network.rates.update(dict.fromkeys(self._line, RATE))
             network.restore_ways(self._line)
@@ -84,7 +84,7 @@ class BadLine:
 
     def _write_backlog(self) -> None:
         self._host.core.start()
-        for _ in range(MOST_BREAKS):
+        for _ in range(MAX_BREAKS):
             self._network.clock.advance(0.5)
             if not (missing := _missing(self._source)):
                 return
@@ -96,8 +96,8 @@ class BadLine:
         chance, clock = self._chance, self._network.clock
         kills = chance.sample(range(2, 12), chance.randrange(4))
         # A site that cleans its log sends all keys, and may lose the start of that sync too.
-        cleanings = chance.choice(((), (), (0,), range(MOST_BREAKS)))
-        for number in range(MOST_BREAKS):
+        cleanings = chance.choice(((), (), (0,), range(MAX_BREAKS)))
+        for number in range(MAX_BREAKS):
             if number in cleanings:
                 for node in self._source.nodes:
                     if node.running:

@@ -14,9 +14,9 @@ from tests.simulation.clients.host import Host
 from tests.simulation.clients.views import View
 from tests.simulation.sites.site import Site
 
-MOST_INCREMENTS: Final = 20
+MAX_INCREMENTS: Final = 20
 """Increments of one key. Their sum stays below ``SET_UNIT``."""
-SET_UNIT: Final = 4**MOST_INCREMENTS
+SET_UNIT: Final = 4**MAX_INCREMENTS
 """A set writes its number times this."""
 EPHEMERAL: Final = -SET_UNIT
 """The value of an ephemeral key. It stays negative after increments, and no other value is."""
@@ -46,7 +46,7 @@ class Workload:
         if chance.random() < 0.04:
             key = chance.choice((key, f"here/{site}"))
             return "set", {"key": key, "value": encode(EPHEMERAL), "ephemeral": True}
-        if chance.random() < self._counting and self._increments[key] < MOST_INCREMENTS:
+        if chance.random() < self._counting and self._increments[key] < MAX_INCREMENTS:
             self._increments[key] += 1
             number = self._increments[key]
             ttl = {"ttl_ms": 150 * number} if self._has_many_ttls and number % 3 == 0 else {}

@@ -28,7 +28,7 @@ from nuntwist.links import dialer, exchange, sync
 from nuntwist.links.entries import next_deadline
 from nuntwist.links.site import record_of
 from nuntwist.testing import PASSWORD, USER, HeapClock
-from nuntwist.watches.resume import MOST_READ
+from nuntwist.watches.resume import MAX_READ
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, ask
 from tests.simulation.network import Network
@@ -55,7 +55,7 @@ REST: Final = 60.0
 """How long it may take afterwards until the sites are at rest, in seconds."""
 OVERDUE_SECONDS: Final = 65.0
 """How late an expiry may be. A node notices within a minute that its clock was set."""
-MOST_LOGGED: Final = 15_000
+MAX_LOGGED: Final = 15_000
 """More log entries than this after the faults are taken for endless traffic. Full syncs with one
 key a page log a bookmark for each key, which comes to about 4,000 entries in a mesh."""
 WITH_RIGHTS, WITH_BAD_LINE = 0.4, 0.25
@@ -137,12 +137,12 @@ class SitesRun:
         if chance.random() < 0.7:
             limits |= {
                 "CHUNK_ROWS": chance.choice((1, 2, 3)),
-                "MOST_IN_FLIGHT": chance.choice((1, 2, 16)),
+                "MAX_IN_FLIGHT": chance.choice((1, 2, 16)),
             }
             limits |= {"PIECE_BYTES": chance.choice((150, 1_000, 1_000))}
         if chance.random() < 0.9:
             limits |= {"HEARTBEAT_SECONDS": 1.0, "SILENCE_SECONDS": 2.5}
-            stack.enter_context(patch.object(dialer, "LONGEST_DELAY", 0.5))
+            stack.enter_context(patch.object(dialer, "MAX_DELAY", 0.5))
         # The segments are so small that a snapshot lets most of the log go.
         stack.enter_context(patch("nuntwist.storage.oplog.log.SEGMENTS", 500))
         for name, value in limits.items():
@@ -221,7 +221,7 @@ class SitesRun:
         # A primary looks for old counters when it begins.
         faults = [*self._faults, *["crash"] * (4 if days else 0)]
         # In some runs a site gets a full listing although it is hardly behind.
-        with patch.object(sync, "MOST_READ", chance.choice((MOST_READ, MOST_READ, -100))):
+        with patch.object(sync, "MAX_READ", chance.choice((MAX_READ, MAX_READ, -100))):
             Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
 
     def _change_rights(self, chance: random.Random) -> None:
@@ -231,7 +231,7 @@ class SitesRun:
         self._flush()
         rights.write_during(SECONDS, 30)
         faults = [*self._faults, "cut", "cut", "isolate"]
-        with patch.object(sync, "MOST_READ", chance.choice((MOST_READ, -10_000))):
+        with patch.object(sync, "MAX_READ", chance.choice((MAX_READ, -10_000))):
             Faults(self._sites, self._edges, chance, self._trace, self._days[-1]).run(
                 faults, SECONDS
             )
@@ -257,7 +257,7 @@ class SitesRun:
             else:
                 if self._unlinked() is None:
                     return
-            if self._logged_entries() > first + MOST_LOGGED or self._clock.seconds() > end:
+            if self._logged_entries() > first + MAX_LOGGED or self._clock.seconds() > end:
                 raise Violation("the sites are never silent")
 
     def _vote(self, chance: random.Random) -> None:
@@ -308,7 +308,7 @@ class SitesRun:
         while (why := obstacle()) is not None:
             if self._clock.seconds() >= end:
                 raise Violation(why)
-            if self._logged_entries() > first + MOST_LOGGED:
+            if self._logged_entries() > first + MAX_LOGGED:
                 raise Violation("the sites are never silent")
             self._clock.advance(0.1)
 

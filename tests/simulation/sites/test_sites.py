@@ -143,7 +143,7 @@ def no_answer(patch: Patch) -> None:
 
 def log_all(patch: Patch) -> None:
     change_dots_in_merges(patch, lambda entries: {object()})
-    patch.setattr("tests.simulation.sites.run.MOST_LOGGED", 500)
+    patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
 
 
 def count_bookkeeping(patch: Patch) -> None:
@@ -155,7 +155,7 @@ def count_bookkeeping(patch: Patch) -> None:
 
     usual = Site.store
     patch.setattr(Site, "store", store)
-    patch.setattr("tests.simulation.sites.run.MOST_LOGGED", 500)
+    patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
 
 
 def no_totals(patch: Patch) -> None:

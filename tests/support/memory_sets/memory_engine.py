@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from nuntwist.errors import EngineRefuses, EngineUnavailable
-from nuntwist.interfaces import LARGEST_ENTRY, Engine, ISharedLog, LogPage
+from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog, LogPage
 
 PAGE_BYTES: Final = 1 << 20
 _Result = TypeVar("_Result")
@@ -32,7 +32,7 @@ class StoredLog:
 
     def append(self, after: int, data: bytes) -> bool:
         """As :meth:`ISharedLog.append`."""
-        assert len(data) <= LARGEST_ENTRY
+        assert len(data) <= MAX_ENTRY
         if after != self.last:
             return False
         self.last += 1
@@ -79,7 +79,7 @@ class MemoryEngine:
         self.logs: dict[tuple[str, str], StoredLog] = {}
         self.delay, self.loss, self.is_away = (0.0005, 0.002), 0.0, False
         self.cut: set[object] = set()
-        self.largest = LARGEST_ENTRY
+        self.largest = MAX_ENTRY
 
     def log(self, set_name: str, kind: str = "entries") -> StoredLog:
         """Return what the engine holds of the ``entries`` or the ``checkpoints`` of a set."""
@@ -138,7 +138,7 @@ class _Log:
         def refuse(_: bool) -> bool:
             raise EngineRefuses(f"it has no room for {len(data)} bytes")
 
-        if self.engine.largest < len(data) <= LARGEST_ENTRY:
+        if self.engine.largest < len(data) <= MAX_ENTRY:
             return self._call(lambda: False).addCallback(refuse)
         return self._call(lambda: self.stored.append(after, data))
 

@@ -170,7 +170,7 @@ def test_a_write_that_times_out_after_it_was_sent_may_be_done(db: MemoryDatabase
 def test_the_queue_of_requests_has_a_limit(
     db: MemoryDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(requests, "MOST_WAITING", 3)
+    monkeypatch.setattr(requests, "MAX_WAITING", 3)
     with pytest.raises(client.TooLarge, match="d: 3 requests are already pending"):
         db.set_many(dict.fromkeys("abcd", 1))
 

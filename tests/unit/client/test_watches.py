@@ -56,7 +56,7 @@ def test_a_watch_goes_on_from_a_stored_position(db: MemoryDatabase, other: Memor
 def test_removals_that_nobody_reads_end_a_watch_from_a_position(
     db: MemoryDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state, "MOST_REMOVED", 5)
+    monkeypatch.setattr(state, "MAX_REMOVED", 5)
     whole = db.watch("c/*")
     partial = db.watch("c/*", since=whole.next().position)
     for number in range(10):
@@ -164,7 +164,7 @@ def test_a_listener_hears_others_and_gets_no_keys(
 def test_a_slow_listener_loses_the_oldest_messages(
     db: MemoryDatabase, other: MemoryDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state, "MOST_MESSAGES", 2)
+    monkeypatch.setattr(state, "MAX_MESSAGES", 2)
     messages = db.listen("m")
     for number in range(5):
         other.publish("m", number)

@@ -14,7 +14,7 @@ from nuntwist.cluster.shared_log import appender
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import EngineUnavailable
-from nuntwist.interfaces import LARGEST_ENTRY
+from nuntwist.interfaces import MAX_ENTRY
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
@@ -108,7 +108,7 @@ def test_an_engine_that_refuses_appends(writer: int, largest: int) -> None:
     assert refusal is not None
     assert refusal.retry, "the first write may be repeated, and is not refused for good"
     assert "no room for" in str(nodes.nodes[3].node.replica_set.obstacle())
-    nodes.engine.largest = LARGEST_ENTRY
+    nodes.engine.largest = MAX_ENTRY
     assert_recovers(nodes)
     assert nodes.nodes[1].shared.own_epoch() == 1
 
@@ -132,7 +132,7 @@ def test_a_refused_claim_is_reported_and_repeated() -> None:
     nodes.run(5.0)
     assert [reason(nodes, place) for place in (2, 3)] == [REFUSES, "no primary is known"]
     assert_writes_fail(nodes, 1.5)
-    nodes.engine.largest = LARGEST_ENTRY
+    nodes.engine.largest = MAX_ENTRY
     assert_recovers(nodes)
 
 
@@ -161,7 +161,7 @@ def test_an_engine_that_takes_claims_and_fails_larger_appends_without_a_reason(
     for _ in range(12 if size == 1 else 0):
         assert None not in reasons(nodes)
         assert_writes_fail(nodes, WRITE_SECONDS + 0.5)
-    nodes.engine.largest = LARGEST_ENTRY
+    nodes.engine.largest = MAX_ENTRY
     nodes.run(WRITE_SECONDS)
     assert_recovers(nodes)
 
@@ -185,7 +185,7 @@ def test_an_idle_reader_without_the_engine_is_not_ready_after_the_timeout_of_a_w
 def test_a_node_claims_again_although_too_much_waits_for_the_engine(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(appender, "MOST_WAITING", 1000)
+    monkeypatch.setattr(appender, "MAX_WAITING", 1000)
     nodes = on_engine(size=1)
     nodes.engine.is_away = True
     begin(nodes, 1, LARGE)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nuntwist.errors import NOT_PRIMARY
-from nuntwist.links.dialer import FIRST_DELAY, LONGEST_DELAY, QUICK_ATTEMPTS
+from nuntwist.links.dialer import FIRST_DELAY, MAX_DELAY, QUICK_ATTEMPTS
 from tests.support.memory_sets.sites import MemorySite, World
 
 
@@ -34,5 +34,5 @@ def test_a_site_that_never_takes_the_link_is_dialled_rarely_in_the_end() -> None
     ship, _ = linked_to_a_secondary(world)
     world.run(2 * QUICK_ATTEMPTS * FIRST_DELAY)
     before = failures(ship)
-    world.run(4 * LONGEST_DELAY)
+    world.run(4 * MAX_DELAY)
     assert 0 < failures(ship) - before <= 4

@@ -243,7 +243,7 @@ def test_a_stranger_that_keeps_to_the_protocol_is_merged() -> None:
 def test_a_malformed_message_ends_the_sync_and_nothing_else(
     frames: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exchange, "LONGEST_CHUNK", 3 * exchange.PIECE_BYTES)
+    monkeypatch.setattr(exchange, "MAX_CHUNK", 3 * exchange.PIECE_BYTES)
     # The lag of the stranger's link is logged as time passes, whatever the stranger sends.
     monkeypatch.setattr("nuntwist.links.service.Links._store_lags", lambda self, linked: None)
     world, main, ship = filled(1)
@@ -262,7 +262,7 @@ def test_a_malformed_message_ends_the_sync_and_nothing_else(
 def test_a_site_that_does_not_acknowledge_is_sent_one_window_and_then_left() -> None:
     world, main, _ = filled(5_000)
     stranger = Stranger(main)
-    assert len(stranger.frames()) == 2 + exchange.MOST_IN_FLIGHT
+    assert len(stranger.frames()) == 2 + exchange.MAX_IN_FLIGHT
     world.run(exchange.SILENCE_SECONDS + 2)
     assert stranger.page.closed
     assert "silent" in main.problem
@@ -293,7 +293,7 @@ def test_a_chunk_ends_before_it_has_too_many_contexts() -> None:
 
 
 def test_the_siblings_of_a_key_cannot_grow_without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.links.site.LONGEST_CHUNK", 2_500)
+    monkeypatch.setattr("nuntwist.links.site.MAX_CHUNK", 2_500)
     _, main, _ = filled(0)
     stranger = Stranger(main)
     for digit in "123":
@@ -318,7 +318,7 @@ def test_a_site_of_another_version_is_refused(hello: dict[str, Any], versions: s
 
 
 def test_sites_that_only_say_hello_count_against_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(exchange, "MOST_SITES", 3)
+    monkeypatch.setattr(exchange, "MAX_SITES", 3)
     _, main, _ = filled(0)
     page = main.node.page("shop", "secret", user="peer")
     (session,) = (one for one in main.database.selected if not one.admin)

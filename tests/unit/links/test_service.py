@@ -262,7 +262,7 @@ def test_a_site_that_answers_no_request_is_left() -> None:
 def test_a_site_that_is_dialled_cannot_fill_the_list_of_sites(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(exchange, "MOST_SITES", 1)
+    monkeypatch.setattr(exchange, "MAX_SITES", 1)
     world, main, ship = two()
     ship.link(main)
     world.cut(ship)

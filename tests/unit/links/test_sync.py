@@ -322,7 +322,7 @@ def test_a_relay_that_never_held_a_right_passes_its_end_on_first(
 def test_only_the_newest_removals_of_looked_up_keys_are_remembered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(tombstones, "MOST_TOMBSTONES", 10)
+    monkeypatch.setattr(tombstones, "MAX_TOMBSTONES", 10)
     world, main, ship = pair()
     with_rules(main, ship)
     main.do("increment members/counter", "remove members/counter")

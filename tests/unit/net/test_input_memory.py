@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 
 from nuntwist.net.connection_limits import COUNTED_BYTES, BufferMemory, PolicySettings
-from nuntwist.protocol.framing import MOST_PARTS, LineFramer
+from nuntwist.protocol.framing import MAX_PARTS, LineFramer
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 
 REQUEST = (
@@ -64,12 +64,12 @@ def test_the_sum_is_what_is_there_and_never_over_the_limit(steps: list[tuple[int
 
 def test_a_line_that_comes_byte_by_byte_is_kept_in_few_pieces() -> None:
     framer = LineFramer(1 << 20)
-    for number in range(5 * MOST_PARTS):
+    for number in range(5 * MAX_PARTS):
         assert framer.feed(b"%d" % (number % 10)) is None
-        assert len(framer._parts) <= MOST_PARTS + 1
+        assert len(framer._parts) <= MAX_PARTS + 1
     chunk = framer.feed(b"\n")
     assert chunk is not None
-    assert chunk[0] == [b"0123456789" * (MOST_PARTS // 2)]
+    assert chunk[0] == [b"0123456789" * (MAX_PARTS // 2)]
 
 
 # -- over connections --

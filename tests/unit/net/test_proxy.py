@@ -21,8 +21,8 @@ from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import PortFactory
 from nuntwist.net.proxy import (
-    LONGEST_HEADER,
-    LONGEST_LINE,
+    MAX_HEADER,
+    MAX_LINE,
     SIGNATURE,
     BadHeader,
     TrustedProxies,
@@ -148,7 +148,7 @@ GOOD: list[tuple[bytes, tuple[str, int] | None]] = [
     (b"PROXY UNKNOWN whatever\xff there is\r\n", None),
     (tcp4("203.0.113.9"), ("203.0.113.9", 4711)),
     (tcp4("203.0.113.9", more=b"\x04\x00\x02ab"), ("203.0.113.9", 4711)),
-    (tcp4("203.0.113.9", more=bytes(LONGEST_HEADER - 12)), ("203.0.113.9", 4711)),
+    (tcp4("203.0.113.9", more=bytes(MAX_HEADER - 12)), ("203.0.113.9", 4711)),
     (tcp6("2001:db8::1"), ("2001:db8::1", 4711)),
     (tcp6("::ffff:203.0.113.9"), ("203.0.113.9", 4711)),
     (binary(0x20, 0x00, b""), None),
@@ -170,15 +170,15 @@ BAD = [
     b"PROXY UDP4 203.0.113.9 10.0.0.5 4711 3014\r\n",
     b"PROXY UNKNOWNISH\r\n",
     b"PROXY \r\n",
-    b"PROXY UNKNOWN " + b"x" * LONGEST_LINE,
-    b"PROXY UNKNOWN " + b"x" * (LONGEST_LINE - 15) + b"\r\n",
+    b"PROXY UNKNOWN " + b"x" * MAX_LINE,
+    b"PROXY UNKNOWN " + b"x" * (MAX_LINE - 15) + b"\r\n",
     binary(0x11, 0x11, bytes(12)),
     binary(0x22, 0x11, bytes(12)),
     binary(0x21, 0x12, bytes(12)),
     binary(0x21, 0x41, bytes(12)),
     binary(0x21, 0x11, bytes(11)),
     binary(0x21, 0x21, bytes(35)),
-    binary(0x21, 0x11, bytes(LONGEST_HEADER + 1))[:16],
+    binary(0x21, 0x11, bytes(MAX_HEADER + 1))[:16],
 ]
 
 

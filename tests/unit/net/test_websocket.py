@@ -237,7 +237,7 @@ def test_an_endless_handshake_is_cut_off(node: MemoryNode) -> None:
         if client.closed:
             break
         client.deliver(b"X-Padding: " + b"x" * 1000 + b"\r\n")
-        assert len(client.protocol.data) <= websocket.LONGEST_HANDSHAKE
+        assert len(client.protocol.data) <= websocket.MAX_HANDSHAKE
     assert client.closed
     assert client.taken().startswith(b"HTTP/1.1 431 ")
 
@@ -404,7 +404,7 @@ class Counting:
         client_frame(b"", PONG),
         client_frame(b"", PING),
         part(b"", TEXT, False) + part(b"", CONTINUATION, True),
-        client_frame(b"x" * (websocket.LONGEST_TAKEN + 1)),
+        client_frame(b"x" * (websocket.MAX_TAKEN + 1)),
     ],
 )
 def test_a_flood_of_odd_frames_is_eaten_a_few_a_turn(

@@ -175,7 +175,7 @@ def test_a_slow_reader_is_told_why_a_key_is_gone(node: MemoryNode) -> None:
 def test_the_keys_that_wait_for_a_stalled_reader_have_limits(
     monkeypatch: pytest.MonkeyPatch, keys: int, total: int
 ) -> None:
-    monkeypatch.setattr(catch_up, "MOST_KEYS", keys)
+    monkeypatch.setattr(catch_up, "MAX_KEYS", keys)
     node = MemoryNode(limits=Limits(watch_total=total))
     node.admin("create-db board tok")
     page = watching(node, "*")

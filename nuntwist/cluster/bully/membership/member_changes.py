@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
 from nuntwist.base.addresses import in_short
-from nuntwist.cluster.bully.membership.members import MOST_MEMBERS, Membership
+from nuntwist.cluster.bully.membership.members import MAX_MEMBERS, Membership
 from nuntwist.errors import NO_LONGER_PRIMARY, CommandError
 
 _logger = Logger()
@@ -82,7 +82,7 @@ class MemberChanges:
             return members.left(node)
         for node, address in ready.items():
             before = members.at(address)
-            if before is None and len(members.members) < MOST_MEMBERS:
+            if before is None and len(members.members) < MAX_MEMBERS:
                 return members.joined(node, address)
             if before is not None and before not in following:
                 # A former member had the same address, and must be removed first.

@@ -37,7 +37,7 @@ from msgspec import Meta, MsgspecError, Struct, json
 from nuntwist.base.log_entry import Position
 from nuntwist.cluster.peers.frames import Message
 
-MOST_MEMBERS: Final = 32
+MAX_MEMBERS: Final = 32
 """How many members a set may have."""
 
 _Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{16}\Z")]
@@ -108,7 +108,7 @@ class _Stored(Struct):
     """The list of members as it is stored in its key of ``$admin``."""
 
     set: _Id
-    members: Annotated[dict[_Id, _Address], Meta(max_length=MOST_MEMBERS)]
+    members: Annotated[dict[_Id, _Address], Meta(max_length=MAX_MEMBERS)]
 
 
 @dataclass(frozen=True, slots=True)

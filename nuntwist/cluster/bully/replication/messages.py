@@ -17,7 +17,7 @@ from typing import Final
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.peers.frames import Message
 
-MOST_EPOCHS: Final = 64
+MAX_EPOCHS: Final = 64
 """The maximum number of epochs in a ``LogSummary``. Each start and each election begins an epoch. A
 secondary whose log diverges from the primary's before these epochs needs a full sync."""
 

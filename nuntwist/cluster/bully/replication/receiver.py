@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from nuntwist.base.log_entry import INDEX
 from nuntwist.cluster.bully.replication.messages import (
-    MOST_EPOCHS,
+    MAX_EPOCHS,
     Append,
     AppendReply,
     LogSummary,
@@ -44,9 +44,7 @@ class LogReceiver:
         self.in_sync = False
         self._acknowledged = 0
         replica = self._replica
-        self._send(
-            LogSummary(self._number, replica.last, tuple(replica.latest_epochs(MOST_EPOCHS)))
-        )
+        self._send(LogSummary(self._number, replica.last, tuple(replica.latest_epochs(MAX_EPOCHS))))
 
     def records(self, message: Append) -> None:
         """Append the records that continue the local log, and acknowledge them.

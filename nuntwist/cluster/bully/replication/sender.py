@@ -32,7 +32,7 @@ from nuntwist.storage.oplog.record import records
 
 FLOW_LIMIT: Final = 4 << 20
 """Bytes of records in flight to one secondary, at most."""
-LEAST_FLOW_LIMIT: Final = 1 << 17
+MIN_FLOW_LIMIT: Final = 1 << 17
 """The least value, in bytes, to which the flow-control limit of a slow secondary shrinks."""
 QUICK: Final = 0.1
 """The flow-control limit grows while records are acknowledged within this many seconds, or within
@@ -156,7 +156,7 @@ class LogSender:
         if self.took <= max(QUICK, 2 * self._fastest):
             self._flow_limit = min(self._largest_flow_limit, self._flow_limit + size)
         else:
-            least = min(self._largest_flow_limit, LEAST_FLOW_LIMIT)
+            least = min(self._largest_flow_limit, MIN_FLOW_LIMIT)
             self._flow_limit = max(least, self._flow_limit - size // 2)
 
     # -- what happens here -------------------------------------------------------------------

@@ -25,7 +25,7 @@ import {
 
 const REFRESH_MS = 10_000;
 const SHOWN = 10;
-const LONGEST_SHOWN = 2_000;
+const MAX_SHOWN = 2_000;
 const IN_RESOLUTION = "-2";
 
 /** Parse the answer of `conflicts`, and leave the value of each candidate as JSON text.
@@ -142,8 +142,8 @@ function conflictCard({ database, key, id, choices }, choose) {
       h(
         "pre",
         {},
-        id || text.length > LONGEST_SHOWN ? text.slice(0, LONGEST_SHOWN) : coloured(indented(text)),
-        text.length > LONGEST_SHOWN && `… (${number(text.length)} characters)`,
+        id || text.length > MAX_SHOWN ? text.slice(0, MAX_SHOWN) : coloured(indented(text)),
+        text.length > MAX_SHOWN && `… (${number(text.length)} characters)`,
       ),
       withId(
         `${database} ${key} ${at}`,

@@ -5,7 +5,7 @@ import { coloured, preview } from "../ui/json.js";
 
 /** @import { Page } from "./paging.js" */
 
-const MOST_COLUMNS = 6;
+const MAX_COLUMNS = 6;
 /** How long a changed row stays marked. */
 const MARK_MS = 2_000;
 
@@ -22,7 +22,7 @@ function commonFields(values) {
   // A name with a dot cannot be given to `order_by`.
   return [...counts]
     .filter(([name, count]) => count >= 0.7 * values.length && /^[^.]{1,60}$/.test(name))
-    .slice(0, MOST_COLUMNS)
+    .slice(0, MAX_COLUMNS)
     .map(([name]) => name);
 }
 

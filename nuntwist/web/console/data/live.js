@@ -8,7 +8,7 @@ import { badge, button, counted, empty, explain, heading, input, number } from "
 /** @typedef {{time: Date, kind: keyof typeof TONES, key: string, text: string}} Happening */
 
 /** The list keeps so many events, and so does the buffer during a pause. */
-const MOST_EVENTS = 200;
+const MAX_EVENTS = 200;
 /** The list is drawn at most this often. */
 const DRAW_MS = 150;
 const TONES = /** @type {const} */ ({
@@ -146,7 +146,7 @@ class Live {
 
   /** @param {Happening["kind"]} kind @param {string} key @param {string} text */
   #add(kind, key, text) {
-    if (this.#waiting.push({ time: new Date(), kind, key, text }) > MOST_EVENTS)
+    if (this.#waiting.push({ time: new Date(), kind, key, text }) > MAX_EVENTS)
       this.#waiting.shift();
     this.#counts.all++;
     this.#counts.undrawn++;
@@ -182,7 +182,7 @@ class Live {
           .map((one) => this.#row(one))
           .reverse(),
       );
-      while (this.#rows.childElementCount > MOST_EVENTS) this.#rows.lastElementChild?.remove();
+      while (this.#rows.childElementCount > MAX_EVENTS) this.#rows.lastElementChild?.remove();
       this.#counts.undrawn = 0;
     }
     const { all, undrawn } = this.#counts;
@@ -194,7 +194,7 @@ class Live {
       this.#summary,
       counted(all, "event"),
       undrawn > 0 && `, ${number(undrawn)} since the pause`,
-      all > MOST_EVENTS && `. The list keeps ${MOST_EVENTS}.`,
+      all > MAX_EVENTS && `. The list keeps ${MAX_EVENTS}.`,
     );
   }
 }

@@ -5,7 +5,7 @@ import { coloured, faultOf, indented, isJson } from "../ui/json.js";
 import { button, newId, size } from "../ui/ui.js";
 
 /** A longer text gets no colours, because typing in it would be slow. */
-const MOST_COLOURED = 30_000;
+const MAX_COLOURED = 30_000;
 
 export class ValueBox {
   /** Whether the user has changed the value since `set`. */
@@ -48,7 +48,7 @@ export class ValueBox {
     // A text area would change a carriage return, and would hide other control characters.
     const isString = string !== undefined && !/[\0-\t\v-\x1f\x7f]/.test(string);
     this.#type.value = isString ? "String" : "JSON";
-    this.#area.value = isString ? string : json.length > MOST_COLOURED ? json : indented(json);
+    this.#area.value = isString ? string : json.length > MAX_COLOURED ? json : indented(json);
     this.#area.setSelectionRange(0, 0);
     this.isChanged = false;
     this.#draw();
@@ -83,7 +83,7 @@ export class ValueBox {
     const text = this.#area.value;
     const isString = this.#type.value === "String";
     // The coloured copy escapes bidirectional controls, so it would not align with the text area.
-    const isPlain = isString || text.length > MOST_COLOURED || text.search(REORDERING) >= 0;
+    const isPlain = isString || text.length > MAX_COLOURED || text.search(REORDERING) >= 0;
     const fault = isString ? undefined : faultOf(text);
     this.#frame.classList.toggle("plain", isPlain);
     this.#format.hidden = isString;

@@ -5,7 +5,7 @@ import { fill, h, icon } from "./dom.js";
 /** @import { Child, Icon } from "./dom.js" */
 
 const TOAST_MS = 5_000;
-const MOST_TOASTS = 3;
+const MAX_TOASTS = 3;
 let lastId = 0;
 
 /** Make an id that no other element has. */
@@ -42,7 +42,7 @@ export const toasts = h("div", { class: "toasts", role: "status" });
  * @param {string} text @param {"good" | "bad"} [tone] */
 export function toast(text, tone = "good") {
   const one = h("div", { class: `toast ${tone}` }, icon(tone === "good" ? "check" : "alert"), text);
-  if (toasts.childElementCount >= MOST_TOASTS) toasts.firstElementChild?.remove();
+  if (toasts.childElementCount >= MAX_TOASTS) toasts.firstElementChild?.remove();
   toasts.append(one);
   setTimeout(() => one.remove(), TOAST_MS);
 }

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.access.rules.parser import stored_form
-from nuntwist.access.rules.schemas import LONGEST_REGEX, compile_schema
+from nuntwist.access.rules.schemas import MAX_REGEX, compile_schema
 from nuntwist.base.log_entry import SET
 from nuntwist.database.database import RULES_KEY
 from tests.support.memory_nodes.json_node import kind
@@ -109,9 +109,9 @@ def test_an_error_names_a_union_and_not_its_branches(keyword: str, many: str) ->
 
 def test_a_regular_expression_as_a_value_is_short() -> None:
     failure = compile_schema({"format": "regex"}).failure
-    assert failure("a" * LONGEST_REGEX) is None
+    assert failure("a" * MAX_REGEX) is None
     assert failure("(") is not None
-    assert failure("a" * (LONGEST_REGEX + 1)) is not None
+    assert failure("a" * (MAX_REGEX + 1)) is not None
 
 
 def test_new_rules_with_an_unbounded_schema_are_refused(deployment: Deployment) -> None:

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
 from nuntwist.access.policy import Principal
-from nuntwist.access.tokens.jwt import MOST_KEYS, check, keys_from
-from nuntwist.access.tokens.verifier import LONGEST_TOKEN
+from nuntwist.access.tokens.jwt import MAX_KEYS, check, keys_from
+from nuntwist.access.tokens.verifier import MAX_TOKEN
 from nuntwist.cluster.forwarding.requests import ClientIdentity, encode_call
 from nuntwist.errors import DENIED, NO_DATABASE, CommandError
 from nuntwist.protocol.calls.results import WriteResult, Written
@@ -146,7 +146,7 @@ def forged_with_the_public_key() -> str:
         jwt.encode(claims(), SECRET * 2, "HS512"),
         signed(OTHER),
         signed(SECRET)[:-2],
-        signed(SECRET) + "x" * LONGEST_TOKEN,
+        signed(SECRET) + "x" * MAX_TOKEN,
         forged_with_the_public_key(),
         jwt.encode(claims(), SECRET, "HS256", headers={"crit": ["x"], "x": 1}),
         jwt.utils.base64url_encode(b"[" * 5000).decode() + ".e30.e30",
@@ -467,7 +467,7 @@ def test_a_database_that_is_dropped_takes_its_tokens_with_it(
         (json.dumps(jwk(RSA_KEY, kid=7)), "the kid of a signing key is a word"),
         (json.dumps(jwk(RSA_KEY, use="enc")), "there have to be one to 16 signing keys"),
         (
-            json.dumps({"keys": [jwk(RSA_KEY)] * (MOST_KEYS + 1)}),
+            json.dumps({"keys": [jwk(RSA_KEY)] * (MAX_KEYS + 1)}),
             "there have to be one to 16 signing keys",
         ),
         (

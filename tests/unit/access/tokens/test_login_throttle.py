@@ -12,8 +12,8 @@ from nuntwist.access.tokens.login_throttle import (
     FORGIVEN_SECONDS,
     GUESS_SECONDS,
     GUESSES,
-    LONGEST_PAUSE,
-    LONGEST_WAIT,
+    MAX_PAUSE,
+    MAX_WAIT,
     REFUSAL_SECONDS,
     LoginThrottle,
     address_of,
@@ -75,14 +75,14 @@ def test_attempts_are_one_after_the_other_and_further_apart_with_each_failure() 
     assert waits == [0.0, 0.5, 1.5, 3.5, 7.5, 15.5, 31.5]
     assert logins.wait("a:1") is None
     _, logins = failing(3, 90)
-    assert [logins.wait("a:1") for _ in range(2)] == [0.0, LONGEST_PAUSE]
+    assert [logins.wait("a:1") for _ in range(2)] == [0.0, MAX_PAUSE]
 
 
 def test_who_would_wait_for_long_is_refused_and_makes_nobody_wait_longer() -> None:
     clock, logins = failing(3, 30)
     waits = [logins.wait("a:1") for _ in range(50)]
     assert waits == [0.0, 30.0, 60.0, *[None] * 47]
-    clock.advance(LONGEST_WAIT)
+    clock.advance(MAX_WAIT)
     assert logins.wait("a:1") == 30.0
 
 

@@ -298,7 +298,7 @@ def test_a_wrong_discovery_document_is_not_followed(document: Any) -> None:
 
 
 def test_a_slow_provider_delays_only_its_own_logins(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(openid, "MOST_WAITING", 2)
+    monkeypatch.setattr(openid, "MAX_WAITING", 2)
     site = Scene()
     site.web.held = []
     pages = [site.waiting(token(sub=name)) for name in ("x", "y")]

@@ -199,7 +199,7 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
 
 
 def test_the_sessions_that_were_used_last_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency, "MOST", 3)
+    monkeypatch.setattr(idempotency, "MAX_SESSIONS", 3)
     primary = Primary(MemoryFiles())
     primary.run(1, b"create-db d t")
     others = [primary.open() for _ in range(2)]
@@ -292,7 +292,7 @@ def test_an_answer_of_another_epoch_or_of_another_node_does_not_count(three: Mem
 
 
 def test_the_sessions_used_last_stay_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency, "MOST", 20)
+    monkeypatch.setattr(idempotency, "MAX_SESSIONS", 20)
     files = MemoryFiles()
     first = Primary(files)
     opened = [first.open() for _ in range(20)]

@@ -11,7 +11,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 from nuntwist.access.tokens.login_throttle import (
     FIRST_PAUSE,
     FORGIVEN_SECONDS,
-    LONGEST_PAUSE,
+    MAX_PAUSE,
     LoginThrottle,
 )
 from nuntwist.cluster.peers.connection import (
@@ -347,7 +347,7 @@ def test_guesses_are_few_however_long_one_goes_on(port: Port) -> None:
         looked_at += port.connect().shake(key=b"x" * 32) == WRONG
         port.node.clock.advance(1.0)
     assert looked_at <= LIMIT + 10 + hour / FORGIVEN_SECONDS
-    port.node.clock.advance(LONGEST_PAUSE)
+    port.node.clock.advance(MAX_PAUSE)
     assert port.connect().shake() is None
 
 

@@ -17,9 +17,9 @@ from nuntwist.cluster.peers.connection_manager import (
     CHECK_SECONDS,
     FIRST_DELAY,
     LASTING_SECONDS,
-    LONGEST_DELAY,
-    LONGEST_REFUSED,
-    MOST_REASONS,
+    MAX_DELAY,
+    MAX_REASONS,
+    MAX_REFUSED,
     ConnectionManager,
 )
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
@@ -202,12 +202,12 @@ def test_it_waits_longer_and_longer_and_never_too_long(
     world.run(60.0)
     between = gaps(there)
     assert FIRST_DELAY / 2 <= between[0] <= FIRST_DELAY + LATER
-    assert LONGEST_DELAY / 2 <= min(between[10:]) < max(between[10:]) <= LONGEST_DELAY + LATER
+    assert MAX_DELAY / 2 <= min(between[10:]) < max(between[10:]) <= MAX_DELAY + LATER
     assert len({round(gap, 1) for gap in between[10:]}) > 5
     assert len(told(events)) == 1
     assert told(events)[0].endswith("check that the node runs and listens there")
     there.reason = None
-    world.run(LONGEST_DELAY + LATER)
+    world.run(MAX_DELAY + LATER)
     assert world.connections == {2}
     assert said(events, "is reached again") == 1
 
@@ -241,13 +241,13 @@ def test_each_reason_is_told_once_and_not_too_many(world: World, events: list[Lo
     for number in range(50):
         there.reason = OSError(f"reason {number}")
         world.run(2.0)
-    assert len(told(events)) == MOST_REASONS
+    assert len(told(events)) == MAX_REASONS
     there.reason = None
     world.run(2.0)
     there.reason = TimeoutError()
     there.lose_all()
     world.run(5.0)
-    assert len(told(events)) == MOST_REASONS + 1
+    assert len(told(events)) == MAX_REASONS + 1
 
 
 def test_a_connection_that_had_lasted_is_made_again_at_once(world: World) -> None:
@@ -274,7 +274,7 @@ def test_connections_that_do_not_last_are_not_made_all_the_time(world: World) ->
     there = world.to("a:1", closes_at_once=True)
     world.run(60.0)
     assert len(there.attempts) < 60
-    assert min(gaps(there)[10:]) >= LONGEST_DELAY / 2
+    assert min(gaps(there)[10:]) >= MAX_DELAY / 2
 
 
 def test_it_rests_while_the_other_has_made_the_connection(
@@ -335,7 +335,7 @@ def test_another_node_at_the_same_address_is_found(world: World) -> None:
 def test_its_own_address_is_left_alone(world: World, events: list[LogEvent]) -> None:
     there = world.to("a:1", says=b"refused %b\n" % ITSELF.encode())
     world.run(120.0)
-    assert min(gaps(there)[15:]) >= LONGEST_REFUSED / 2
+    assert min(gaps(there)[15:]) >= MAX_REFUSED / 2
     assert told(events) == []
     assert said(events, "own address") == 1
     assert world.peering.is_listed("a:1")
@@ -357,15 +357,15 @@ def test_a_refusal_is_told_with_what_helps(
     world.run(120.0)
     assert len(told(events)) == 1
     assert remedy in told(events)[0]
-    assert LONGEST_REFUSED / 2 <= min(gaps(there)[15:]) <= LONGEST_REFUSED + LATER
+    assert MAX_REFUSED / 2 <= min(gaps(there)[15:]) <= MAX_REFUSED + LATER
     # When it is mended, and then just down, it is tried as often as any other.
     there.says = b""
-    world.run(LONGEST_REFUSED + LATER)
+    world.run(MAX_REFUSED + LATER)
     assert world.connections == {2}
     there.reason = ConnectionRefusedError()
     there.lose_all()
     world.run(60.0)
-    assert max(gaps(there)[-10:]) <= LONGEST_DELAY + LATER
+    assert max(gaps(there)[-10:]) <= MAX_DELAY + LATER
 
 
 def test_an_address_that_is_none_harms_no_other(world: World, events: list[LogEvent]) -> None:

@@ -239,7 +239,7 @@ def test_without_the_engine_writes_fail_in_time_and_return_by_themselves() -> No
 def test_writes_are_refused_while_too_much_waits_for_the_engine(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(appender, "MOST_WAITING", 1000)
+    monkeypatch.setattr(appender, "MAX_WAITING", 1000)
     nodes = formed()
     nodes.engine.is_away = True
     first = begin(nodes, 1, "set k " + "x" * 2000)

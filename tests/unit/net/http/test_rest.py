@@ -314,7 +314,7 @@ def test_a_slow_stream_gets_only_the_latest_value(api: Api) -> None:
 
 
 def test_a_stream_that_falls_behind_is_closed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.watches.catch_up.MOST_KEYS", 2)
+    monkeypatch.setattr("nuntwist.watches.catch_up.MAX_KEYS", 2)
     stream = stream_of(api.node, watch=b"k*")
     stream.protocol.pauseProducing()
     for number in range(3):

@@ -42,7 +42,7 @@ def test_a_state_of_many_pages_comes_in_one_call() -> None:
 @pytest.mark.parametrize("most_keys", [100, 2])
 def test_a_slow_one_gets_the_latest_values(most_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With more keys than a watcher may have waiting, they are found in the log."""
-    monkeypatch.setattr(catch_up, "MOST_KEYS", most_keys)
+    monkeypatch.setattr(catch_up, "MAX_KEYS", most_keys)
     busy: Deferred[None] = Deferred()
     node = node_with(listener := Listener(then=lambda: busy))
     line = node.admin("use-db d tok")

@@ -79,7 +79,7 @@ def test_a_write_that_waits_does_not_reach_a_database_that_is_dropped() -> None:
 
 
 def test_the_number_of_unanswered_requests_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_database, "MOST_WAITING", 2)
+    monkeypatch.setattr(local_database, "MAX_WAITING", 2)
     node = node_with()
     db = node.database("d")
     _, second, third = (db.increment("n") for _ in range(3))

@@ -7,7 +7,7 @@ import pytest
 from twisted.python.failure import Failure
 
 from nuntwist.cluster.bully.membership.member_changes import MemberChanges
-from nuntwist.cluster.bully.membership.members import MOST_MEMBERS, Membership, decode_members
+from nuntwist.cluster.bully.membership.members import MAX_MEMBERS, Membership, decode_members
 from nuntwist.errors import CommandError
 
 BEGINS = 5
@@ -91,7 +91,7 @@ def test_a_learner_replaces_the_member_at_its_address_once_that_is_gone() -> Non
 
 
 def test_a_full_set_takes_no_further_member() -> None:
-    epoch = Epoch(MOST_MEMBERS)
+    epoch = Epoch(MAX_MEMBERS)
     epoch.ready[99] = "node-99"
     epoch.commit()
     assert epoch.logged == []

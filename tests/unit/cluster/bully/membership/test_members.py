@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.base.log_entry import START
 from nuntwist.cluster.bully.membership.members import (
-    MOST_MEMBERS,
+    MAX_MEMBERS,
     Hello,
     Membership,
     decode_members,
@@ -21,7 +21,7 @@ SET = f"{7:016x}"
 
 
 def test_what_is_written_is_read_again() -> None:
-    members = {number: f"node-{number}:3014" for number in range(1, MOST_MEMBERS + 1)}
+    members = {number: f"node-{number}:3014" for number in range(1, MAX_MEMBERS + 1)}
     found = Membership(7, members)
     assert decode_members(found.encode()) == found
     assert decode_members(Membership().encode()) == Membership()

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, Epoch, Position
 from nuntwist.cluster.bully.replication.messages import (
-    MOST_EPOCHS,
+    MAX_EPOCHS,
     Append,
     AppendReply,
     LogSummary,
@@ -45,7 +45,7 @@ def log_of(
     return log
 
 
-def have(log: MemoryOplog, epochs: int = MOST_EPOCHS) -> LogSummary:
+def have(log: MemoryOplog, epochs: int = MAX_EPOCHS) -> LogSummary:
     return LogSummary(NUMBER, log.last, tuple(log.latest_epochs(epochs)))
 
 
