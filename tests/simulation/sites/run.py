@@ -53,6 +53,8 @@ WRITES: Final = 70
 """How many writes the pages of all sites try meanwhile."""
 REST: Final = 60.0
 """How long it may take afterwards until the sites are at rest, in seconds."""
+ELECTION_SECONDS: Final = 3.0
+"""Seconds after the last fault until which the replica set may report that it has no primary."""
 OVERDUE_SECONDS: Final = 65.0
 """How late an expiry may be. A node notices within a minute that its clock was set."""
 MAX_LOGGED: Final = 15_000
@@ -74,6 +76,7 @@ class SitesRun:
         self._seed, self._traced = seed, traced
         self.outcome = Outcome()
         self._errors: list[str] = []
+        self._faults_end = 0.0
         self._clock = HeapClock()
         self._network = Network(self._clock, self._chance("network"))
         chance = self._chance("plan")
@@ -159,8 +162,15 @@ class SitesRun:
             # The line that announces a failure of a Deferred says nothing of its cause.
             self._errors = [one for one in self._errors if not one.startswith("Unhandled error")]
             self._errors.append(failure.getTraceback())
+        elif self._is_wait_for_election(formatEvent(dict(event))):
+            return
         elif level >= LogLevel.error or "malformed" in formatEvent(dict(event)):
             self._errors.append(formatEvent(dict(event)))
+
+    def _is_wait_for_election(self, line: str) -> bool:
+        """Whether a line reports a set without a primary, at a time when faults can explain it."""
+        is_excused = self._clock.seconds() < self._faults_end + ELECTION_SECONDS
+        return is_excused and line.startswith(("no primary, so", "no majority, so"))
 
     def _all(self) -> None:
         self._link()
@@ -222,7 +232,13 @@ class SitesRun:
         faults = [*self._faults, *["crash"] * (4 if days else 0)]
         # In some runs a site gets a full listing although it is hardly behind.
         with patch.object(sync, "MAX_READ", chance.choice((MAX_READ, MAX_READ, -100))):
-            Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
+            self._cause(faults, seconds, chance, days)
+
+    def _cause(
+        self, faults: Sequence[str], seconds: float, chance: random.Random, days: int
+    ) -> None:
+        self._faults_end = self._clock.seconds() + seconds
+        Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
 
     def _change_rights(self, chance: random.Random) -> None:
         rights = Rights(self._sites, chance, self._trace)
@@ -232,9 +248,7 @@ class SitesRun:
         rights.write_during(SECONDS, 30)
         faults = [*self._faults, "cut", "cut", "isolate"]
         with patch.object(sync, "MAX_READ", chance.choice((MAX_READ, -10_000))):
-            Faults(self._sites, self._edges, chance, self._trace, self._days[-1]).run(
-                faults, SECONDS
-            )
+            self._cause(faults, SECONDS, chance, self._days[-1])
         self._check_same(rights.keys)
 
     def _check_same(self, keys: Sequence[str]) -> None:
@@ -267,8 +281,7 @@ class SitesRun:
         self._flush()
         seconds = SECONDS / 2
         board.write_during(seconds, WRITES)
-        faults = Faults(self._sites, self._edges, chance, self._trace, self._days[-1])
-        faults.run([*self._faults, "cut", "isolate"], seconds)
+        self._cause([*self._faults, "cut", "isolate"], seconds, chance, self._days[-1])
         self._wait_for_rest()
         board.check_end([self._database(site) for site in self._sites])
 
