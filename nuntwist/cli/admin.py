@@ -279,8 +279,8 @@ def _member(reported: dict[str, Any], own: tuple[dict[str, Any], State] | None) 
     replica, state = own or (reported, {})
     is_reached = replica["connected"]
     lag = reported["lag"] if reported["connected"] else None
-    # Only a primary tracks the log indexes of other nodes; a secondary has those of the last
-    # election.
+    # Only a primary tracks the log indexes of other nodes; a secondary knows only what they
+    # reported in the last election.
     index = replica["index"] if own or lag is not None else None
     is_settled = reported["member"] or replica["role"] == "Reader"
     trouble = state.get("stopped") or state.get("obstacle") or state.get("not_serving")

@@ -157,7 +157,7 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
 
 def _is_exported(key: bytes, secure: bool) -> bool:
-    # Always export lifetimes, or a key that should expire would be permanent after an import.
+    # Always export the records of expiry times, or expiring keys would be imported as permanent.
     if key.startswith(b"$$"):
         return secure or key.startswith(LIFETIME_PREFIX)
     return key != CONNECTIONS_KEY

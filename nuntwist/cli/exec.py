@@ -220,7 +220,7 @@ def signing_keys(
         raise click.UsageError("signing-keys needs either a FILE or --remove")
     keys = "none" if file is None else _keys_in(file)
     command = f"set-signing-keys {'close' if close else 'keep'} {keys}"
-    # The admin's password opens any database.
+    # use-db accepts the admin's password in place of any database's token.
     return run_and_print(node, f"use-db {db_name} {node.password}; {command}; get-signing-keys")
 
 

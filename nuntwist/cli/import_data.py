@@ -176,7 +176,7 @@ def _of_directory(directory: str, names: list[str], strategy: str | None) -> lis
             " start a current NunDB on it once to convert its files."
         )
     read = [_database(directory, name, strategy) for name in names or found]
-    # Omit $admin if none of its entries is to be imported.
+    # Omit the database $admin if none of its entries is to be imported.
     return [one for one in read if one[0].name != ADMIN_NAME or one[1]]
 
 

@@ -450,7 +450,7 @@ def _escaped(text: bytes) -> str:
 
 
 def _time(stamp: int) -> str:
-    """Format the time in a stamp as UTC with milliseconds; ``-`` if it is out of range."""
+    """Format a log entry's hybrid timestamp as UTC with milliseconds; ``-`` if out of range."""
     try:
         moment = _1970 + timedelta(milliseconds=stamp >> 16)
     except OverflowError:

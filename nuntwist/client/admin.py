@@ -46,7 +46,8 @@ class Admin:
     The calls raise the same exceptions as those of ``Database``. A change whose response is lost is
     not retried; it raises ``OutcomeUnknown``.
 
-    :param new_driver: makes the driver of an adapter.
+    :param new_driver: creates the ``Driver`` that does the I/O of one connection: blocking, with
+        asyncio, or with Twisted.
     :param url: the URL of a node, or the URLs of several members of a replica set.
     """
 
@@ -223,7 +224,7 @@ class Admin:
             this site wrote the value).
         :raise NotFound: if there is no such database.
         """
-        # ``after`` bypasses ``_command``, because a key may contain a semicolon.
+        # Append ``after`` unchecked: it is a key, which may contain a space or a semicolon.
         command = _command("conflicts", database) + (f" {after}" if after else "")
         return json.decode(await self._run("$admin", command), type=dict[str, Any])
 

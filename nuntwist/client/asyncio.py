@@ -73,7 +73,7 @@ class Admin(admin.Admin):
 
 
 class Driver:
-    """Runs the core in an event loop, by default the running one.
+    """Does the I/O and the timers of a ``Connection`` in an event loop, by default the running one.
 
     :raise Invalid: if ``ca_file`` cannot be read or parsed.
     """
@@ -115,7 +115,7 @@ class Driver:
             # The event loop closes the socket in its next iteration.
             await asyncio.sleep(0)
 
-    # -- the host of the core ------------------------------------------------------------------
+    # -- the Host of the Connection ------------------------------------------------------------
 
     def seconds(self) -> float:
         return time.time()
@@ -249,7 +249,7 @@ class _WebSocket(asyncio.Protocol):
             self._transport.write(data)
 
     def close(self, is_final: bool) -> bool:
-        """Stop reporting to the core; return whether the closing handshake has begun."""
+        """Close without notifying the ``Connection``; return whether a closing handshake began."""
         self._core = None
         if not is_final or self._protocol.state is not State.OPEN:
             self.abort()

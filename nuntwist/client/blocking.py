@@ -1,8 +1,8 @@
 """The blocking client. Threads may share a ``Database``.
 
-Each connection runs the asyncio adapter in its own thread, so it answers pings and updates its
-watches while the program is busy. The calls are the coroutines of ``database`` and ``admin``. The
-driver here blocks instead of yielding, so they run to completion in the caller's thread.
+Each connection runs an asyncio event loop in its own thread, so it answers pings and updates its
+watches while the program is busy. The calls are the coroutines of ``database`` and ``admin``.
+``_Driver`` blocks instead of yielding, so they run to completion in the caller's thread.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def connect(
 ) -> Database:
     """Connect to a database. After that the client reconnects automatically.
 
-    :param url: the URL of a node's HTTP port; or a list of the members of a set, to try in turn.
+    :param url: the URL of a node's HTTP port; or a list of replica set members, tried in order.
     :param wait: whether to wait until the client is online. With False it keeps trying, so that a
         program can start before its database.
     :param login: ``token`` and the other fields of :class:`~nuntwist.client.database.Login`.

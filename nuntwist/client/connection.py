@@ -41,7 +41,8 @@ from nuntwist.client.values import Body, Envelope, parse
 
 TICK_SECONDS: Final = 5.0
 PROBE_TICKS: Final = 7
-"""After this many ticks without a message from the node, the client sends a probe request."""
+"""After this many ticks (of ``TICK_SECONDS``) without a message from the node, the client sends a
+request to check that the node is alive."""
 LOST_TICKS: Final = 9
 """After this many ticks without a message, the connection is considered lost."""
 FIRST_DELAY: Final = 0.25
@@ -49,7 +50,7 @@ MAX_DELAY: Final = 15.0
 """The initial and the maximum back-off between connection attempts, in seconds. It doubles each
 time."""
 CLOSE_SECONDS: Final = 1.0
-"""How long an adapter waits for the node to close its side."""
+"""How long the client waits for the node to complete the WebSocket closing handshake."""
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 _DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 _logger = logging.getLogger("nuntwist.client")
@@ -59,7 +60,8 @@ GiveUp: TypeAlias = Callable[[], NuntwistError]
 """Aborts a wait, and returns the timeout error, which says whether a write may have been
 applied."""
 Start: TypeAlias = Callable[[Reply], GiveUp]
-"""Starts a wait in the thread of the core. It may call the ``Reply`` synchronously."""
+"""Starts an operation in the connection's thread; it passes its outcome to the ``Reply``, possibly
+before it returns."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +69,8 @@ class Settings:
     """Where and how to connect; see ``connect``.
 
     :ivar needs_current: whether to try the next URL if a node has not caught up or has no primary.
-    :ivar on_event: called with the name and the text of each event that the core does not handle.
+    :ivar on_event: called with the name and the text of each node event that the client does not
+        handle itself.
     :ivar logs: whether lost and regained connections are logged.
     :raise Invalid: if a URL is wrong.
     """
@@ -123,11 +126,11 @@ class Timer(Protocol):
     """A call that is due later."""
 
     def cancel(self) -> object:
-        """Cancel the call. The core never cancels a timer that has fired."""
+        """Cancel the call. ``Connection`` never cancels a timer that has fired."""
 
 
 class Host(Protocol):
-    """The I/O and the timers that an adapter provides to the core."""
+    """The I/O and the timers that a :class:`Connection` needs from asyncio or Twisted."""
 
     def seconds(self) -> float:
         """Return the wall time."""
@@ -136,7 +139,7 @@ class Host(Protocol):
         """Call a function after some time."""
 
     def open(self, url: str) -> None:
-        """Open a WebSocket, and later call ``opened``, ``received`` and ``lost`` of the core."""
+        """Open a WebSocket; report its events to ``Connection.opened``, ``received``, ``lost``."""
 
     def send(self, message: bytes) -> None:
         """Send a text message."""
@@ -153,10 +156,10 @@ class Host(Protocol):
 
 
 class Connection:
-    """The core of a client: one session, which continues across reconnects.
+    """One client session, which continues across reconnects. Use it from one thread only.
 
     :param chance: the random source for the session id and the back-off; by default the system's.
-    :ivar seconds: gives the wall time of the host; any thread may call it.
+    :ivar seconds: returns the wall time; any thread may call it.
     :ivar id: the public id of the session, a hash of its secret id.
     :ivar user: the user of the first login; None with the token of the database.
     :ivar roles: the user's roles, if it is a visitor.
@@ -349,7 +352,8 @@ class Connection:
         if request.kind is Kind.WRITE and isinstance(outcome, Body):
             self.presence.record(request, outcome)
         elif request.is_repeated and isinstance(outcome, Unavailable):
-            # A node that cannot write refuses a retry without checking for an earlier attempt.
+            # A node that cannot write refuses a retry without checking whether the first attempt
+            # was applied.
             outcome = OutcomeUnknown(f"the write may have been done: {outcome}")
         request.reply(Body() if outcome is None else outcome)
         self._send_waiting()
@@ -368,11 +372,11 @@ class Connection:
     def _tick(self) -> None:
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
         self._quiet_ticks += 1
-        # The connect timeout starts at one tick, and grows with each pass over all URLs.
+        # The connect timeout starts at one tick, and grows by one each time all URLs have failed.
         timeout_ticks = (
             LOST_TICKS if self._is_open else 1 + self._failures // len(self.settings.urls)
         )
-        # No probe is sent before the login, so the extra ticks for its reply are not needed.
+        # Before the login no probe can be sent, so give up when one would be due.
         if self._quiet_ticks >= min(timeout_ticks, LOST_TICKS if self._is_ready else PROBE_TICKS):
             self.lost("it does not answer")
         elif self._is_ready:
@@ -438,7 +442,7 @@ class Connection:
         if self._is_ready:
             # A token refresh failed. The old token stays valid; its expiry causes a reconnect.
             return
-        # ``get_token`` may return a valid token next time, which cannot fix a missing database.
+        # Retry if ``get_token`` may return a valid token next time, but not for a missing database.
         may_improve = self.settings.get_token is not None and not isinstance(error, NotFound)
         if isinstance(error, TEMPORARY) or (may_improve and self._first_reply is None):
             self.lost(str(error), error.data.get("retry_after_ms", 0) / 1000)

@@ -1,4 +1,4 @@
-"""The calls on a database, each defined once as a coroutine; the adapters wrap them."""
+"""The calls on a database, as coroutines shared by the blocking, asyncio and Twisted clients."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Remove(Enum):
 
 
 REMOVE: Final = Remove.REMOVE
-"""The function of an ``update`` returns this to remove the key."""
+"""The ``change`` function of ``Database.update`` returns this to remove the key."""
 
 
 class Transport(TypedDict, total=False):
@@ -56,7 +56,7 @@ class Login(Transport, total=False):
     :ivar token: the token of the database, that of ``user``, a signed token, or the password of
         the admin whose name is ``user``. Without one, the client is an anonymous visitor.
     :ivar get_token: returns a token. It is called for each connection, and before a signed token
-        expires. It may block, or return an awaitable of the adapter in use.
+        expires. It may return an awaitable, and may block except under Twisted.
     :ivar on_status: is called with each new status, in the thread of the connection.
     """
 
@@ -150,7 +150,7 @@ class Written:
     """The result of a transaction.
 
     :ivar version: the version of the last change; None if nothing has changed.
-    :ivar values: the sums of its increments; None for a key that the user may not read.
+    :ivar values: the new value after each increment; None for a key that the user may not read.
     """
 
     version: str | None
@@ -224,9 +224,10 @@ class Database:
 
     @classmethod
     async def start(cls, driver: Driver, wait: bool) -> Self:
-        """Connect through the driver of an adapter.
+        """Connect, and return the database.
 
-        :param wait: whether to wait until it is online, and to give up if the first attempt fails.
+        :param driver: does the I/O: blocking, with asyncio, or with Twisted.
+        :param wait: whether to wait until it is online, and to fail if no URL can be reached.
         """
         if not wait:
             driver.soon(driver.connection.start)
@@ -393,7 +394,7 @@ class Database:
         return (await self._call("merge", params, options)).version or ""
 
     async def increment(self, key: str, by: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add to a whole number, and return the sum; 0 without the right to read the key."""
+        """Add to an integer, and return its new value; 0 if the user may not read the key."""
         answer = await self._call("increment", {"key": key, "by": by, **_params(options)}, options)
         return int(json.decode(answer.value) or 0)
 
@@ -529,7 +530,7 @@ class Database:
 
         :param since: the ``position`` of an earlier result of this pattern. The results then have
             only the keys that were set after that position, until a result has ``reset``.
-        :param count: whether only the ``count`` of the keys is wanted.
+        :param count: whether to watch only the number of keys, and not their values.
         """
         _check_pattern(pattern)
         params = _params({name: one for name, one in query.items() if not _is_default(name, one)})
@@ -546,7 +547,7 @@ class Database:
 
 
 class DatabaseWrapper(Wrapper[Database]):
-    """The attributes of a database, for the adapters that wrap its calls."""
+    """The properties that the blocking and the Twisted ``Database`` share."""
 
     @property
     def id(self) -> str:
@@ -576,7 +577,7 @@ class DatabaseWrapper(Wrapper[Database]):
 
 
 def _check_pattern(pattern: object) -> None:
-    """Check the type in the caller's thread; an error in the core's thread would go unnoticed."""
+    """Check the type now; an error in the connection's thread would not reach the caller."""
     if not isinstance(pattern, str):
         raise Invalid(f"{pattern!r} is not a key or a pattern")
 

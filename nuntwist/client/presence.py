@@ -79,7 +79,7 @@ class Presence:
             self._requests.add(Request("get", {"key": key}, Kind.READ, partial(_learn, own)))
 
     def reconnected(self) -> None:
-        """Note that all keys have to be renewed on a new connection."""
+        """Mark all keys for renewal, because losing the old connection may remove them."""
         self._unrenewed, self._refused = dict.fromkeys(self._own), {}
 
     def retry_refused(self) -> None:
@@ -89,7 +89,7 @@ class Presence:
         self._refused = {}
 
     def renew(self) -> None:
-        """Renew the keys that need it, except those that still have an unanswered write."""
+        """Set the keys marked for renewal again, except those with an unanswered write."""
         if not self._unrenewed:
             return
         writes = (one for one in self._requests if one.kind is Kind.WRITE)

@@ -111,9 +111,10 @@ class Requests:
     def send_waiting(self) -> None:
         """Send queued requests in order, until ``UNANSWERED`` writes are in flight.
 
-        A node runs a write only if each earlier sequence number has run or is covered by
-        ``answered``. A write that was sent and then withdrawn leaves a gap in the numbers, so the
-        writes after the gap wait until those before it are answered.
+        A node runs a write only if each earlier sequence number has run, or is at most the
+        parameter ``answered``, up to which the client expects no more replies. A write that was
+        sent and then withdrawn leaves a gap in the numbers, so the writes after the gap wait until
+        those before it are answered.
         """
         while self._waiting:
             request, numbers = next(iter(self._waiting)), self._numbers

@@ -1,8 +1,8 @@
 """Keeps the subscriptions of a session, and collects what has changed for each.
 
-Changes from a node are buffered until a position follows them, and are dropped if the connection is
-lost before that. So a subscription always holds the state at its position, from which it can resume
-at any node.
+A position is a point in the node's log, up to which the node has sent all changes. Changes are
+buffered until the next position arrives, and are dropped if the connection is lost before that. So
+a subscription always holds the data as of its position, from which it can resume at any node.
 
 A subscription collects changes until its reader takes them. It keeps only the latest value of each
 key, so a slow reader skips values and costs no more memory than the keys that it watches.
@@ -53,8 +53,8 @@ class Subscription:
     """The base class of watches and listeners.
 
     :ivar query: the parameters of a live query; None for a key or a pattern.
-    :ivar position: the position to resume from. While it is live, ``State.position`` applies
-        instead.
+    :ivar position: the log position from which to resume after a reconnect. While ``is_live``,
+        ``State.position`` applies instead.
     :ivar is_live: whether the current connection delivers its changes.
     :ivar has_begun: whether it has ever been live.
     :ivar error: why it has ended; None while it is active.
@@ -79,7 +79,7 @@ class Subscription:
 class Watch(Subscription):
     """The watch of a key, of a pattern or of a live query.
 
-    :ivar window: the id that the node has given to the window of its query.
+    :ivar window: the node's id for the result of its live query; empty without a query.
     """
 
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
@@ -134,7 +134,7 @@ class Watch(Subscription):
             self._changes[key] = MISSING
 
     def move(self, move: Move) -> None:
-        """Apply a whole window, or the keys that have left the window or were placed in it."""
+        """Update which keys are in the result of the live query, and their order."""
         order = move.keys
         if order is None:
             moved = {*move.left, *(key for _, key in move.placed)}
@@ -201,7 +201,8 @@ class State:
 
     :param leave: drops the current connection, given a reason.
     :param settled: called whenever the last pending ``watch`` request is answered.
-    :ivar position: the position up to which all live subscriptions have all changes.
+    :ivar position: the log position up to which all subscriptions that are ``is_live`` have
+        received all changes.
     """
 
     def __init__(
@@ -275,7 +276,7 @@ class State:
             self._request(one)
 
     def lost(self) -> None:
-        """Discard the changes that no position has followed, and suspend all subscriptions."""
+        """Discard the changes received since the last position, and suspend all subscriptions."""
         self._is_connected, self._asking = False, 0
         self._changes, self._moves = {}, []
         for subscription in self:
@@ -297,7 +298,8 @@ class State:
         elif not subscription.pattern.endswith("*"):
             self._ask([subscription], "")
         else:
-            # A listener needs no keys, so fetch the current position first and watch from there.
+            # A listener needs no stored values. Fetch the current log position first and watch from
+            # there, so that the node does not send them all.
             self._ask([], "", then=subscription)
 
     def _ask(self, some: list[Subscription], since: str, then: Subscription | None = None) -> None:
@@ -325,7 +327,7 @@ class State:
             if then is not None and then.error is None and self._is_connected:
                 self._ask([then], outcome.position)
         elif not some or (isinstance(outcome, TEMPORARY) and not isinstance(outcome, RateLimited)):
-            # Try another node. A rate limit (on building sort orders) is no reason to switch.
+            # Try another node, unless this one only rate-limits the sorting for new live queries.
             self._leave(str(outcome))
         elif len(some) == 1:
             self.end(some[0], outcome)

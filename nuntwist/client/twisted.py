@@ -69,8 +69,7 @@ async def _connect(settings: Callable[[], Settings], wait: bool, reactor: Any) -
 
 
 def new_connection(settings: Settings, reactor: Any) -> Connection:
-    """Create the core of a client on a reactor, without starting it. Links between sites use
-    this."""
+    """Create a ``Connection`` on a reactor without starting it, for a link to another site."""
     return _Driver(settings, reactor).connection
 
 
@@ -193,7 +192,7 @@ class Admin(Wrapper[admin.Admin]):
 
 
 class _Driver:
-    """Runs the core in a reactor."""
+    """Does the I/O and the timers of a ``Connection`` in a reactor."""
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
         if reactor is None:
@@ -212,7 +211,7 @@ class _Driver:
             if not done.called:
                 done.callback([outcome])
 
-        # Fire in a later reactor turn, because the callbacks may re-enter the core.
+        # Fire in a later reactor iteration, because the callbacks may re-enter the ``Connection``.
         cancel = self.connection.wait(start, timeout, partial(self._reactor.callLater, 0, fire))
         (outcome,) = await done
         if isinstance(outcome, Exception):
@@ -228,7 +227,7 @@ class _Driver:
         if closed is not None:
             await closed
 
-    # -- the host of the core ------------------------------------------------------------------
+    # -- the Host of the Connection ------------------------------------------------------------
 
     def seconds(self) -> float:
         return float(self._reactor.seconds())
@@ -241,7 +240,7 @@ class _Driver:
         socket = self._socket = _WebSocket(self.connection)
         factory: Any = WebSocketClientFactory(url, reactor=self._reactor)
         factory.noisy, factory.protocol = False, lambda: socket
-        # Disable Autobahn's timeouts, which would use the global reactor. The core has its own.
+        # Disable Autobahn's timeouts, which use the global reactor; ``Connection`` has its own.
         factory.setProtocolOptions(
             maxMessagePayloadSize=self.connection.settings.max_message_bytes,
             openHandshakeTimeout=0,
@@ -327,8 +326,8 @@ class _WebSocket(WebSocketClientProtocol):
 
     def send(self, message: bytes) -> None:
         if self.state == self.STATE_OPEN:
-            # Autobahn would apply the receive limit to sending too. The core checks the node's
-            # limit.
+            # Autobahn would apply the receive limit to sending too. ``Requests`` has already
+            # checked the size against the node's limit.
             limit, self.maxMessagePayloadSize = self.maxMessagePayloadSize, 0
             self.sendMessage(message)
             self.maxMessagePayloadSize = limit

@@ -30,7 +30,7 @@ class Level(Struct):
 
 
 class Move(Struct):
-    """The window (ordered keys) of a live query, or a change to it; see docs/reference/json.md."""
+    """The ordered keys of a live query's result, or a change to them (docs/reference/json.md)."""
 
     id: str
     keys: list[str] | None = None

@@ -1,4 +1,4 @@
-"""What a program reads from ``watch`` and ``listen``, and how it waits for the core."""
+"""The streams that ``watch`` and ``listen`` return, and the results and messages they yield."""
 
 from __future__ import annotations
 
@@ -29,22 +29,22 @@ _logger = logging.getLogger("nuntwist.client")
 
 
 class Driver(Protocol):
-    """How the public calls reach the core, which may run in another thread."""
+    """Lets the public calls use a ``Connection``, which may run in another thread."""
 
     connection: Connection
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
-        """Run ``Connection.wait`` in the thread of the core; return or raise its outcome."""
+        """Run ``Connection.wait`` in the connection's thread; return or raise its outcome."""
 
     def soon(self, action: Callable[[], object]) -> None:
-        """Call a function in the thread of the core. Any thread may call this."""
+        """Call a function in the connection's thread. Any thread may call this."""
 
     async def stop(self) -> None:
         """Close the connection, and wait briefly for the closing handshake."""
 
 
 class Wrapper(Generic[Item]):
-    """The base of an adapter's public classes, which wrap the coroutines of ``inner``."""
+    """The base of the blocking and Twisted classes, which wrap the coroutines of ``inner``."""
 
     def __init__(self, inner: Item) -> None:
         self.inner = inner
@@ -70,8 +70,8 @@ class _Decoder:
 
 
 class Picture(Mapping[str, T]):
-    """The result of a watch: the keys with their values at one position, sorted by key or in the
-    order of the query.
+    """The result of a watch: the keys with their values at one point in time, sorted by key or in
+    the order of the query.
 
     A watch yields the same object each time and updates it in place, so the cost depends on the
     change and not on the number of keys. ``dict(result)`` makes a copy that stays unchanged.
@@ -221,8 +221,7 @@ class Stream(Generic[Item]):
         await self._until(lambda: self._subscription.has_begun or None, timeout)
 
     async def _until(self, look: Callable[[], object], timeout: float | None) -> Any:
-        """Wait until ``look``, which runs in the thread of the core, returns something other than
-        None."""
+        """Wait until ``look``, called in the connection's thread, returns a value (not None)."""
         subscription = self._subscription
 
         def give_up() -> NuntwistError:

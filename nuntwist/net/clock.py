@@ -30,17 +30,18 @@ from zope.interface import implementer
 from nuntwist.base.clock import IClock, cancel_timer
 
 CHECK_SECONDS: Final = 0.05
-"""How often the thread looks for a late alarm. A step of the wall clock delays a timer by about
-this much at most."""
+"""How often a background thread checks for an overdue timer. Setting the wall clock back delays a
+timer by about this much at most."""
 SPARE: Final = 50
-"""Cancelled timers that the heap may keep, beyond one for each pending timer."""
+"""The heap is rebuilt when cancelled timers exceed half of its entries by this many."""
 
 
 @implementer(IClock)
 class MonotonicClock:
     """The clock of a real node. Its timers are not affected when the wall clock is set.
 
-    :param reactor: runs the timers in its thread; it is not changed.
+    :param reactor: the reactor in whose thread the timers run. Its own ``callLater`` keeps
+        following the wall clock.
     """
 
     _logger = Logger()
@@ -59,12 +60,12 @@ class MonotonicClock:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start the thread that notices a late alarm."""
+        """Start the thread that wakes the reactor if a wall clock change makes a timer overdue."""
         self._thread = threading.Thread(target=self._watch, name="clock", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """Let that thread end. Pending timers are still called."""
+        """Stop the thread that checks for overdue timers. Pending timers are still called."""
         self._thread = None
 
     def callLater(
@@ -104,9 +105,10 @@ class MonotonicClock:
             self._alarm = self._reactor.callLater(max(0.0, time - monotonic()), self._run)
 
     def _run(self) -> None:
-        """Call the timers that are due. Those that they start wait for the next iteration."""
+        """Call the timers that are due. Timers that they create wait for the next iteration."""
         heap, now, newest = self._heap, monotonic(), next(self._numbers)
-        # The alarm is set once, at the end.
+        # -inf keeps ``_add`` from rescheduling this method for each new timer; that is done once,
+        # after the loop.
         self._alarm_at, self._is_waking = -math.inf, False
         while heap and heap[0][0] <= now and heap[0][1] < newest:
             time, _, call = heappop(heap)
@@ -136,7 +138,7 @@ class MonotonicClock:
 class ConnectingReactor:
     """Stands in for a reactor in client endpoints, so that their timeouts follow a node's clock.
 
-    The connections that it makes use the reactor itself.
+    Only connecting is affected: the established connections use the real reactor.
     """
 
     def __init__(self, reactor: Any, clock: MonotonicClock) -> None:

@@ -140,8 +140,8 @@ class ClientConnection:
         """
         if self.session is not None and not self.session.paused:
             if self.session.account is not None:
-                # Count the transport's buffer here; the session counts only output after this
-                # pause.
+                # Count what is already in the transport's buffer towards the memory limit. The
+                # session counts only the output that is produced while it is paused.
                 self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
             self._set_paused(self.session, True)
             self.session.connection.pause_reading()

@@ -213,8 +213,8 @@ def _peer_of(connection: Any) -> str:
 
 
 def _holder(connection: Any) -> Holder:
-    """Return the owner of a connection, for eviction. A connection without a session, such as an
-    HTTP request with an incomplete body, counts as a visitor from its address."""
+    """Return who owns a connection, to choose which ones to close when memory is short. One without
+    a session, such as an incomplete HTTP request, counts as a visitor from its address."""
     session = getattr(connection, "session", None)
     return holder_of(session) if session else Holder(VISITOR, address_of(_peer_of(connection)))
 
@@ -299,7 +299,7 @@ class ConnectionPolicy:
         return self.trusted.client_behind(host, forwarded)
 
     def peer_in(self, transport: Any, request: bytes) -> str:
-        """Return the client address to which the scheduler charges the parsing of an HTTP request.
+        """Return the client address whose share of CPU time pays for parsing an HTTP request.
 
         If the request comes from a trusted proxy, the address is taken from X-Forwarded-For.
         """

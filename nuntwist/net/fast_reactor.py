@@ -111,7 +111,7 @@ class FastTransport(CountedTransport, tcp.Server):
         self._send = self.socket.send
 
     def attach_sender(self, sender: Session) -> None:
-        """Let a session write directly to the socket, which saves a call for each watcher."""
+        """Let a session call the socket's ``send``, saving a function call per notification."""
         self._sender = sender
         sender.send = takes_nothing if self._queued else self._send
 
@@ -230,7 +230,7 @@ def _is_client(selectable: object) -> bool:
 class FastLoop:
     """Replaces ``doIteration`` of an epoll reactor.
 
-    :param reactor: not modified until :meth:`install`.
+    :param reactor: the reactor whose method :meth:`install` replaces.
     """
 
     def __init__(self, reactor: Any, clock: IClock) -> None:
@@ -302,7 +302,7 @@ class FastLoop:
         return bool(events)
 
     def _in_time(self, events: dict[int, int]) -> Iterator[tuple[int, int]]:
-        """Yield events until the time budget is spent; epoll reports the postponed ones again.
+        """Yield epoll events for a limited time, and postpone the rest to a later iteration.
 
         New events come before postponed ones, so that a single request does not wait for a burst of
         thousands. Events of other nodes are not postponed.

@@ -46,7 +46,7 @@ class UnixTransport(CountedTransport, unix.Server):
 
 
 class UnixPort(unix.Port):
-    """A unix socket whose connections are counted."""
+    """A unix socket whose connections count towards the connection limit."""
 
     transport = UnixTransport
 

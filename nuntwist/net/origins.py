@@ -72,8 +72,8 @@ class Origins:
     """Decides which web pages may connect and send commands.
 
     :param allowed: the allowed origins, in lower case; empty if none are configured.
-    :param local_only: whether to accept only local pages and the allowed origins, as a node without
-        credentials does.
+    :param local_only: whether to accept only pages from this machine and the allowed origins, as a
+        node without credentials does.
     :ivar own_ports: the HTTP ports of this node. Pages that the node serves may always connect.
     """
 

@@ -339,7 +339,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             # The session is closed, but the client's reply to the close frame must still be read.
             self.factory.pipeline.scheduler.submit(self.session.account, self._feed_more)
         else:
-            # The pipeline calls resume_reading when it is this session's turn.
+            # The pipeline calls resume_reading when the scheduler runs this session again.
             self.factory.pipeline.scheduler.enqueue(self.session)
 
     def _feed_more(self) -> None:

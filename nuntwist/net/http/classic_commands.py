@@ -48,7 +48,7 @@ class CommandRequest:
         self._run_parts()
 
     def _run_parts(self) -> None:
-        """Pass the parts of the body to the pipeline in order, until the session has to wait."""
+        """Run the body's commands, a few at a time, until the session has to wait."""
         session, pipeline, parts = self._session, self._pipeline, self._parts
         limit = self._pipeline.limits.line
         self._is_running = True

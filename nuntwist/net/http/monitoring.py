@@ -6,8 +6,8 @@
 /metrics metrics in the text format of Prometheus
 ======== ===================================================================================
 
-The HTTP port serves ``/metrics`` only to local requests. The addresses in ``NUN_METRICS_ADDR``
-serve all three paths to every client, and accept no commands.
+The HTTP port serves ``/metrics`` only to clients on this machine. The addresses in
+``NUN_METRICS_ADDR`` serve all three paths to every client, and accept no commands.
 
 Metrics are computed on request, from counters that the node keeps anyway. Their names follow the
 Prometheus conventions: ``_total`` for counters, and base units (seconds, bytes).
@@ -72,7 +72,7 @@ class Monitoring(Resource):
     :param links: describes the links of all linked databases.
     :ivar is_main_silent: whether this is a worker whose main process does not answer.
     :ivar gather: on a node with workers, collects the metrics of all processes; otherwise None.
-    :ivar by_path: the handlers for the HTTP port, which serve ``/metrics`` only to local requests.
+    :ivar by_path: the handlers for the HTTP port, where only this machine gets ``/metrics``.
     """
 
     isLeaf = True
@@ -211,7 +211,7 @@ class Monitoring(Resource):
         yield "log_pending_operations", "Entries not as durable as NUN_DURABILITY asks.", pending
         yield "log_failing", "1 while the disk is full or broken, so that writes fail.", failing
 
-        # The counter is zero after a restart, so also consider the snapshot that was loaded.
+        # ``snapshot_at`` is zero after a restart, so also consider the snapshot loaded at startup.
         last = max(counters.snapshot_at, stamp_milliseconds(catalogue.admin.saved_stamp) / 1e3)
         if last:
             name = "snapshot_last_success_timestamp_seconds"

@@ -79,7 +79,7 @@ def describe(methods: Mapping[str, Method]) -> bytes:
 
 
 def _query_parameters() -> list[dict[str, Any]]:
-    """Describe the parameters of a query, except for its pattern, which each route names."""
+    """Describe the parameters of a query, except the pattern, whose name varies by route."""
     return [
         {
             "name": field.encode_name,

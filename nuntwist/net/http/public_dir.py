@@ -319,7 +319,7 @@ class _Download:
         request.notifyFinish().addErrback(lambda _: self.stopProducing())
 
     def send_piece(self) -> None:
-        """Send the next piece, then finish the answer or wait for another turn."""
+        """Send the next chunk, then finish the response or queue this download again."""
         request = self._request
         piece, self._unsent = self._unsent[:PIECE], self._unsent[PIECE:]
         try:

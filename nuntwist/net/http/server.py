@@ -119,7 +119,7 @@ class HttpConnection(HTTPChannel):
     session: Session | None = None
     """The session of the classic commands that are running."""
     _account: Account | None = None
-    """The scheduler account that is charged for parsing the current request."""
+    """The scheduler's record of the CPU time used by the client that sent the current request."""
     _has_begun = _is_queued = False
     _input = b""
     """Input that has not been passed to Twisted's parser yet."""
@@ -139,8 +139,8 @@ class HttpConnection(HTTPChannel):
         # A proxy may ask for the upgrade on a connection that it has used before.
         is_idle = not (self.requests or self._input or self._buffer)
         if is_idle and _JSON_UPGRADE.match(data) and self.site.frames is not None:
-            # Keep reading while queued, so that a client that disconnects is noticed before any
-            # time is spent on its handshake.
+            # Keep reading while the handshake waits for the scheduler, so that a client that
+            # disconnects is noticed before any time is spent on it.
             self._input, self._is_queued = data, True
             self.site.pipeline.scheduler.admit(
                 self._policy.peer_in(self.transport, data), self._hand_over
@@ -154,8 +154,8 @@ class HttpConnection(HTTPChannel):
             return
         if not self._has_begun and _PROBE.fullmatch(data):
             # Health checks bypass the scheduler, because a supervisor restarts a node that answers
-            # late. Only a connection's first request does, so the accept rate limits a flood of
-            # them.
+            # late. Only the first request of a connection may bypass it, so a flood of health
+            # checks is limited by the rate of accepting connections.
             self._has_begun = True
             super().dataReceived(data)
             return
