@@ -13,14 +13,14 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {() => void} onRenewal A token refresh has finished, so writes may be sent again.
  * @property {(message: any) => void} onMessage A message has arrived that is no response to `ask`.
  * @property {(id: number) => void} onNotDone The node has not run a request, and asks for a retry.
- * @property {(position: string) => void} onPosition A liveness probe has returned the position.
+ * @property {(position: string) => void} onPosition A liveness probe returned the log position.
  * @property {() => void} onLosing The socket is about to be dropped for a reconnect.
  * @property {() => void} onDisconnect The socket is gone.
  * @property {(error: NuntwistError, isRefused: boolean) => void} onEnd The connection has ended for
  *   good.
  * @property {(status: Status) => void} onStatus The status has changed. */
 
-/** The connect timeout in the first pass over the URLs. Each further pass adds as much again. */
+/** The connect timeout. It grows by this much each time that all URLs have failed. */
 const OPEN_MS = 5_000;
 /** After this time without a message from the node, the client sends a liveness probe. */
 const SILENCE_MS = 35_000;
@@ -99,7 +99,7 @@ export class Connection {
   /** The requests of `ask`, by id. @type {Map<string, any>} */
   #asked = new Map();
   #lastId = 0;
-  /** The time of the node minus `performance.now()`, and minus `Date.now()`. */
+  /** Clock offsets: the node's time minus `performance.now()`, and minus `Date.now()`. */
   #ahead = [0, 0];
   /** The node's maximum message size, in bytes. */
   #limit = Infinity;
@@ -162,7 +162,8 @@ export class Connection {
     });
   }
 
-  /** Send an empty watch as a health check. A stale node refuses it, which causes a reconnect.
+  /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
+   * a reconnect.
    * @returns {Promise<{position: string} | void>} */
   probe() {
     return this.ask("watch", { patterns: [] }).catch(() => this.reconnect());
@@ -241,7 +242,8 @@ export class Connection {
   #check() {
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => this.reconnect(), ANSWER_MS);
-    // Keep the returned position, which otherwise falls behind while only unwatched keys change.
+    // Save the returned log position, from which a reconnect resumes. Otherwise it would become too
+    // old to resume from while only unwatched keys change.
     this.probe().then((answer) => answer && this.#events.onPosition(answer.position));
   }
 
@@ -280,7 +282,7 @@ export class Connection {
       if (socket !== this.socket) return;
       console.error(`nuntwist: the login to ${this.#settings.database} failed:`, error);
       const isRefusal = error instanceof NuntwistError && !isTemporary(error);
-      // `getToken` may return a valid token next time, which cannot fix a missing database.
+      // Retry if `getToken` may return a better token next time, unless the database is missing.
       const isFinal = isRefusal && (!this.#settings.getToken || error.kind === "not_found");
       return isFinal ? this.end("refused", error) : this.reconnect(error.data?.retry_after_ms);
     }
@@ -323,7 +325,7 @@ export class Connection {
     else asked.resolve(result);
   }
 
-  /** @param {number} [code] 1000 makes the node remove the ephemeral keys at once. */
+  /** @param {number} [code] With close code 1000, the node removes the ephemeral keys at once. */
   #disconnect(code) {
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);

@@ -16,7 +16,7 @@ export class NuntwistError extends Error {
 /** @param {string} kind @param {string} message */
 export const failure = (kind, message) => new NuntwistError({ message, data: { kind } });
 
-/** Whether an error is about the state of the node, so that the request may succeed later.
+/** Whether an error is transient, so that the same request may succeed later.
  * @param {any} error */
 export const isTemporary = (error) =>
   ["unavailable", "rate_limited", "outcome_unknown", "internal"].includes(error.kind);

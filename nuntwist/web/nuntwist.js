@@ -63,7 +63,7 @@ export class Database {
   /** The id of the user. It is undefined until the login, and null for a login without a user.
    * @type {string | null | undefined} */
   user;
-  /** The roles of a visitor. @type {string[]} */
+  /** The user's roles, which the access rules can test. @type {string[]} */
   roles = [];
   /** Called when `user` or `roles` has changed.
    * @type {(user: string | null | undefined) => void} */
@@ -79,8 +79,8 @@ export class Database {
   pending = 0;
   /** Called when `pending` has changed. @type {(pending: number) => void} */
   onpending = () => {};
-  /** Called with the changes of watched and listened keys, as the node sends them. They belong to
-   * the module, and must not be modified.
+  /** Called with the changes of watched and listened keys, as the node sends them. The client
+   * caches these objects, so do not modify them.
    * @type {(changes: {key: string, value?: any, removed?: true, reason?: string}[]) => void} */
   onchanges = () => {};
 
@@ -113,7 +113,8 @@ export class Database {
   }
 
   /** Switch to the user of a token. The current session ends at once, with its unsent writes and
-   * its ephemeral keys. The watches get an empty result, and restart. Returns the new `ready`.
+   * its ephemeral keys. Each watch is called with an empty result, and restarts. Returns the new
+   * `ready`.
    * @param {Token | GetToken} token a token, or a function like `getToken`
    * @returns {Promise<void>} */
   signIn(token) {
@@ -215,7 +216,7 @@ export class Database {
       .value;
   }
 
-  /** Call any other method of the JSON dialect; returns its result. The request waits for a
+  /** Call any other JSON-RPC method of the node; returns its result. The request waits for a
    * connection and is sent once. If the connection is lost before the response, it fails with
    * `outcome_unknown`.
    * @param {string} method @param {object} [params] @param {{signal?: AbortSignal}} [options]
@@ -254,18 +255,18 @@ export class Database {
     return params.key;
   }
 
-  /** Send a value to the pages that listen to a key now. It is not stored. Of frequent values for
-   * one key, the newest is sent every 50 ms. It throws `invalid` for what is no JSON value.
+  /** Send a value to the pages that listen to a key now. It is not stored. At most one value per
+   * key, the newest, is sent every 50 ms. It throws `invalid` if the value is not JSON.
    * @param {string} key @param {any} value @returns {void} */
   publish(key, value) {
     this.#session.presence.publish(copyOf({ key, value }));
   }
 
   /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
-   * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
-   * are copies for this watch; that of a key stays the same object until the key changes. If the
-   * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
-   * that ends the watch.
+   * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
+   * gets its own copy of a value, which stays the same object until the key changes. If the server
+   * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
+   * the watch.
    * @template [T=any]
    * @overload
    * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -379,7 +380,8 @@ export class Database {
       onLosing: () => this.#watches.tell(),
       onDisconnect: () => state.disconnect(),
       onEnd: (error, isRefused) => {
-        // If this session never logged in, store an earlier page's writes for the next session.
+        // If this session never logged in, put the unsent writes from before a reload back into
+        // `sessionStorage` for the next session.
         if (connection.user === undefined && !stored.isLeaving) stored.store(undefined, []);
         state.clear();
         requests.end(error);
@@ -471,7 +473,8 @@ export class Database {
     if (!request) return;
     if (!message.error) presence.record(request, message.result);
     requests.send();
-    // Watches are called before a write's promise settles. Batch that while more are in flight.
+    // Watches are called before a write's promise settles. While more requests are in flight, defer
+    // both to the next frame.
     if (requests.waiting.size) this.#watches.tellSoon();
     else this.#watches.tell();
   }

@@ -7,8 +7,8 @@ import { copyOf, merged, REMOVE, rounded } from "./values.js";
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
 /** @import { State } from "./state.js" */
-/** The pending operations of one key, in order. While `increments` (their number of increments)
- * is not 0, they apply to `base` in place of the node's value.
+/** The pending operations of one key, in order. `increments` counts the increments among them.
+ * While there are any, the operations apply to `base`, the last value known not to include them.
  * @typedef {{operations: Set<Operation>, increments: number, base?: any}} Overlay */
 
 /** This stands for the value of a key that was not watched when it was incremented. */
@@ -78,7 +78,7 @@ export class Pending {
     return all.slice(all.indexOf(operation)).some(({ op }) => op === "increment");
   }
 
-  /** The number of writes. */
+  /** The number of unanswered writes. */
   get size() {
     return this.#writes.size;
   }
@@ -120,8 +120,8 @@ export class Pending {
       const overlay = this.#overlays.get(key);
       if (!overlay) continue;
       this.touch(key);
-      // An earlier operation that is still pending can only be the guess of an `update`. Apply this
-      // write to it, or the guess would hide the write.
+      // An earlier operation that is still pending can only be the optimistic result of an
+      // `update`. Apply this write to that result, which would otherwise hide it.
       for (const earlier of result ? overlay.operations : []) {
         if (earlier === operation) break;
         earlier.value = applied(earlier.value, operation);
@@ -189,7 +189,8 @@ export class Updates {
     signal?.throwIfAborted();
     checkRoom(this.#pending.size);
     const queue = this.#queues.get(key) ?? { guesses: new Set() };
-    /** A `check` changes no value. @type {Operation} */
+    /** The optimistic result. Until it is computed it is a `check`, which changes nothing.
+     * @type {Operation} */
     const guess = { op: "check", key };
     const write = [guess];
     this.#queues.set(key, queue);
@@ -205,7 +206,7 @@ export class Updates {
       if (last) await last;
       return this.#write(guess, compute, options, queue);
     })();
-    /** @param {object} [result] If given, pending increments continue from the guess. */
+    /** @param {object} [result] Given on success: later increments then add to the new value. */
     const finish = (result) => {
       queue.guesses.delete(guess);
       this.#pending.drop(write, result);
@@ -224,8 +225,8 @@ export class Updates {
     });
   }
 
-  /** Wrap the function of an update, so that its result is shown, and so that it is not called
-   * twice in a row with the same value.
+  /** Wrap the callback of `update`, so that watches see its result optimistically, and so that it
+   * is not called twice in a row with the same value.
    * @param {(value: any) => any} change @param {Operation} guess @param {Queue} queue
    * @returns {(value: any) => Promise<any>} */
   #guessing(change, guess, queue) {
@@ -238,8 +239,8 @@ export class Updates {
       if (next?.then) next = await next;
       const op = next === undefined ? "check" : next === REMOVE ? "remove" : "set";
       const fields = copyOf({ op, value: op === "set" ? next : undefined });
-      // Keep the old guess if an increment is pending after it: the node's value may already
-      // include that increment, which would then be counted twice.
+      // Keep the old optimistic result if an increment is pending after it: the node's value may
+      // already include that increment, which would then be counted twice.
       if (queue.guesses.has(guess) && !this.#pending.precedesIncrement(guess)) {
         this.#pending.revise(guess, fields);
       }

@@ -14,7 +14,7 @@ const PUBLISH_MS = 50;
 
 /** Knows the ephemeral keys of the page, and restores them after a reconnect. */
 export class Presence {
-  /** The ephemeral keys. A value that the page does not know is undefined.
+  /** The page's ephemeral keys. `value` is undefined if unknown; `until` is the expiry time, or 0.
    * @type {Map<string, {value: any, until: number}>} */
   owned = new Map();
 
@@ -31,7 +31,7 @@ export class Presence {
     this.#requests = requests;
   }
 
-  /** Note that a new socket has to renew all keys. */
+  /** After a reconnect, mark all ephemeral keys for renewal, or the node would remove them. */
   resume() {
     this.#unrenewed = new Set(this.owned.keys());
   }

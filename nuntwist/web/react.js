@@ -69,7 +69,7 @@ function watchStore(db, pattern, options) {
 export function useWatch(db, pattern, options = {}) {
   // An inline object is new in each render, so the options are compared by their content.
   const content = JSON.stringify(options, Object.keys(options).sort());
-  // Other arguments get a new store, which cannot hold data of the previous ones.
+  // Make a new store when the arguments change, so that the old watch's data is never returned.
   const store = useMemo(() => watchStore(db, pattern, { ...options }), [db, pattern, content]);
   return useSyncExternalStore(store.subscribe, store.read, store.readOnServer);
 }

@@ -24,7 +24,7 @@ import { random } from "./values.js";
 const UNSURE_MS = 30 * 60_000;
 /** The most writes in flight. The node keeps this many results per session for retries. */
 const UNANSWERED = 64;
-/** The number of requests, and of pending writes, that may wait. */
+/** The limit on unanswered requests, and on optimistically applied writes. */
 const MAX_WAITING = 100_000;
 
 /** Throw `too_large` if the queue is full. @param {number} count the number of unanswered calls */
@@ -32,7 +32,7 @@ export const checkRoom = (count) => {
   if (count >= MAX_WAITING) throw failure("too_large", `${count} calls are already pending`);
 };
 
-/** The operations of a call; a call that is no transaction has one.
+/** The operations of a call; only a transaction has more than one.
  * @param {Call} call @returns {any[]} */
 export const operationsOf = ({ method, params }) =>
   params.operations ?? [{ ...params, op: method }];
@@ -46,7 +46,7 @@ export class Requests {
   #beforeSending;
   #lastId = 0;
   #lastWrite = 0;
-  /** The time in the last key that was made from a prefix. */
+  /** The timestamp in the last key that `add` generated. The next one must be greater. */
   #lastTime = 0;
   /** These functions settle the promises of answered requests. @type {(() => void)[]} */
   #answered = [];
@@ -100,12 +100,13 @@ export class Requests {
   /** Send the queued requests in order, until `UNANSWERED` writes are in flight.
    *
    * A write gets its sequence number when it is first sent. The node runs it only if each earlier
-   * number has run or is covered by `answered`. A write that was sent and then abandoned leaves a
-   * gap in the numbers, so the writes after the gap wait until those before it are answered. */
+   * number has run or is at most `answered`, the client's cumulative acknowledgement. A write that
+   * was sent and then abandoned leaves a gap in the numbers, so the writes after the gap wait until
+   * those before it are answered. */
   send() {
     if (!this.#connection.canWrite) return;
     this.#beforeSending();
-    // These are the numbers of the first and the last unanswered write before the request.
+    // The sequence numbers of the first and the last unanswered write seen so far in the loop.
     let first = 0;
     let last = 0;
     for (const request of this.waiting.values()) {
@@ -128,7 +129,7 @@ export class Requests {
     const request = this.waiting.get(id);
     if (!request) return;
     this.waiting.delete(id);
-    // A node that cannot write refuses a retry without checking for an earlier attempt.
+    // A node that cannot write refuses a retry without checking whether the first attempt ran.
     if (request.isRepeated && error?.data.kind === "unavailable") {
       error.data.kind = "outcome_unknown";
     }

@@ -1,17 +1,17 @@
-// The watched keys as the node has them: their entries, the windows of live queries, the position.
+// The client's copy of the watched keys and live query results, and the log position it reflects.
 
 import { isTemporary } from "./errors.js";
 import { levelsOf, matches } from "./values.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** A subscription at the node: a pattern, or a live query, whose window has an `id`. `hasState`
- * is false for a listener, which needs no values. `isKnown` says that the initial state has
- * arrived.
+/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. `hasState`
+ * is false for a listener of published messages, which needs no stored values. `isKnown` says that
+ * the initial state has arrived.
  * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
  *   isKnown?: boolean}} Source */
-/** The result of a live query. `keys` are in order, and `keySet` has the same keys. Those that
- * are also in `prefixes` are the sub-prefixes of a shallow query.
+/** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
+ * groups deeper keys by sub-prefix; `prefixes` has the size of each group.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number}} Window */
 /** The callbacks of a state.
@@ -26,20 +26,22 @@ import { levelsOf, matches } from "./values.js";
 export class State {
   /** The entries of the watched keys. @type {Map<string, {value: any, version: string}>} */
   known = new Map();
-  /** Whether changes without a position have arrived: a part of a transaction may be missing. */
+  /** Whether the node is in the middle of a batch of changes, so a transaction may be
+   * incomplete. */
   isPartial = false;
 
   #connection;
   #events;
-  /** By the pattern, or by the JSON text of the query. @type {Map<string, Source>} */
+  /** The subscriptions, by name: the pattern, or the JSON text of the query.
+   * @type {Map<string, Source>} */
   #sources = new Map();
-  /** By id. @type {Map<string, Window>} */
+  /** The results of live queries, by id. @type {Map<string, Window>} */
   #windows = new Map();
   /** Cached keys to evict unless a watch still needs them. @type {Set<string>} */
   #spare = new Set();
-  /** The position up to which the loaded sources have all changes. */
+  /** The log position up to which all changes have arrived. A reconnect resumes from it. */
   #position = "";
-  /** Changes that are buffered until a position follows them. @type {any[]} */
+  /** Changes buffered until a message with a log position ends their batch. @type {any[]} */
   #held = [];
   /** The `watch` requests in flight, each with the keys received so far. @type {Set<{names:
    * string[], keys: Set<string>, isResumed: boolean}>} */
@@ -51,18 +53,18 @@ export class State {
     this.#events = events;
   }
 
-  /** Whether sources are catching up after a reconnect. */
+  /** Whether subscriptions are catching up after a reconnect. */
   get isResuming() {
     return [...this.#arriving].some(({ isResumed }) => isResumed);
   }
 
-  /** Whether the state has the changes of all answered writes. After a reconnect, the change of a
-   * write comes after its answer. */
+  /** Whether this copy reflects all acknowledged writes. After a reconnect, a write can be
+   * acknowledged before its change notification arrives. */
   get isCurrent() {
     return this.#connection.isReady && !this.#arriving.size;
   }
 
-  /** Whether the whole state of a source has arrived. @param {string} name */
+  /** Whether the initial data of a subscription has arrived. @param {string} name */
   has(name) {
     const isArriving = [...this.#arriving].some(({ names }) => names.includes(name));
     return this.#sources.get(name)?.isKnown && !isArriving;
@@ -81,7 +83,7 @@ export class State {
     return this.#windows.get(this.#sources.get(name)?.id ?? "");
   }
 
-  /** Begin to watch a source, unless it is watched. @param {string} name @param {Source} source */
+  /** Subscribe, unless already subscribed. @param {string} name @param {Source} source */
   watch(name, source) {
     const before = this.#sources.get(name);
     if (before && before.hasState >= source.hasState) return;
@@ -103,7 +105,7 @@ export class State {
     else forget();
   }
 
-  /** Subscribe to all sources on a new socket. Loaded patterns resume from the position. */
+  /** Resubscribe on a new socket. Patterns that were loaded fetch only the changes they missed. */
   async resume() {
     const sources = [...this.#sources];
     const known = sources
@@ -114,14 +116,15 @@ export class State {
     await Promise.all([
       known.length && this.#fetch(known, position),
       ...others.map(([name, { query }]) => this.#fetch([name], query && position)),
-      // A node that is cut off refuses watches, so a page without any probes with an empty one.
+      // A partitioned node refuses watches. To detect that with no subscriptions, send an empty
+      // one.
       sources.length || this.#connection.probe(),
     ]);
   }
 
   /** Discard the incomplete data of a lost socket. */
   disconnect() {
-    // Changes after the position may come from log entries that a failover discards.
+    // Drop the unfinished batch: a failover may roll back the log entries that it came from.
     this.#held = [];
     this.isPartial = false;
     this.#arriving.clear();
@@ -132,7 +135,7 @@ export class State {
     for (const held of [this.#sources, this.#windows, this.known]) held.clear();
   }
 
-  /** Apply a message `changes` of the node.
+  /** Handle a `changes` notification. Only the last one of a batch has a log position.
    * @param {{position?: string, changes: any[], windows?: any[]}} params */
   change({ position, changes, windows = [] }) {
     for (const { keys } of this.#arriving) for (const { key } of changes) keys.add(key);
@@ -140,7 +143,7 @@ export class State {
     this.isPartial = !position || this.#arriving.size > 0;
     if (!position) return;
     this.#applyHeld();
-    // The position is not valid for the sources that are still catching up.
+    // A subscription that is still loading has not reached this log position, so do not keep it.
     this.#position = this.isPartial ? "" : position;
     if (!this.isPartial) this.#dropSpare();
   }
@@ -155,7 +158,7 @@ export class State {
     }
   }
 
-  /** The sources that keep all keys of a pattern. */
+  /** The subscriptions that cache all keys of a pattern. */
   #patterns() {
     return [...this.#sources.values()].filter((one) => one.hasState && !one.query);
   }
@@ -167,7 +170,7 @@ export class State {
       : [];
   }
 
-  /** Drop the windows that are not watched, and the keys of some patterns that no watch needs.
+  /** Drop the results of ended live queries, and the keys of `patterns` that no watch needs.
    * @param {string[]} patterns */
   #forget(patterns) {
     const ids = new Set([...this.#sources.values()].map(({ id }) => id));
@@ -180,7 +183,8 @@ export class State {
     if (!this.isPartial) this.#dropSpare();
   }
 
-  /** Evict unneeded keys. Call it only on a complete state: a key may arrive before its window. */
+  /** Evict unneeded keys. Call it only between batches, because a key may arrive before the live
+   * query result that lists it. */
   #dropSpare() {
     const patterns = this.#patterns();
     const windows = [...this.#windows.values()];
@@ -191,8 +195,7 @@ export class State {
     this.#spare.clear();
   }
 
-  /** Subscribe to sources, and fetch their state, or only the changes after the position
-   * `since`.
+  /** Subscribe, and fetch all data, or only the changes after the log position `since`.
    * @param {string[]} names several patterns, or one live query @param {string} [since] */
   async #fetch(names, since = "") {
     const sources = names.map((one) => /** @type {Source} */ (this.#sources.get(one)));
@@ -223,7 +226,8 @@ export class State {
       if (isTemporary(error) && error.kind !== "rate_limited") {
         return void (this.#arriving.has(state) && this.#connection.reconnect());
       }
-      // The position will advance without these sources, so they cannot resume from it.
+      // These subscriptions will miss changes while `#position` advances, so they must reload
+      // fully.
       for (const source of sources) source.isKnown = false;
       if (names.length > 1) {
         // The error does not say which pattern was refused, so request each separately.
@@ -246,7 +250,7 @@ export class State {
     this.#spare.add(key);
   }
 
-  /** Apply a whole window, or the keys that have left the window or were placed in it.
+  /** Update the result of a live query, from a full list (`keys`) or a diff (`left`, `placed`).
    * @param {{id: string, keys?: string[], count?: number, left?: string[],
    *   placed?: [number, string][], prefixes?: {prefix: string, count: number}[]}} message */
   #move({ id, keys, count, left = [], placed = [], prefixes }) {
@@ -269,7 +273,8 @@ export class State {
       window.prefixes.delete(key);
       this.#spare.add(key);
     }
-    // The node also sends a key that keeps its place. Its writer must not be notified twice.
+    // `placed` may list a key that has not moved. Ignore that, or a page that wrote the key would
+    // be notified twice: optimistically, and now.
     const isReordered = window.keys.join(" ") !== before;
     if (!isReordered) moved.clear();
     for (const [prefix, number] of levelsOf(prefixes)) {

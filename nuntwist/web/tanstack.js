@@ -126,7 +126,7 @@ export function nuntwistCollectionOptions(settings) {
   const prefix = pattern.slice(0, -1);
 
   /**
-   * TanStack DB drops its optimistic state when this settles. The module calls the watch before it
+   * TanStack DB drops its optimistic state when this settles. The client calls the watch before it
    * settles a write, so the row does not return to its old value in between.
    * @param {{transaction: {mutations: Mutation[]}}} params
    */

@@ -2,7 +2,7 @@
 
 import { failure } from "./errors.js";
 
-/** The function of an `update` returns this to remove the key. */
+/** The callback of `update` returns this to remove the key. */
 export const REMOVE = Symbol("remove");
 
 /** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http. */

@@ -7,9 +7,9 @@ import { compare, copyOf, matches } from "./values.js";
 /** @import { OnError, Query } from "./nuntwist.js" */
 /** @import { Pending } from "./pending.js" */
 /** @import { Source, State, Window } from "./state.js" */
-/** A watch or a listener. `name` is the name of its source. A watch has `show`, which passes the
- * `changed` keys to its callback, and `reset`, which empties its result and restarts it. A
- * listener has `hear`, its callback for messages.
+/** A watch or a listener. `name` identifies its subscription at the node (`source`). A watch has
+ * `show`, which passes the `changed` keys to its callback, and `reset`, which empties its result
+ * and restarts it. A listener has `hear`, its callback for messages.
  * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isTold?: boolean,
  *   show?: (changed: Set<string>) => void, reset?: () => void, hear?: Function,
  *   onError?: OnError}} Watch */
@@ -18,7 +18,7 @@ import { compare, copyOf, matches } from "./values.js";
 const FRAME_MS = 100;
 
 /** The parameters of a query for the server; undefined if the options ask for all keys. Equal
- * queries give the same JSON text, so that they share a window.
+ * queries give the same JSON text, so that they share one subscription.
  * @param {string} pattern @param {Query & {count?: boolean}} options */
 const queryOf = (pattern, { last, ...given }) => {
   if (last !== undefined) given = { ...given, limit: last, reverse: !given.reverse };
@@ -33,7 +33,8 @@ const queryOf = (pattern, { last, ...given }) => {
   return copyOf({ pattern, ...limit, ...Object.fromEntries(fields.sort()) });
 };
 
-/** Whether an error says that the user may not see what was shown. @param {NuntwistError} error */
+/** Whether access was denied, so that shown results must be cleared.
+ * @param {NuntwistError} error */
 const isAboutRights = ({ kind }) => kind === "forbidden" || kind === "unauthorized";
 
 /** The keys of a pattern with their values, in the order of the keys. */
@@ -101,7 +102,7 @@ export class Watches {
    * @param {OnError} [onError] */
   watch(pattern, options, tell, onError) {
     const query = queryOf(pattern, options);
-    // The name of a query has spaces, so it is no pattern and matches no key.
+    // Indenting puts spaces into a query's name, so it cannot be mistaken for a key or a pattern.
     const name = query ? JSON.stringify(query, null, " ") : pattern;
     /** The last result, if one was shown. @type {[any] | undefined} */
     let shown;
@@ -157,7 +158,7 @@ export class Watches {
     }
   }
 
-  /** Note that a window has changed.
+  /** Note that the result of a live query has changed.
    * @param {Window} window @param {Set<string>} moved @param {boolean} hasChanged */
   markWindow(window, moved, hasChanged) {
     for (const watch of this.#watches) {
@@ -177,7 +178,7 @@ export class Watches {
     setTimeout(tell, FRAME_MS);
   }
 
-  /** Call the watches whose keys have changed, unless the state is incomplete. */
+  /** Call the watches whose keys have changed, unless a batch of changes is still arriving. */
   tell() {
     this.#hasFrame = false;
     const state = this.#state;
@@ -185,7 +186,7 @@ export class Watches {
     // After a reconnect all watches resume together, so that a transaction appears atomically.
     if ((state.isPartial && watches.length) || state.isResuming) return;
     for (const key of this.#pending.takeChanged()) {
-      // A pending removal leaves live queries unchanged: only the node removes keys from a window.
+      // A pending removal is not shown in live queries: only the node decides which keys they list.
       this.markKey(key, this.#pending.valueOf(key) === undefined);
     }
     for (const watch of watches) {
@@ -199,7 +200,7 @@ export class Watches {
     this.#onTold();
   }
 
-  /** End the watches of a source that the node has refused, and call their `onError`.
+  /** End the watches of a subscription that the node has refused, and call their `onError`.
    * @param {string} name @param {NuntwistError} error */
   refuse(name, error) {
     const refused = [...this.#watches].filter((one) => one.name === name);
@@ -241,7 +242,8 @@ export class Watches {
     };
   }
 
-  /** Make the `show` of a key or a pattern. It copies only the values that have changed.
+  /** Make the function that passes a key's or pattern's values to `tell`. It copies only changed
+   * ones.
    * @param {string} pattern @param {Function} tell @returns {Watch["show"]} */
   #showKeys(pattern, tell) {
     /** @param {string} key */
@@ -256,7 +258,7 @@ export class Watches {
     };
   }
 
-  /** Make the `show` of a live query.
+  /** Make the function that passes a live query's result to `tell`.
    * @param {string} name @param {string} pattern @param {boolean} isBackwards
    * @param {Function} tell @returns {Watch["show"]} */
   #showWindow(name, pattern, isBackwards, tell) {

@@ -9,14 +9,14 @@ import { connect, NuntwistError } from "../nuntwist.js";
 /** The address of the node, with a final slash. A proxy may have added a prefix to it. */
 export const NODE_URL = new URL("..", import.meta.url).href;
 
-/** Run a classic command; returns the messages of its answer.
+/** Run a command of the text protocol; returns the messages of its response.
  * @param {Database} db @param {string} text @param {AbortSignal} [signal]
  * @returns {Promise<string[]>} */
 export const command = async (db, text, signal) =>
   (await db.request("command", { text }, { signal })).messages ?? [];
 
 /** Delete the unsent writes that `sessionStorage` holds for a user name. The client would replay
- * them as the admin, and any page of the public directory could have planted them. The console
+ * them as the admin, and any other page that the node serves could have planted them. The console
  * itself stores none. @param {string} user */
 function dropStoredWrites(user) {
   try {
@@ -31,7 +31,8 @@ function dropStoredWrites(user) {
 export class Session {
   /** The databases of the node, as of the last `refresh`. @type {DatabaseInfo[]} */
   databases = [];
-  /** The tokens of the databases that this session has made. @type {Map<string, string>} */
+  /** The database tokens generated in this session, by database name.
+   * @type {Map<string, string>} */
   tokens = new Map();
   /** Called after each `refresh`. */
   onrefresh = () => {};

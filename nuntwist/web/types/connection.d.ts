@@ -27,7 +27,7 @@ export type ConnectionEvents = {
      */
     onNotDone: (id: number) => void;
     /**
-     * A liveness probe has returned the position.
+     * A liveness probe returned the log position.
      */
     onPosition: (position: string) => void;
     /**
@@ -97,7 +97,8 @@ export declare class Connection {
      * settles.
      * @param {string} method @param {object} params @returns {Promise<any>} */
     ask(method: string, params: object): Promise<any>;
-    /** Send an empty watch as a health check. A stale node refuses it, which causes a reconnect.
+    /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
+     * a reconnect.
      * @returns {Promise<{position: string} | void>} */
     probe(): Promise<{
         position: string;

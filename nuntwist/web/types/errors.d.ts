@@ -12,7 +12,7 @@ export declare class NuntwistError extends Error {
 }
 /** @param {string} kind @param {string} message */
 export declare const failure: (kind: string, message: string) => NuntwistError;
-/** Whether an error is about the state of the node, so that the request may succeed later.
+/** Whether an error is transient, so that the same request may succeed later.
  * @param {any} error */
 export declare const isTemporary: (error: any) => boolean;
 /** Call an application callback. An exception is rethrown in a microtask, so that it is reported

@@ -54,7 +54,7 @@ export declare class Database {
     /** The id of the user. It is undefined until the login, and null for a login without a user.
      * @type {string | null | undefined} */
     user: string | null | undefined;
-    /** The roles of a visitor. @type {string[]} */
+    /** The user's roles, which the access rules can test. @type {string[]} */
     roles: string[];
     /** Called when `user` or `roles` has changed.
      * @type {(user: string | null | undefined) => void} */
@@ -70,8 +70,8 @@ export declare class Database {
     pending: number;
     /** Called when `pending` has changed. @type {(pending: number) => void} */
     onpending: (pending: number) => void;
-    /** Called with the changes of watched and listened keys, as the node sends them. They belong to
-     * the module, and must not be modified.
+    /** Called with the changes of watched and listened keys, as the node sends them. The client
+     * caches these objects, so do not modify them.
      * @type {(changes: {key: string, value?: any, removed?: true, reason?: string}[]) => void} */
     onchanges: (changes: {
         key: string;
@@ -82,7 +82,8 @@ export declare class Database {
     /** @param {Settings} settings */
     constructor(settings: Settings);
     /** Switch to the user of a token. The current session ends at once, with its unsent writes and
-     * its ephemeral keys. The watches get an empty result, and restart. Returns the new `ready`.
+     * its ephemeral keys. Each watch is called with an empty result, and restarts. Returns the new
+     * `ready`.
      * @param {Token | GetToken} token a token, or a function like `getToken`
      * @returns {Promise<void>} */
     signIn(token: Token | GetToken): Promise<void>;
@@ -156,7 +157,7 @@ export declare class Database {
     call(name: string, key: string, value?: any, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
-    /** Call any other method of the JSON dialect; returns its result. The request waits for a
+    /** Call any other JSON-RPC method of the node; returns its result. The request waits for a
      * connection and is sent once. If the connection is lost before the response, it fails with
      * `outcome_unknown`.
      * @param {string} method @param {object} [params] @param {{signal?: AbortSignal}} [options]
@@ -185,15 +186,15 @@ export declare class Database {
      * @param {string} prefix @param {T} value @param {Options} [options]
      * @returns {Promise<string>} */
     add<T = any>(prefix: string, value: T, { signal, ...options }?: Options): Promise<string>;
-    /** Send a value to the pages that listen to a key now. It is not stored. Of frequent values for
-     * one key, the newest is sent every 50 ms. It throws `invalid` for what is no JSON value.
+    /** Send a value to the pages that listen to a key now. It is not stored. At most one value per
+     * key, the newest, is sent every 50 ms. It throws `invalid` if the value is not JSON.
      * @param {string} key @param {any} value @returns {void} */
     publish(key: string, value: any): void;
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
-     * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
-     * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
-     * that ends the watch.
+     * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
+     * gets its own copy of a value, which stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
+     * the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -217,10 +218,10 @@ export declare class Database {
     /** @param {string} pattern @param {any[]} rest */
     watch<T = any>(pattern: `${string}*`, tell: Tell<Map<string, T>>, onError?: OnError): () => void;
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
-     * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
-     * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
-     * that ends the watch.
+     * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
+     * gets its own copy of a value, which stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
+     * the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -244,10 +245,10 @@ export declare class Database {
     /** @param {string} pattern @param {any[]} rest */
     watch<T = any>(key: string, tell: Tell<T | undefined>, onError?: OnError): () => void;
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
-     * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
-     * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
-     * that ends the watch.
+     * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
+     * gets its own copy of a value, which stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
+     * the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -273,10 +274,10 @@ export declare class Database {
         count: true;
     }, tell: (count: number) => void, onError?: OnError): () => void;
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
-     * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
-     * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
-     * that ends the watch.
+     * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
+     * gets its own copy of a value, which stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
+     * the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]

@@ -26,7 +26,7 @@ export declare class Pending {
     /** Whether an increment of the same key is pending after this operation. @param {Operation}
      * operation */
     precedesIncrement(operation: Operation): boolean;
-    /** The number of writes. */
+    /** The number of unanswered writes. */
     get size(): number;
     /** Apply a write optimistically. @param {Operation[]} write */
     add(write: Operation[]): void;

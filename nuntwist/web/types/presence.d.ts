@@ -3,7 +3,7 @@ import type { Call, Requests } from "./requests.js";
 /** Knows the ephemeral keys of the page, and restores them after a reconnect. */
 export declare class Presence {
     #private;
-    /** The ephemeral keys. A value that the page does not know is undefined.
+    /** The page's ephemeral keys. `value` is undefined if unknown; `until` is the expiry time, or 0.
      * @type {Map<string, {value: any, until: number}>} */
     owned: Map<string, {
         value: any;
@@ -11,7 +11,7 @@ export declare class Presence {
     }>;
     /** @param {Connection} connection @param {Requests} requests */
     constructor(connection: Connection, requests: Requests);
-    /** Note that a new socket has to renew all keys. */
+    /** After a reconnect, mark all ephemeral keys for renewal, or the node would remove them. */
     resume(): void;
     /** Record what a request has done to the ephemeral keys.
      * @param {Call} request @param {any} result */

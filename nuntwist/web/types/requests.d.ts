@@ -39,7 +39,7 @@ export type Request = Call & {
 };
 /** Throw `too_large` if the queue is full. @param {number} count the number of unanswered calls */
 export declare const checkRoom: (count: number) => void;
-/** The operations of a call; a call that is no transaction has one.
+/** The operations of a call; only a transaction has more than one.
  * @param {Call} call @returns {any[]} */
 export declare const operationsOf: ({ method, params }: Call) => any[];
 /** The requests of a session. Each is repeated on every new socket until it is answered. */
@@ -63,8 +63,9 @@ export declare class Requests {
     /** Send the queued requests in order, until `UNANSWERED` writes are in flight.
      *
      * A write gets its sequence number when it is first sent. The node runs it only if each earlier
-     * number has run or is covered by `answered`. A write that was sent and then abandoned leaves a
-     * gap in the numbers, so the writes after the gap wait until those before it are answered. */
+     * number has run or is at most `answered`, the client's cumulative acknowledgement. A write that
+     * was sent and then abandoned leaves a gap in the numbers, so the writes after the gap wait until
+     * those before it are answered. */
     send(): void;
     /** Handle a response; returns its request, unless that was abandoned.
      * @param {{id: number, result?: any, error?: any}} answer */

@@ -34,13 +34,13 @@ export type StateEvents = {
 };
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** A subscription at the node: a pattern, or a live query, whose window has an `id`. `hasState`
- * is false for a listener, which needs no values. `isKnown` says that the initial state has
- * arrived.
+/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. `hasState`
+ * is false for a listener of published messages, which needs no stored values. `isKnown` says that
+ * the initial state has arrived.
  * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
  *   isKnown?: boolean}} Source */
-/** The result of a live query. `keys` are in order, and `keySet` has the same keys. Those that
- * are also in `prefixes` are the sub-prefixes of a shallow query.
+/** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
+ * groups deeper keys by sub-prefix; `prefixes` has the size of each group.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number}} Window */
 /** The callbacks of a state.
@@ -58,32 +58,33 @@ export declare class State {
         value: any;
         version: string;
     }>;
-    /** Whether changes without a position have arrived: a part of a transaction may be missing. */
+    /** Whether the node is in the middle of a batch of changes, so a transaction may be
+     * incomplete. */
     isPartial: boolean;
     /** @param {Connection} connection @param {StateEvents} events */
     constructor(connection: Connection, events: StateEvents);
-    /** Whether sources are catching up after a reconnect. */
+    /** Whether subscriptions are catching up after a reconnect. */
     get isResuming(): boolean;
-    /** Whether the state has the changes of all answered writes. After a reconnect, the change of a
-     * write comes after its answer. */
+    /** Whether this copy reflects all acknowledged writes. After a reconnect, a write can be
+     * acknowledged before its change notification arrives. */
     get isCurrent(): boolean;
-    /** Whether the whole state of a source has arrived. @param {string} name */
+    /** Whether the initial data of a subscription has arrived. @param {string} name */
     has(name: string): boolean | undefined;
     /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
     covers(key: string): boolean;
     /** @param {string} name of a source */
     windowOf(name: string): Window | undefined;
-    /** Begin to watch a source, unless it is watched. @param {string} name @param {Source} source */
+    /** Subscribe, unless already subscribed. @param {string} name @param {Source} source */
     watch(name: string, source: Source): void;
     /** @param {string} name */
     unwatch(name: string): void;
-    /** Subscribe to all sources on a new socket. Loaded patterns resume from the position. */
+    /** Resubscribe on a new socket. Patterns that were loaded fetch only the changes they missed. */
     resume(): Promise<void>;
     /** Discard the incomplete data of a lost socket. */
     disconnect(): void;
     /** Forget all sources and keys. */
     clear(): void;
-    /** Apply a message `changes` of the node.
+    /** Handle a `changes` notification. Only the last one of a batch has a log position.
      * @param {{position?: string, changes: any[], windows?: any[]}} params */
     change({ position, changes, windows }: {
         position?: string;

@@ -1,4 +1,4 @@
-/** The function of an `update` returns this to remove the key. */
+/** The callback of `update` returns this to remove the key. */
 export declare const REMOVE: unique symbol;
 /** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http. */
 export declare const random: () => string;

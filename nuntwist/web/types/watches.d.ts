@@ -40,14 +40,14 @@ export declare class Watches {
     /** Note that a key has changed.
      * @param {string} key @param {boolean} [skipsWindows] whether live queries ignore the change */
     markKey(key: string, skipsWindows?: boolean): void;
-    /** Note that a window has changed.
+    /** Note that the result of a live query has changed.
      * @param {Window} window @param {Set<string>} moved @param {boolean} hasChanged */
     markWindow(window: Window, moved: Set<string>, hasChanged: boolean): void;
     /** Call the watches before the next frame. */
     tellSoon(): void;
-    /** Call the watches whose keys have changed, unless the state is incomplete. */
+    /** Call the watches whose keys have changed, unless a batch of changes is still arriving. */
     tell(): void;
-    /** End the watches of a source that the node has refused, and call their `onError`.
+    /** End the watches of a subscription that the node has refused, and call their `onError`.
      * @param {string} name @param {NuntwistError} error */
     refuse(name: string, error: NuntwistError): void;
     /** End all watches. @param {NuntwistError} error @param {boolean} isRefused whether to call

@@ -1,4 +1,4 @@
-// The view Access: the rules of a database, the latest refusals, and its users and tokens.
+// The Access view: a database's access rules, recently denied requests, and users and tokens.
 
 import { fill, h } from "../ui/dom.js";
 import { tabs } from "./panels.js";

@@ -20,7 +20,7 @@ async function read(db, database, onProgress) {
       if (!text) return pieces;
       const piece = new Uint8Array(text.length);
       for (let at = 0; at < text.length; at++) piece[at] = text.charCodeAt(at);
-      // The browser can move a blob to its disk.
+      // The browser can keep a Blob on disk, so a large backup need not fit into memory.
       pieces.push(new Blob([piece]));
       bytes += piece.length;
     }

@@ -1,4 +1,4 @@
-// Charts of the samples that the node keeps of its load.
+// Charts of the node's recent load metrics.
 
 import { fill, h, svg } from "../ui/dom.js";
 import { moment, panel } from "./panels.js";
@@ -34,7 +34,7 @@ function ceiling(value) {
 /** @param {Series} series @param {Sample[]} samples */
 function chart({ title, unit, field }, samples) {
   const end = samples.at(-1)?.time ?? 0;
-  // The time axis spans whole minutes, and is shorter after a start, so that the samples fill it.
+  // The time axis spans whole minutes, and only as many as there are samples for.
   const minutes = Math.max(1, Math.ceil((end - (samples[0]?.time ?? 0)) / 60));
   const points = samples.flatMap((sample) => {
     const value = sample[field];

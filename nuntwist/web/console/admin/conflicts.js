@@ -1,5 +1,6 @@
-// Open conflicts: those between linked sites, and those that wait for an arbiter.
-// Values are never parsed into JavaScript values, so that long numbers keep their digits.
+// Unresolved write conflicts: between sites that replicate to each other, or waiting for an arbiter
+// (a client that picks the winning value). Values are never parsed into JavaScript values, so that
+// long numbers keep their digits.
 
 import { h } from "../ui/dom.js";
 import { coloured, faultOf, indented } from "../ui/json.js";
@@ -20,7 +21,7 @@ import {
 /** @import { Database } from "../../nuntwist.js" */
 /** @import { Context } from "../views.js" */
 /** @typedef {{label: string, text: string, isCurrent: boolean, time?: number}} Choice */
-/** The conflict of an arbiter has an `id`; that of a link has none.
+/** A conflict that waits for an arbiter has an `id`; one between sites has none.
  * @typedef {{database: string, key: string, version: string, id?: string, choices: Choice[]}} Conflict */
 
 const REFRESH_MS = 10_000;
@@ -62,8 +63,8 @@ async function ofLinks(admin, database) {
   return [first, total > first.length];
 }
 
-/** Read the oldest conflict of each of the first keys that wait for an arbiter. Unlike `debug
- * pending-conflicts`, a query has a limit.
+/** Read the oldest conflict of up to `SHOWN` keys that wait for an arbiter. It uses a query,
+ * because the command `debug pending-conflicts` has no limit on its output.
  * @param {Database} db @param {string} database @returns {Promise<[Conflict[], boolean]>} */
 async function ofArbiter(db, database) {
   /** @type {Map<string, Conflict>} */
@@ -81,7 +82,8 @@ async function ofArbiter(db, database) {
       const [, state, current] = (await ask(db, "get-safe", key)).match(/^(\S+) ?(.*)/s) ?? [];
       // Skip conflicts between sites: arbiters see them too, but `ofLinks` has listed them.
       if (state !== IN_RESOLUTION) continue;
-      // In a further conflict of a key, the previous conflict's key stands in for the old value.
+      // If the key already had a conflict, the record has that conflict's `$conflicts_` key in
+      // place of the old value.
       const first = both.startsWith(`$conflicts_${key}_`) ? both.split(" ", 1)[0] : current;
       const isKnown = both.startsWith(`${first} `);
       const choices = [
@@ -98,7 +100,7 @@ async function ofArbiter(db, database) {
   return [[...found.values()], false];
 }
 
-/** Give a key its decided value. It fails if somebody else has decided meanwhile.
+/** Resolve a conflict with the value `text`. It fails if somebody else has resolved it meanwhile.
  * @param {Context} context @param {Conflict} conflict @param {string} text */
 async function decide({ session }, { database, key, version, id }, text) {
   if (id) {

@@ -1,4 +1,4 @@
-// The lines for JavaScript, Python and curl that connect to a database.
+// The Connect view: example code for JavaScript, Python and curl.
 
 import { fill, h } from "../ui/dom.js";
 import { NODE_URL } from "../session.js";

@@ -1,4 +1,4 @@
-// The view Node: the load, the members and the links, the sessions, and the open conflicts.
+// The Node view: load, replica set members, links to other sites, sessions, and open conflicts.
 
 import { backupButton } from "./backup.js";
 import { charts } from "./charts.js";
@@ -37,7 +37,7 @@ function memberRow(state, one) {
       isJoining && badge("No vote yet", "warn"),
       one.differs && badge("Data differ", "bad"),
     ],
-    // If the lag of another node is unknown, its index dates from when it connected, so hide it.
+    // If the lag of another node is unknown, its log index is from when it connected; hide it.
     one.index === null || (lag === null && !one.is_self) ? "–" : number(one.index),
     h(
       "span",

@@ -8,7 +8,8 @@ import { badge, explain, isCancelled, notice, repeat, table } from "../ui/ui.js"
 /** @import { Child } from "../ui/dom.js" */
 /** @import { Context } from "../views.js" */
 
-/** Run a classic command that takes only words; returns its answer without the first word.
+/** Run a text protocol command whose arguments have no spaces; returns the response without its
+ * first word.
  * @param {Database} db @param {string[]} words */
 export async function ask(db, ...words) {
   if (words.some((word) => /[ \n]/.test(word))) throw new Error("A name cannot have spaces");
@@ -95,7 +96,7 @@ export function withId(id, control) {
   return control;
 }
 
-/** Write a number of seconds in its largest unit. @param {number} seconds */
+/** Format a number of seconds in its largest unit. @param {number} seconds */
 export function duration(seconds) {
   if (seconds < 60) return `${Math.max(0, Math.round(seconds))} s`;
   if (seconds < 3_600) return `${Math.floor(seconds / 60)} min`;
@@ -104,7 +105,7 @@ export function duration(seconds) {
     : `${Math.floor(seconds / 86_400)} d`;
 }
 
-/** Write the time of day, with the date if that is not today. @param {number} seconds since 1970 */
+/** Format a time, with the date unless it is today. @param {number} seconds since 1970 */
 export function moment(seconds) {
   const date = new Date(seconds * 1000);
   const isToday = date.toDateString() === new Date().toDateString();
@@ -112,7 +113,7 @@ export function moment(seconds) {
   return day + date.toLocaleTimeString("en", { hourCycle: "h23" });
 }
 
-/** Show a text of a client on one line; the whole of a long one is in its tooltip.
+/** Show client-supplied text clipped to one line, with the full text as a tooltip.
  * @param {string} text */
 export const clipped = (text) => h("code", { class: "clipped", title: text }, text);
 

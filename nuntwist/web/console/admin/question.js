@@ -1,4 +1,4 @@
-// The form that asks whether the rules allow a visitor something.
+// The form that tests whether the access rules allow a given user an action on a key.
 
 import { fill, h } from "../ui/dom.js";
 import { explain, field, form, input, notice, submitButton } from "../ui/ui.js";

@@ -1,4 +1,4 @@
-// The latest refusals, and why each has happened.
+// The requests that the node has recently denied, with an explanation of each.
 
 import { h } from "../ui/dom.js";
 import { ask, below, clipped, moment, panel, records, who, withId } from "./panels.js";
@@ -14,7 +14,7 @@ import { badge, button, card, counted, dialog, empty, explain, notice } from "..
 const REFRESH_MS = 3_000;
 
 /** Find the action to pass to `check_access`. A refusal says only `write`, not `create` or
- * `update`, if the visitor may not know whether the key exists. @param {Context} context @param
+ * `update`, if the client may not learn whether the key exists. @param {Context} context @param
  * {Refusal} refusal */
 async function actionOf({ db }, { action, request, key }) {
   if (action && ACTIONS.includes(action)) return action;
@@ -29,7 +29,7 @@ async function actionOf({ db }, { action, request, key }) {
 function brokenLimit({ kind, reason }) {
   if (kind === "too_large") return ["The value is longer than max_bytes allows.", "max_bytes"];
   if (kind !== "rate_limited") return ["The value is not what the rule allows.", ""];
-  // The limit on the bytes that a user uploads has the same kind, but is not part of the rule.
+  // The per-user upload limit also gives `rate_limited`, but is not a setting of the rule.
   const setting = reason.startsWith("the rate") ? "rate" : "";
   return ["The visitor has written too much in a short time, and may try again later.", setting];
 }

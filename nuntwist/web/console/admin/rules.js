@@ -37,7 +37,7 @@ const drafts = new WeakMap();
 const namesIn = (text) =>
   [...text.matchAll(/"([^"]*)"|'([^']*)'|[\w-]+/g)].map((one) => one[1] ?? one[2] ?? one[0]);
 
-/** Find the line that comes closest to a setting or a table; -1 if none does.
+/** Find the line whose TOML key shares the longest prefix with `path`; -1 if none shares any.
  * @param {string[]} lines @param {string[]} path such as `["keys", "notes/{id}", "list"]` */
 function lineOf(lines, path) {
   let [table, best, most] = [/** @type {string[]} */ ([]), -1, 0];

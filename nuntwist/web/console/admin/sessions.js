@@ -32,7 +32,7 @@ export function sessionsCard({ db, signal }) {
     placeholder: "User, address or database",
   });
   const slow = h("input", { type: "checkbox" });
-  /** The `after` of each page up to the one that is shown. */
+  /** The cursor of each page up to the one that is shown, for going back. */
   let pages = [0];
   /** @param {number[]} wanted */
   const turnTo = (wanted) => {

@@ -20,7 +20,7 @@ import {
 
 /** @import { Context } from "../views.js" */
 /** @typedef {Context & {refresh: () => Promise<void>}} Users */
-/** The name is null for the token of the database.
+/** A user and its permission list. `name` is null for clients that use the database's own token.
  * @typedef {{name: string | null, list: string | null}} Holder */
 
 const PAGE = 25;
@@ -162,7 +162,8 @@ export function usersCard(context) {
     placeholder: "Name begins with…",
   });
   const load = async () => {
-    // Unlike `list-users`, a query has a limit. It shows no hash of a token.
+    // Query the keys that store the users, because `list-users` has no limit on its output. Their
+    // values are token hashes, which the node masks in the response.
     const query = { pattern: `${USER_PREFIX}${search.value.replace(/[\s*]/g, "")}*`, limit: PAGE };
     /** @type {{entries: {key: string}[], more: boolean}} */
     const { entries, more } = await db.request("get", query, { signal });

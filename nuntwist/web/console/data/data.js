@@ -116,7 +116,7 @@ class Data {
     if (key !== this.#editing?.key) this.#edit(key);
   }
 
-  /** @param {Partial<Place>} change Unless it has a cursor, it leads to the first page. */
+  /** @param {Partial<Place>} change URL parameters to change; without `after`, go to page 1. */
   #go(change) {
     location.hash = this.#context.link("data", { ...this.#place, after: "", ...change });
   }

@@ -1,7 +1,8 @@
 // The panel that adds, edits or removes one key.
 //
-// It reads and writes by REST, which keeps the digits of numbers. Saving is conditional on the
-// version that the user has seen, so it overwrites a concurrent change only if the user asks to.
+// It reads and writes JSON text over REST, so long numbers are not rounded. Saving is conditional
+// on the version that the user has seen, so it overwrites a concurrent change only if the user asks
+// to.
 
 import { fill, h } from "../ui/dom.js";
 import { coloured, preview } from "../ui/json.js";
@@ -156,7 +157,7 @@ export class Editor {
     };
     this.#box.element.inert = true;
     this.#showNotice(h("p", { class: "muted" }, "Loading…"));
-    // A classic client can create a key that ends in *. A plain watch would take it for a pattern.
+    // The text protocol allows a key that ends in *, which a plain watch would take for a pattern.
     const stop = key.endsWith("*")
       ? this.#context.db.watch(`${key}*`, { equal: key, limit: 1 }, reread, fail)
       : this.#context.db.watch(key, reread, fail);
@@ -218,8 +219,8 @@ export class Editor {
     this.#newer = entry;
   }
 
-  /** Show a failure where the form shows its own; a toast would be behind the panel.
-   * @param {any} [error] Without one, the last failure is taken away. */
+  /** Show an error inside the form, because a toast would be hidden behind the panel.
+   * @param {any} [error] Without one, the shown error is cleared. */
   #showError(error) {
     const place = /** @type {Element} */ (this.#form.querySelector(":scope > .problem"));
     fill(place, error && notice("bad", explain(error)));

@@ -1,4 +1,4 @@
-// Exports the keys of a prefix in the lines that `nun-db import` reads.
+// Exports the keys of a prefix as JSON Lines, which `nun-db import` reads.
 
 import { fill, h } from "../ui/dom.js";
 import { isJson, tokensOf } from "../ui/json.js";

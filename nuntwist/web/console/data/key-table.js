@@ -42,7 +42,7 @@ export class KeyTable {
   #rows = new Map();
 
   /** @param {{order: string, isReversed: boolean, hrefOf: (key: string) => string,
-   *   onOrder: (order: string) => void}} options `order` is as `order_by`, and empty for the key. */
+   *   onOrder: (order: string) => void}} options `order` is the sort field; empty sorts by key. */
   constructor(options) {
     this.#options = options;
     this.#setColumns([]);

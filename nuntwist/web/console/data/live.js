@@ -1,4 +1,4 @@
-// The view Live: the changes and messages of a pattern as they happen. It reads no stored keys.
+// The Live view: the changes and messages of a pattern as they happen. It reads no stored keys.
 
 import { fill, h, icon } from "../ui/dom.js";
 import { coloured, preview } from "../ui/json.js";
@@ -7,7 +7,7 @@ import { badge, button, counted, empty, explain, heading, input, number } from "
 /** @import { Context, View } from "../views.js" */
 /** @typedef {{time: Date, kind: keyof typeof TONES, key: string, text: string}} Happening */
 
-/** The list keeps so many events, and so does the buffer during a pause. */
+/** The most events kept in the list, and in the buffer that fills while it is paused. */
 const MAX_EVENTS = 200;
 /** The list is drawn at most this often. */
 const DRAW_MS = 150;

@@ -7,9 +7,9 @@ import { isCancelled } from "../ui/ui.js";
  * @typedef {{entries: Map<string, any>, prefixes: Map<string, number>, changed: Set<string>,
  *   more: boolean}} Page */
 
-/** Watch a page of up to `limit` items.
+/** Watch a page of up to `limit` keys and sub-prefixes.
  *
- * The window of a live query has no size limit in bytes, but the response to `query` has one. So
+ * The result of a live query has no size limit in bytes, but the response to `query` has one. So
  * run the query once first, and watch only as many keys as fitted into its response.
  * @param {Database} db @param {string} prefix @param {Query & {limit: number}} query
  * @param {{signal: AbortSignal, onPage: (page: Page) => void, onError: (error: any) => void}} to */
@@ -42,7 +42,7 @@ export async function cursorAfter(db, prefix, query, { entries, prefixes }) {
   return (await db.query(`${prefix}*`, { ...query, limit: entries.size + prefixes.size })).next;
 }
 
-/** Make a controller that is also aborted with a signal. @param {AbortSignal} signal */
+/** Make a child controller, which aborts when `signal` does. @param {AbortSignal} signal */
 export function within(signal) {
   const inner = new AbortController();
   signal.addEventListener("abort", () => inner.abort(), { signal: inner.signal });

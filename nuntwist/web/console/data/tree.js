@@ -8,7 +8,7 @@ import { button, explain, number } from "../ui/ui.js";
 /** @import { Context } from "../views.js" */
 /** @typedef {{item: HTMLElement, count: HTMLElement, life: AbortController}} Branch */
 
-/** The keys and prefixes of a level that are read at a time. */
+/** How many keys and sub-prefixes of one tree level are read at a time. */
 const LEVEL_ITEMS = 100;
 
 export class Tree {
@@ -22,7 +22,7 @@ export class Tree {
     const count = h("span", { class: "count" });
     const all = this.#link("", icon("database"), "All keys", count);
     fill(this.element, h("div", { class: "flush" }, all, this.#level("", context.signal)));
-    // Ignore errors: the table asks the same node, and shows them.
+    // Ignore errors: the table of keys gets the same ones, and shows them.
     const stop = context.db.watch(
       "*",
       { count: true },

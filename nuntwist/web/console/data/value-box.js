@@ -54,7 +54,7 @@ export class ValueBox {
     this.#draw();
   }
 
-  /** The JSON text of the value. If it is malformed, this selects the place and throws. */
+  /** The JSON text of the value. If it is malformed, this selects the syntax error and throws. */
   get() {
     const text = this.#area.value;
     if (this.#type.value === "String") return JSON.stringify(text);

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 
 /** @typedef {{at: number, length: number, message: string}} Fault */
 
-/** The characters of a value that a table shows. */
+/** The maximum length of a value's preview in a table, in characters. */
 const PREVIEW = 240;
 /** A string (possibly unterminated), a run of other characters, or one punctuation character. */
 const TOKEN = /"[^"\\\n]*(?:\\.[^"\\\n]*)*"?|[^ \t\r\n"{}[\],:]+|[{}[\],:]/g;
@@ -29,7 +29,7 @@ export function isJson(text) {
  * @param {string} text @returns {Fault | undefined} */
 export function faultOf(text) {
   if (isJson(text)) return;
-  /** The closing brackets that are due. @type {string[]} */
+  /** The stack of expected closing brackets. @type {string[]} */
   const open = [];
   /** @type {"value" | "name" | "colon" | "comma"} */
   let wanted = "value";

@@ -11,13 +11,13 @@ let lastId = 0;
 /** Make an id that no other element has. */
 export const newId = () => `id-${++lastId}`;
 
-/** Write a number with separators. @param {number} count */
+/** Format a number with thousands separators. @param {number} count */
 export const number = (count) => count.toLocaleString("en");
 
-/** Write a count with its noun, as in "2 keys". @param {number} count @param {string} noun */
+/** Format a count with its noun, as in "2 keys". @param {number} count @param {string} noun */
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
-/** Write a number of bytes. @param {number} bytes */
+/** Format a size, as in "1.5 KiB". @param {number} bytes */
 export function size(bytes) {
   const power = Math.min(3, Math.floor(Math.log2(bytes || 1) / 10));
   return `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB"][power]}`;
@@ -32,7 +32,7 @@ export function explain(error) {
   );
 }
 
-/** Whether an error only says that the view was left. @param {any} error */
+/** Whether an error only means that the user has navigated away. @param {any} error */
 export const isCancelled = (error) => error?.name === "AbortError" || error?.kind === "closed";
 
 /** The ARIA live region that holds the toasts. */
@@ -91,7 +91,7 @@ export function field(label, control, hint) {
   return h("div", { class: "field" }, h("label", { for: control.id }, label), control, note);
 }
 
-/** Make a coloured box with a message. Screen readers announce a bad one.
+/** Make a coloured box with a message. Screen readers announce it if the tone is `bad`.
  * @param {"info" | "good" | "warn" | "bad"} tone @param {(Child | Child[])[]} children */
 export const notice = (tone, ...children) =>
   h(
