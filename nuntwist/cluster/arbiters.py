@@ -39,7 +39,7 @@ class ArbitersOfSet:
         peers.handlers[Arbiters] = self._received
 
     def follow(self) -> None:
-        """Discard the collected reports and report again, because ``in_sync_with`` has changed."""
+        """Discard the reports, and report again: this node has found or lost a primary."""
         peers, self._sent = self._peers, None
         self._assume_until = peers.clock.seconds() + WAIT_SECONDS
         self._reported.clear()

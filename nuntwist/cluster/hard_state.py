@@ -37,8 +37,9 @@ class HardState(Struct, frozen=True):
     :ivar reached: an index up to which the log is known to have been on disk. A log that ends
         before this index has lost entries.
     :ivar own_data: whether the databases here exist nowhere else, so that no set may replace them.
-    :ivar shared: the id of the set on a shared log to which this node's data belongs; 0 for none.
-    :ivar reader: whether the directory belongs to a reader of a Bully set.
+    :ivar shared: if NATS or PostgreSQL stores the log, the id of the set to which this node's data
+        belongs; else 0.
+    :ivar reader: whether the directory belongs to a non-voting secondary of a Bully set.
     """
 
     formed: int = 0
@@ -62,7 +63,7 @@ class _Stored(Struct):
 
 
 class _File(Struct):
-    """:ivar check: the CRC32 of ``kept``."""
+    """:ivar check: the CRC32 of ``kept``, which is a ``_Stored`` in JSON."""
 
     check: int
     kept: Raw
@@ -194,7 +195,8 @@ class Identity:
 
         :raise OSError: if the write has failed. The previous file is then unchanged.
         """
-        # Use the reserved disk block, so that a node can start and vote on a full disk.
+        # Use the disk space that is reserved for this file, so that a node can start and vote on a
+        # full disk.
         with self._files.spare_block():
             write_durably(self._files, FILE_NAME, self._content())
 

@@ -36,7 +36,7 @@ class SetLog:
 
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         if not self.peers.is_followed:
-            # On a node alone, a record is committed as soon as it is written. Counting
+            # Without other nodes, a record is committed as soon as it is written. Counting
             # acknowledgements here would slow the command ``set`` by 3 to 7 %.
             self.oplog.append(epoch, entries, entries[-1][INDEX])
             committed = self.oplog.durable

@@ -5,9 +5,9 @@ replies with the last index of its log, but only after it has confirmed that it 
 primary when the request arrived (ReadIndex; Ongaro, 2014, section 6.4).
 
 A secondary asks its primary (``ReadIndexRequest``), waits until it has applied that index, and
-reads its own state. On a node with workers, a new session also requests an index, so that it reads
-the writes made through the other processes. That request skips the confirmation, which costs an
-append on an engine.
+reads its own state. On a node with worker processes, a new session also requests an index, so that
+it reads the writes made through the other processes. That request skips the confirmation, which
+costs an append if NATS or PostgreSQL stores the log.
 """
 
 from __future__ import annotations

@@ -37,9 +37,9 @@ class PrimaryTrouble(Message):
 
 
 class Readiness:
-    """Combines the obstacles of this node with those that its primary reports.
+    """Combines this node's own reasons for refusing writes with those that its primary reports.
 
-    :param of_log: returns why the log of the set rejects entries from this node, or None.
+    :param of_log: returns why NATS or PostgreSQL, if it stores the log, rejects entries; or None.
     """
 
     def __init__(
@@ -73,12 +73,12 @@ class Readiness:
         return self._reported or (None if refusal is None else Obstacle(OWN_DISK, refusal))
 
     def impose(self, obstacle: Obstacle | None) -> None:
-        """Set an obstacle from outside the set, such as a shutdown; None removes it."""
+        """Record an external reason for not taking writes, such as a shutdown; None removes it."""
         self._imposed = obstacle
         self._hold_writes()
         if obstacle is not None and obstacle.is_stalled:
-            # Disconnect the peers. Their reads and new sessions would wait for a stalled primary
-            # that is connected, but do not wait for one that is missing.
+            # Disconnect the other nodes. Their reads and new sessions would wait for a primary that
+            # is connected but does not answer; they do not wait for a disconnected one.
             for connection in tuple(self._peers.connections.values()):
                 connection.close()
 
@@ -104,7 +104,7 @@ class Readiness:
         if found := self._of_log():
             return found
         if journal.oplog.refusal is not None:
-            # A node alone still reports ready, because no other node could serve its clients.
+            # A single node still reports ready, because no other node could serve its clients.
             return Obstacle(DISK, journal.oplog.refusal, is_ready=self._peers.is_alone)
         if self._stalls.is_overdue:
             return NOT_COMMITTED

@@ -54,7 +54,7 @@ class Consensus(Protocol):
         """Why this node's log rejects new entries; None if it accepts them."""
 
     def log_obstacle(self) -> Obstacle | None:
-        """Why the engine rejects entries from this node; None if it does not, or there is none."""
+        """Why NATS or PostgreSQL rejects this node's entries; None if it does not, or is unused."""
 
 
 class Services:
@@ -121,8 +121,9 @@ class Services:
         )
 
     def _answered_index(self) -> Deferred[int]:
-        """Return the last index of the log. With the write concern ``majority``, wait until that
-        index is committed or has stalled, and return the last visible index, so that the requesting
+        """Return the highest index of a write that this primary may have acknowledged. That is the
+        end of the log. With the write concern ``majority``, wait until that end is committed or
+        commits have stalled, and return the last index that clients may see, so that the requesting
         process never waits for a stalled write."""
         journal = self._journal
         last: int = journal.oplog.last.index

@@ -62,7 +62,8 @@ class StalenessTracker:
             self._timer = self._peers.clock.callLater(seconds, self.cut_off)
 
     def cut_off(self) -> None:
-        """Mark the node as cut off, and close the JSON watches so that their clients move on."""
+        """Mark the data as stale, and end the watches of the JSON protocol, so that their clients
+        connect to another node."""
         self.stop()
         if self._journal.staleness is Staleness.CURRENT:
             self._journal.staleness = Staleness.CUT_OFF

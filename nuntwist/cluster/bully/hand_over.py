@@ -37,7 +37,7 @@ class HandOver:
     def run(self, for_good: bool = True) -> Deferred[None]:
         """Hand over, if this node is primary. New writes of clients wait for the next primary.
 
-        :param for_good: whether the node stops; otherwise it may be primary again.
+        :param for_good: whether the node is shutting down, and so must not be elected again.
         :return: fires with None when this node follows the next primary, or after
             ``HAND_OVER_SECONDS``.
         """

@@ -50,7 +50,7 @@ class Member:
     """A node of a replica set.
 
     :param identity: node id, epoch and votes on disk.
-    :param kind: makes the elections.
+    :param kind: creates the election; a new one is needed for each set that the node joins.
     :param connector: makes the connections to other nodes.
     :ivar run: the id of this process. If two processes have the same node id, the one with the
         lower ``run`` was started first, and stays in the set.
@@ -109,7 +109,7 @@ class Member:
         if self.secondary.stream is not None:
             self.secondary.stream.flushed(self.replica.durable)
         if self.running and self.discovery.has_new_members:
-            # Update in a later reactor turn, because an update may append to the log.
+            # Update in a later reactor iteration, because an update may append to the log.
             self.peers.clock.callLater(0.0, self.update)
 
     def state_installed(self) -> None:
@@ -180,7 +180,7 @@ class Member:
             self.primary.change_members,
             self.discovery.update,
             self._update_election,
-            # The primary must know whether this log is complete before a stream begins.
+            # The primary must know whether this node has lost entries before it sends its log.
             self.discovery.send_hello,
             self.secondary.update,
         ):

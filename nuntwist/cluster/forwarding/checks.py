@@ -44,8 +44,8 @@ class CallChecker:
             return None
         if operation.waits and (not is_alone or call.numbering is not None):
             return None
-        # A numbered write that the parser has refused is forwarded without arguments, so that its
-        # refusal is stored under its number.
+        # A write with a client's sequence number is forwarded without arguments if the parser has
+        # refused it, so that the primary stores the refusal for retries of that number.
         is_refused = call.error is not None and call.operation == "write"
         fits = is_refused or self._arguments_fit(call, operation)
         return call if fits and (not call.name or _words_fit(call)) else None
@@ -82,8 +82,8 @@ def _is_valid(name: str, argument: object, kinds: Container[str]) -> bool:
 
 
 def _words_fit(call: Call) -> bool:
-    """Whether the words of a command match its declared arguments, which the audit log needs in
-    order to hide secrets."""
+    """Whether the words of a command match its declared arguments. The audit log relies on that to
+    hide secrets."""
     command = BY_WORD.get(call.name.encode())
     return command is None or [isinstance(word, int) for word in call.words] == [
         argument.kind in _NUMBERS for argument in command.arguments

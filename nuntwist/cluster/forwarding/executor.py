@@ -5,8 +5,8 @@ runs its commands like those of a local client. The results are logged in the sa
 changes (:mod:`nuntwist.pipeline.idempotency`). They are sent back at once with the index of the
 last log entry, and the secondary answers its clients when it has applied that entry.
 
-A request has the same limits on time and output as the commands of a local client in one turn. When
-a limit is reached, the remaining calls are not run and get no result, and the sender forwards them
+A request has limits on time and output, as a local client has in each reactor iteration. When a
+limit is reached, the remaining calls are not run and get no result, and the sender forwards them
 again.
 
 The results of a request that changed nothing are not stored, because it is safe to run such a
@@ -36,8 +36,8 @@ from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
 
 Answer = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
-"""Sends the answer to a request: the id of the sender's session, the log index that the results
-depend on, the results, and the microseconds that each call has taken."""
+"""Sends the answer to a request: the sender's id in the idempotency table, the log index that the
+results depend on, the results, and the microseconds that each call has taken."""
 NOT_KNOWN: Final = Error(
     ErrorKind.INVALID,
     b"the primary does not know this command: give all nodes the same plugins and version",
@@ -62,7 +62,7 @@ class Executor:
         self._dispatcher, self._idempotency, self._catalogue = dispatcher, idempotency, catalogue
         self._journal, self._scheduler, self._limits = journal, scheduler, limits
         self._checker = CallChecker(dispatcher.registry)
-        # These requests wait for a token to be hashed in a thread.
+        # The requests that wait while a thread hashes a token, by sender and request number.
         self._waiting: dict[tuple[int, int], Session] = {}
 
     def stop(self) -> None:
@@ -84,7 +84,7 @@ class Executor:
             try:
                 self._idempotency.keep(admin, session := journal.index + 1, SavedAnswers(1, {}))
             except CommandError as error:
-                # A primary that hands over stays silent: the request is sent to the next one.
+                # A primary that is stepping down sends no answer, so the sender asks the next one.
                 if journal.not_primary is None:
                     answer(0, 0, (error.error,), ())
                 return
@@ -118,8 +118,8 @@ class Executor:
                 return
             results.append(outcome)
             if session.principal.is_visitor and isinstance(outcome, Error):
-                # A visitor's refused writes are not rate-limited, so store only a short error in
-                # the log.
+                # Refused writes of visitors (untrusted clients, subject to the database's rules)
+                # are not rate-limited, so store only a short error in the log.
                 to_keep.append(Error(outcome.kind, b"refused", retry=outcome.retry))
             else:
                 to_keep.append(outcome)
@@ -135,8 +135,8 @@ class Executor:
         place = message.session, message.request
 
         def answered(result: WriteResult) -> None:
-            # This runs in the same turn as the change, so the change and its stored result are in
-            # one batch.
+            # This runs in the same reactor iteration as the change, so the change and its stored
+            # result are logged atomically.
             if not session.closed:
                 self._waiting.pop(place, None)
                 self._answer(

@@ -5,19 +5,19 @@ commands are answered. Writes that it has pipelined go into one request, and all
 in its backlog. So the fast path needs no check for forwarding. If the primary runs only the first
 calls of a request, the others return to the backlogs in their order.
 
-Commands that arrive in one reactor turn are sent as one request, if their sessions have the same
-timeout for the write concern; a blocking command is sent alone. Requests are numbered, so that the
-primary recognises a repeated one (:mod:`nuntwist.pipeline.idempotency`). Up to ``OPEN_REQUESTS``
-may be unanswered::
+Commands that arrive in one reactor iteration are sent as one request, if their sessions have the
+same timeout for the write concern; a blocking command is sent alone. Requests are numbered, so that
+the primary recognises a repeated one (:mod:`nuntwist.pipeline.idempotency`). Up to
+``OPEN_REQUESTS`` may be unanswered::
 
     queued ──▶ sent ──Outcome──▶ decided there ──applied here──▶ answered
                 ▲                      │
                 └── another primary ───┘   (the same request again, which runs once)
 
-The processor time that the primary reports is charged to the visitor that caused it. Visitors that
-have used much time are *heavy* (:mod:`nuntwist.commit.scheduler`). Their commands go into separate
-requests, only one of which is unanswered at a time, so that they cannot delay other clients. After
-each such request the primary may ask for a pause.
+The processor time that the primary reports is charged to the visitor (untrusted client) that caused
+it. Visitors that have used much time are *heavy* (:mod:`nuntwist.commit.scheduler`). Their commands
+go into separate requests, only one of which is unanswered at a time, so that they cannot delay
+other clients. After each such request the primary may ask for a pause.
 
 The clients are answered when their changes are applied *here*, so a client can read its own writes
 on this node.
@@ -63,10 +63,10 @@ RESTORE_THERE: Final = (
     b" that node"
 )
 OPEN_REQUESTS: Final = 16
-"""Requests that may be open at the same time; further commands wait."""
+"""How many requests may be unanswered at the same time; further commands wait."""
 HEAVY_SESSIONS: Final = 32
-"""The maximum number of sessions in a request of heavy visitors. The primary returns the calls that
-it has no time to run."""
+"""The maximum number of sessions in a request for clients that have used much processor time. Calls
+that the primary has no time to run are sent again."""
 HELD_SECONDS: Final = 1.0
 """Seconds after which a command fails while forwarding is suspended, because the primary cannot
 commit."""
@@ -167,8 +167,8 @@ class Forwarder(WriteForwarder):
         session.waiting = True
 
     def pull(self, session: Session) -> None:
-        """Forward commands from the backlog of a forwarding session, as many as may be forwarded
-        now."""
+        """Queue the writes at the start of a session's unprocessed input for the primary, as far as
+        the limits allow."""
         forwards, backlog = session.forwards, session.backlog
         if forwards is None or session.closed:
             return
@@ -184,13 +184,13 @@ class Forwarder(WriteForwarder):
             self._release(session)
         elif not (backlog or session.paused or session.stalled):
             session.connection.resume_reading()
-        # Send at the end of the turn, so that commands of other sessions share the request.
+        # Send at the end of this reactor iteration, so that other sessions share the request.
         self._pipeline.scheduler.open_turn()
 
     def _take(self, session: Session, forwards: ForwardedCommands, lines: Inputs, at: int) -> int:
         """Queue commands from a piece of input.
 
-        :return: the position of the first command that was not queued.
+        :return: the index in ``lines`` of the first command that was not queued.
         """
         now, dispatcher = self._clock.seconds(), self._pipeline.dispatcher
         identity = identity_of(session)
@@ -285,7 +285,7 @@ class Forwarder(WriteForwarder):
         self._give_up()
 
     def start(self) -> None:
-        """Send queued commands; called at the end of a turn."""
+        """Send the queued commands. This is called at the end of a reactor iteration."""
         if self._send is None or self._is_held:
             self._set_timer()
         elif self._session == 0:
@@ -297,8 +297,8 @@ class Forwarder(WriteForwarder):
 
     def _open_requests(self) -> None:
         scheduler = self._pipeline.scheduler
-        # The primary runs requests in their order, so sessions from an address that has used much
-        # time must be sent last.
+        # The primary runs requests in order, so send last those of clients, or client addresses,
+        # that have recently used much processor time.
         heavy = {
             session: None
             for session in self._queue
@@ -389,8 +389,8 @@ class Forwarder(WriteForwarder):
                 self._done(number, request, outcome.results)
 
     def _opened(self, outcome: Outcome) -> None:
-        """Handle the primary's answer to the request for a session id. If the primary has refused
-        it, fail all queued commands with that error."""
+        """Handle the answer to this node's request for an id in the primary's idempotency table. If
+        the primary has refused it, fail all queued commands with that error."""
         self._opening, self._is_opening = None, False
         self._session, self._last = outcome.session, 0
         if outcome.session == 0:
@@ -400,8 +400,8 @@ class Forwarder(WriteForwarder):
         self.start()
 
     def _end_session(self) -> None:
-        """Fail all sent requests as unknown, because the primary has dropped this node's entry in
-        the idempotency table."""
+        """Fail all sent requests with "outcome unknown": the primary has dropped this node from its
+        idempotency table, so a repeated request could run twice."""
         self._session = 0
         failed: list[_Answer] = []
         for request in self._requests.values():
@@ -427,8 +427,8 @@ class Forwarder(WriteForwarder):
         returned: dict[Session, list[Call]] = {}
         for entry in request.entries[len(answers) :]:
             if entry.session in served:
-                # The call returns to the backlog, where it waits like local input: for the
-                # session's next turn, and until the client has read its output.
+                # The call returns to the session's unprocessed input. It waits there until the
+                # session is scheduled again, and the client has read its output.
                 returned.setdefault(entry.session, []).append(entry.call)
                 self._forget(entry)
             else:
@@ -518,9 +518,9 @@ class Forwarder(WriteForwarder):
 
 
 def _data_of(entry: _Entry) -> bytes:
-    """Return the encoded call, or ``WITHDRAWN`` for the renewal of an ephemeral key whose
-    connection has closed. A renewal has no sequence number, so it could overtake the renewal from
-    the session's next connection. This node would then own the key, and remove it."""
+    """Return the encoded call, or ``WITHDRAWN`` if it renews an ephemeral key for a closed
+    connection. Renewals have no sequence number, so this one could run after the renewal that the
+    client sends over its next connection. This node would then own the key, and remove it."""
     if entry.session.closed:
         writes = (one for one in entry.call.arguments if isinstance(one, Write))
         if any(one.renew for one in writes) and entry.call.numbering is None:

@@ -46,7 +46,7 @@ _Argument: TypeAlias = bytes | int | Write | Transaction | None
 
 
 class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
-    """The fields of a call that the primary needs. The secondary encodes the result."""
+    """The fields of a call that the primary needs to run it; the secondary formats the reply."""
 
     operation: str
     arguments: tuple[_Argument, ...]
@@ -94,8 +94,8 @@ class Forward(Message):
 
     :ivar session: the sender's id in the primary's idempotency table
         (:mod:`nuntwist.pipeline.idempotency`); 0 asks for a new id.
-    :ivar request: its number in that session.
-    :ivar lowest: the lowest request that is not answered yet.
+    :ivar request: the sequence number of this request under that id.
+    :ivar lowest: the number of the oldest unanswered request; earlier results may be discarded.
     :ivar items: the encoded calls, in order, each with its client.
     :ivar encrypted: whether the calls are encrypted; see :class:`RequestCipher`.
     :ivar is_heavy: whether the clients have recently used much processor time, and so have a lower
@@ -113,7 +113,7 @@ class Forward(Message):
 class Outcome(Message):
     """The primary's answer to a :class:`Forward`.
 
-    :ivar session: 0 if the primary does not know the session.
+    :ivar session: the secondary's id in the idempotency table; 0 if the primary does not know it.
     :ivar index: the log index that the secondary must have applied before it answers the clients.
     :ivar results: the results of the first calls, in order. Calls without a result were not run.
     :ivar microseconds: the primary's time for each call, which is charged to the call's client.

@@ -95,7 +95,8 @@ class ForwardingService:
     def _send(self, node: int, message: Forward | Outcome) -> None:
         peers = self._peers
         if node == peers.me:
-            # Deliver a message to this node itself in a later turn, to avoid reentrancy.
+            # Deliver a message to this node itself in a later reactor iteration, to avoid
+            # reentrancy.
             handle: Any = peers.handlers[type(message)]
             peers.clock.callLater(0.0, handle, node, message)
         else:
@@ -132,9 +133,9 @@ class ForwardingService:
         """Charge the processor time of a request to its sender; return the microseconds for which
         the sender must hold back its heavy clients, those that have used much time.
 
-        All heavy clients of a node share one account on the primary. The pause takes place on their
-        own node, because a request that waited here would keep the answers to all later requests in
-        the idempotency table.
+        The primary counts the time of all heavy clients of a node together. They pause on their own
+        node, because the idempotency table would have to keep the answers to all later requests
+        while a request waited here.
         """
         scheduler = self._scheduler
         if not is_heavy:

@@ -2,8 +2,8 @@
 
 1. Its file is flushed (:mod:`nuntwist.cluster.full_sync.state_file`).
 2. The last entries of the old log that other nodes may not have are copied to a file.
-3. In one reactor turn the file is renamed, the log starts again after it, and the state in memory
-   is swapped (:mod:`nuntwist.cluster.full_sync.state_swap`).
+3. In one reactor iteration the state's file is renamed, the log restarts at the state's index, and
+   the state in memory is swapped (:mod:`nuntwist.cluster.full_sync.state_swap`).
 4. The old snapshots are removed, and new ones are written. Then the received file is removed.
 
 The node may vote in elections meanwhile, because both the old and the new state contain all
@@ -39,7 +39,7 @@ _logger = Logger()
 class Installer:
     """Installs received states.
 
-    :param exchange: replaces the state in memory.
+    :param swap: replaces the state in memory.
     :param files: the data directory.
     """
 
@@ -67,8 +67,8 @@ class Installer:
 
         :param common: the last index at which the log here equals the primary's; None if it is
             not known.
-        :param on_installed: called in the turn in which the states are swapped; not at all if
-            the state was discarded before.
+        :param on_installed: called right after the states are swapped; not at all if the received
+            state was discarded before.
         :return: fires with None; fails with StorageUnavailable or OSError if nothing has changed.
         """
         work = partial(self._install, staged, common, on_installed)

@@ -37,7 +37,7 @@ from nuntwist.storage.backups.backup import Backup
 PIECE: Final = 64 << 10
 """Bytes that are sent at once: a millisecond of work at either end."""
 FLOW_LIMIT: Final = 2 << 20
-"""Bytes that are in flight to one secondary."""
+"""The maximum number of unacknowledged bytes sent to one secondary."""
 TIMEOUT: Final = 60.0
 """Seconds that a secondary may take to acknowledge a piece, or to install the state and resume
 replication, before its transfer is abandoned."""
@@ -47,7 +47,7 @@ which is 1.5 times NUN_MAX_OP_LOG_SIZE. At twice that setting, writes would be r
 
 
 def whole_state(catalogue: Catalogue, journal: Journal, number: int) -> tuple[SyncBegin, Backup]:
-    """Begin to read all databases as they are now. The current batch must be empty.
+    """Begin to read all databases as they are now. All applied writes must be in the log already.
 
     :param number: the number of the primary's epoch.
     """
@@ -86,7 +86,7 @@ class _Transfer:
 class SyncSender:
     """The full syncs that one node sends.
 
-    :param commit: ends the current batch.
+    :param commit: appends to the log the writes that so far are only applied in memory.
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
     :param on_sent: called with the id of a node that has received the whole state.

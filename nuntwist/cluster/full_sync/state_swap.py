@@ -1,10 +1,11 @@
-"""Replaces the state in memory with a received one, in one reactor turn.
+"""Replaces the state in memory with a received one, in one reactor iteration.
 
 A database that exists in both states remains the same object, so sessions that have selected it
-stay connected, and watchers of single keys get events for the changed keys. Classic sessions that
-watch patterns are closed. Watches of the JSON dialect are ended, and their clients resume them from
-their positions. A database that the new state lacks is treated as dropped. Long reads (a listing, a
-backup) finish on the old state, whose memory is released in slices.
+stay connected, and watchers of single keys get events for the changed keys. Sessions of the classic
+(NunDB) protocol that watch patterns are closed. Watches of the JSON protocol are ended, and their
+clients resume them from the last log position that they saw. A database that the new state lacks is
+treated as dropped. Long reads (a listing, a backup) finish on the old state, whose memory is
+released in slices.
 """
 
 from __future__ import annotations

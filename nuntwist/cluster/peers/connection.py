@@ -39,7 +39,7 @@ from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import error_text
 
 HANDSHAKE_SECONDS: Final = 5.0
-"""The timeout of a handshake."""
+"""Seconds after which a connection is closed if its handshake has not finished."""
 HANDSHAKE_SILENCE_FACTOR: Final = 2.0
 """How long the peer may be silent during an outgoing handshake, as a multiple of the silence
 timeout. The connection may have reached only a proxy or a firewall."""

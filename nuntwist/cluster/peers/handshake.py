@@ -152,7 +152,7 @@ class Handshake:
         return self._prove(b"welcome", self._me.address) if self.connecting else b""
 
     def _read_greeting(self, line: bytes) -> tuple[int, int]:
-        """Check the first line of the other side; return its node id and its process's run id."""
+        """Check the first line of the other side; return its node id and the id of its process."""
         version, match = _VERSION.fullmatch(line), _FIRST.fullmatch(line)
         if version is not None and int(version[1]) != VERSION:
             raise _Refused(f"version {VERSION} is spoken here, not {int(version[1])}")

@@ -27,7 +27,8 @@ from nuntwist.cluster.peers.handshake import Peer
 CHECK_SECONDS: Final = 3600.0
 """The interval of the check that all nodes have the same state. It takes 1 s per million keys."""
 COPY_SECONDS: Final = 5.0
-"""A process whose node id stays in use for this long is taken for a copy, not for a restart."""
+"""If an older process keeps the node id of a new one for this many seconds, the new one is reported
+as running on a copied data directory. After a restart the id is free sooner."""
 
 
 class PeerConnection(Protocol):
@@ -58,7 +59,7 @@ class ConnectionTable(dict[int, PeerConnection]):
     def __init__(self, me: int, clock: IClock) -> None:
         super().__init__()
         self._me, self._clock = me, clock
-        # For each node id, the run id of the last refused process and when it was first refused.
+        # For each node id, the id of the last refused process and when it was first refused.
         self._refused: dict[int, tuple[int, float]] = {}
 
     def add(self, connection: PeerConnection, forget: Callable[[PeerConnection], None]) -> bool:
@@ -160,8 +161,8 @@ class SetOptions:
         with none. Such a node has no set id and writes no list of members to its log, so that
         another machine can start from its snapshots.
     :ivar plugins: the names of the plugins of this node.
-    :ivar is_reader: whether the node never votes or leads.
-    :ivar has_workers: whether this is a node alone whose worker processes follow it as readers.
+    :ivar is_reader: whether the node never votes and never becomes primary.
+    :ivar has_workers: whether this is a single node whose worker processes replicate its log.
     """
 
     address: str
@@ -213,7 +214,7 @@ class Peers:
         self._on_in_sync = on_in_sync
 
     def expected(self) -> Set[int] | None:
-        """The ids of the nodes whose reports a new primary awaits; None if they are unknown."""
+        """The nodes that must report their arbiters to a new primary; None if they are unknown."""
         return None
 
     def send(self, node: int, message: Any) -> None:

@@ -1,4 +1,4 @@
-"""Sends the log of the primary to the engine, one append at a time.
+"""Sends the log of the primary to the engine (NATS or PostgreSQL), one append at a time.
 
 Records accumulate while an append is in flight, and the next batch contains them all (group
 commit). So a busy primary needs only one append for many records.
@@ -34,7 +34,7 @@ class Appender:
     have such records, and they are still valid because no other primary has committed anything at
     their indexes.
 
-    :param epoch: the number of the engine entry with which this node has claimed the role.
+    :param epoch: the number of the engine entry that has made this node primary.
     :ivar heard_at: when the engine last answered this primary.
     :ivar took: moving average of the time that a batch takes, in ms.
     :ivar reach: how many other nodes this primary hears from; the next batch carries this number.
@@ -61,7 +61,7 @@ class Appender:
         # The part of the current batch that is not appended yet; None between batches.
         self._rest: memoryview | None = None
         self._is_begun = False
-        # A retried append must have identical bytes, so the reach is fixed when a batch begins.
+        # A retried append must have identical bytes, so ``reach`` is copied when a batch begins.
         self._batch_reach = 0
         self._end, self._began_at = follower.end, 0.0
         self._asking: list[Deferred[None]] = []
@@ -117,7 +117,7 @@ class Appender:
             done.errback(CommandError(NO_PRIMARY))
 
     async def step(self) -> bool:
-        """Append the next piece of a batch. If there is none, check for another node's claim.
+        """Append the next piece of a batch, or else check that no other node has become primary.
 
         :return: whether this node is still the primary.
         :raise EngineUnavailable: if the outcome is unknown. The next call sends the same bytes.

@@ -1,8 +1,8 @@
 """Decides whether a follower is up to date, and replaces its state if it cannot continue its log.
 
-A follower cannot continue its log if the engine has trimmed or lost the next entry, or if the node
-has applied writes that were never committed. It then loads a checkpoint from the engine, or
-requests a full sync from the primary.
+A follower (secondary) cannot continue its log if the engine (NATS or PostgreSQL) has trimmed or
+lost the next entry, or if the node has applied writes that were never committed. It then loads a
+checkpoint from the engine, or requests a full sync from the primary.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _logger = Logger()
 
 
 class CatchUp:
-    """The progress of one follower.
+    """Tracks whether this node keeps up with the log in NATS or PostgreSQL.
 
     :ivar at_end_at: when the follower had last read the engine's log to its end.
     """
@@ -75,7 +75,7 @@ class CatchUp:
             self._staleness.primary_lost()
 
     def _is_current_by_engine(self) -> bool:
-        """Whether reading the engine keeps this node current, although it has no primary.
+        """Whether this node's data is up to date from the shared log alone, without a primary.
 
         A node becomes current when it has read the engine's log to its end. It stays current for
         ``WRITE_SECONDS`` after that, which is longer than a failover of the engine takes.

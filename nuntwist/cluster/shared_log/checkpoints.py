@@ -1,10 +1,11 @@
-"""Checkpoints: copies of the whole state in the engine, which allow its log to be trimmed.
+"""Checkpoints: copies of the whole state, which allow the shared log to be trimmed.
 
-The engine keeps two logs for a set: the *main log* and the *checkpoint log*. A checkpoint is the
-same archive that a full sync sends, stored in consecutive entries of the checkpoint log. Each of
-these entries also describes the newest complete checkpoint, so a node has to read only the last
-entry to find it. When a checkpoint is complete, the earlier ones are removed. The main log is
-trimmed only up to the previous checkpoint, so that a node which lags a little needs no full sync.
+The engine (NATS or PostgreSQL) keeps two logs for a set: the *main log* and the *checkpoint log*. A
+checkpoint is the same archive that a full sync sends, stored in consecutive entries of the
+checkpoint log. Each of these entries also describes the newest complete checkpoint, so a node has
+to read only the last entry to find it. When a checkpoint is complete, the earlier ones are removed.
+The main log is trimmed only up to the previous checkpoint, so that a node which lags a little needs
+no full sync.
 
 A checkpoint also lists the latest epochs. A node uses them to check that its state has the same
 history, even after the entries that it would compare have been trimmed.
@@ -32,7 +33,7 @@ from nuntwist.errors import CorruptData, EngineUnavailable
 from nuntwist.storage.backups.backup import Backup
 
 SLICE: Final = 64 << 10
-"""Bytes of an archive that are written or loaded per reactor turn: about 1 ms of work."""
+"""Bytes of an archive that are written or loaded per reactor iteration: about 1 ms of work."""
 EPOCHS: Final = 64
 """How many epochs a checkpoint lists. The list must fit into one entry together with the data."""
 _logger = Logger()

@@ -1,4 +1,4 @@
-"""Tracks whether the engine is available and accepts writes, and logs each change once.
+"""Tracks whether the engine (NATS or PostgreSQL) accepts writes, and logs each change once.
 
 An engine that is *away* does not answer. An engine that *refuses* answers reads, but stores no
 entry of this node, as when it is full or read-only.
@@ -16,14 +16,14 @@ from nuntwist.cluster.shared_log.appender import REFUSED
 from nuntwist.commit.replica_set import Obstacle
 
 WRITE_SECONDS: Final = 10.0
-"""How long a write waits for the engine. A failover of JetStream takes up to seven seconds."""
+"""How long a write waits for NATS or PostgreSQL. A failover of JetStream takes up to 7 seconds."""
 MAX_REASONS: Final = 16
 """How many different reasons are logged during one outage."""
 _logger = Logger()
 
 
 class EngineHealth:
-    """The health of the engine, as the calls of this node show it.
+    """The health of NATS or PostgreSQL, as the calls of this node show it.
 
     :param description: names the engine in messages.
     :ivar away: why the last call has failed; None if the engine has answered it.

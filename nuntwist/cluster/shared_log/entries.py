@@ -5,8 +5,8 @@ the newest entry identifies the primary, and a binary search finds any position.
 stores nothing about the engine but the id of its set. An entry is encoded as a CRC-32 followed by a
 MessagePack array.
 
-The engine identifies its entries by consecutive *numbers*. An *index* refers to the node's own log,
-as in the rest of the package; one engine entry can carry many indexes.
+The engine (NATS or PostgreSQL) identifies its entries by consecutive *numbers*. An *index* refers
+to the node's own log, as in the rest of the package; one engine entry can carry many indexes.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from nuntwist.interfaces import ISharedLog, LogPage
 PIECE: Final = 512 << 10
 """The maximum bytes of data in one entry. NATS does not answer a message above 1 MiB."""
 CALL_SECONDS: Final = 2.0
-"""How long a call to the engine may take before it is cancelled."""
+"""How long a call to NATS or PostgreSQL may take before it is cancelled."""
 _Kind = TypeVar("_Kind")
 
 
 class Contradiction(NuntwistError):
-    """The engine's log differs from what this node knows to be committed."""
+    """The log in NATS or PostgreSQL differs from what this node knows to be committed."""
 
 
 class Claimant(Struct, frozen=True, array_like=True):
@@ -47,7 +47,8 @@ class Claimant(Struct, frozen=True, array_like=True):
 
 
 class Entry(Struct, frozen=True, array_like=True):
-    """A claim, or a piece of a batch. A claim is an empty batch whose epoch is its own number.
+    """An entry in NATS or PostgreSQL: a piece of a batch of the primary's log records, or a
+    *claim*, which makes a node primary. A claim is an empty batch whose epoch is its own number.
 
     :ivar set_id: the random 64-bit id that the first primary has chosen for the set.
     :ivar previous: the checksum of the entry before it; 0 for the first.
@@ -58,7 +59,7 @@ class Entry(Struct, frozen=True, array_like=True):
         with the last piece of a batch.
     :ivar data: a piece of the batch. The joined pieces are records in the format of a log file.
     :ivar reach: how many other nodes the primary hears from
-        (:mod:`nuntwist.cluster.shared_log.partitions`). Entries of 1.0.0 lack this field.
+        (:mod:`nuntwist.cluster.shared_log.partitions`). Release 1.0.0 did not write this field.
     :ivar verifier: a hash of the primary's cluster secret
         (:mod:`nuntwist.cluster.shared_log.secret`).
     """
@@ -125,8 +126,8 @@ class TimedLog:
             if await self._timed(self._log.append(after, data)):
                 return True
         except EngineRefuses as refusal:
-            # An engine may check its quotas before the append's condition, so a refusal can hide
-            # another node's claim. The read below reveals such a claim.
+            # NATS or PostgreSQL may check quotas before the append's condition, so a refusal can
+            # hide that another node has become primary. The read below reveals that.
             failure = refusal
         # The entry that is in the way may be this one, stored by an earlier attempt.
         result = await self.read(after, 1)

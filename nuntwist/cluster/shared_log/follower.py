@@ -1,4 +1,4 @@
-"""Copies the shared log into the log of this node.
+"""Copies the shared log from the engine (NATS or PostgreSQL) into the log of this node.
 
 The follower first *locates* its starting point: the last engine entry that ends at or before this
 node's commit index. From there it compares each record with the local log, and skips the records
@@ -29,9 +29,9 @@ from nuntwist.errors import CorruptData, EngineUnavailable, NeedsFullSync
 from nuntwist.storage.oplog.record import split
 
 READ_ENTRIES: Final = 256
-"""The maximum number of entries in one read from the engine."""
+"""The maximum number of entries in one read from NATS or PostgreSQL."""
 POLL_SECONDS: Final = 0.5
-"""How often an idle node reads the engine, in case a notification of a new entry was lost."""
+"""How often an idle node polls the shared log, in case a notification of a new entry was lost."""
 HOLE_READS: Final = 3
 """How many reads must miss an entry before it is considered lost. A single read may have been
 answered by a replica of the engine that lacks the entry."""
@@ -39,7 +39,7 @@ _logger = Logger()
 
 
 class Follower:
-    """Reads the engine's log, and tracks how far this node has processed it.
+    """Reads the log in the engine (NATS or PostgreSQL), and tracks how far it is processed.
 
     :ivar number: the number of the last entry that was processed; ``head`` is that entry.
     :ivar newest: the newest entry that was read, which names the primary; None in an empty log.
@@ -90,11 +90,11 @@ class Follower:
             self._offered = number, data
 
     def doubt(self) -> None:
-        """Make the next step check that the engine was not rolled back, as in an outage."""
+        """Make the next :meth:`step` check that the shared log was not rolled back in an outage."""
         self._is_in_doubt, self._offered = True, None
 
     def start_again(self) -> None:
-        """Make the next step find the starting point again, as after the state was replaced."""
+        """Make the next :meth:`step` search again where to continue, as after a full sync."""
         self._is_located, self.lacks, self.is_divergent, self.common = False, None, False, None
 
     def next_entry(
@@ -248,7 +248,7 @@ class Follower:
             if self._replica.last.index:
                 raise Contradiction("this data directory has data of another set")
             self._identity.save(shared=entry.set_id)
-        # An epoch is the number of its claim, so two epochs that overlap reveal a different
+        # An epoch is the number of its first entry. So two epochs that overlap reveal a different
         # history, even if the last processed entry was trimmed and cannot be compared.
         reached, epoch = self._reached
         if entry.epoch != epoch and epoch <= number and entry.epoch <= reached:

@@ -1,4 +1,4 @@
-"""Opens the engine that NUN_OPLOG names: a built-in one, or a Twisted plugin (docs/extend.md)."""
+"""Opens the log store that NUN_OPLOG names: NATS, PostgreSQL or a plugin (docs/extend.md)."""
 
 from __future__ import annotations
 

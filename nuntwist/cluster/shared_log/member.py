@@ -7,11 +7,12 @@
         │  └─needs a state─▶ full sync, or checkpoint      │ of the engine for ten seconds
         └────────────────────────┴────┴────────────────────┘
 
-One coroutine makes all calls to the engine's main log, so there is never more than one append in
-flight. A follower connects to the primary that the newest entry names. It considers the primary
-alive while either messages arrive on that connection or new entries appear in the engine, so a
-failover of the engine does not depose the primary. ``partitions`` decides which node leads while
-nodes cannot reach each other.
+The *engine* is NATS or PostgreSQL, and a *claim* is the entry that a node appends there to become
+primary. One coroutine makes all calls to the engine's main log, so there is never more than one
+append in flight. A follower connects to the primary that the newest entry names. It considers the
+primary alive while either messages arrive on that connection or new entries appear in the engine,
+so a failover of the engine does not depose the primary. ``partitions`` decides which node leads
+while nodes cannot reach each other.
 """
 
 from __future__ import annotations
@@ -54,21 +55,22 @@ from nuntwist.errors import (
 from nuntwist.interfaces import Engine
 
 RETRY_SECONDS: Final = 0.1
-"""The pause after a call to the engine has failed."""
+"""The pause after a call to NATS or PostgreSQL has failed."""
 REFUSED_SECONDS: Final = 0.5
-"""The pause after the engine has refused an entry."""
+"""The pause after NATS or PostgreSQL has refused an entry."""
 TROUBLE_SECONDS: Final = 5.0
 """The pause after an attempt to write a checkpoint has failed."""
 DRAIN_SECONDS: Final = 3.0
 """How long a hand-over waits for the last appends to commit and for a new primary."""
 IN_FLIGHT_MS: Final = 500
-"""How long a read index for a worker's new session waits for the appends in flight."""
+"""How long a new session on a worker process waits for the appends in flight, so that it sees all
+acknowledged writes."""
 TRANSITIONS: Final = 100
 _logger = Logger()
 
 
 class SharedLogMember:
-    """A node of a set on a shared log.
+    """A node of a set whose log is stored by an engine (NATS or PostgreSQL).
 
     :param dial: is called with the addresses to which this node should stay connected.
     :param is_refused: returns whether the last handshake with an address ended in a refusal.
@@ -314,8 +316,8 @@ class SharedLogMember:
 
     def _engine_fails(self, why: str) -> None:
         self.follower.doubt()
-        # Restart the election timer, so that a primary which stepped down during the outage claims
-        # first. It may have records that the engine lacks.
+        # Restart the election timer, so that a primary which stepped down during the outage can
+        # take the role again first. It may have records that the shared log lacks.
         self._takeover.wait_again()
         self.engine_health.fails(why)
 
@@ -369,8 +371,8 @@ class SharedLogMember:
         number = follower.number + 1
         entry = follower.next_entry(number, self._me, b"", follower.end, is_first=True)
         data = encode(entry)
-        # If this append raises but was stored, the node later reads its own claim, treats that
-        # epoch as abandoned, and claims again.
+        # If this append raises but was stored, the node later reads its own entry, treats that
+        # epoch as abandoned, and tries again to become primary.
         if not await self._entries.append(follower.number, data):
             follower.known = max(follower.known, number)
             return
@@ -402,7 +404,7 @@ class SharedLogMember:
     def _end_epoch(self, why: str) -> None:
         appender = self.appender
         if appender is not None:
-            # Log the writes of the current reactor turn while they still belong to this epoch.
+            # Log the pending writes while they still belong to this epoch.
             self.replica.batches.commit()
             self.appender = None
             appender.end()
@@ -506,8 +508,8 @@ class SharedLogMember:
         self._send_standing()
 
     def _check_for_twin(self, claimant: Claimant) -> None:
-        """Log an error if another node uses this node's address. A claim with that address normally
-        comes from an earlier process of this node, but not after this process has claimed."""
+        """Log an error if another node uses this node's address. A primary with that address is
+        normally an earlier process of this node, but not once this process has been primary."""
         if self._has_claimed and claimant != self._me and not self._has_twin:
             self._has_twin = True
             _logger.error(

@@ -55,7 +55,8 @@ PATIENCE: Final = 1.5
 START_TIMEOUT: Final = 15.0
 """How long a start waits for JetStream, whose elections take up to 9 seconds."""
 LEADER_LEASE: Final = 3.0
-"""A leader that heard from a majority this recently still leads: an election needs 4 s."""
+"""Seconds for which a stream's leader is trusted after it has heard from a majority. NATS needs 4
+seconds to elect another."""
 
 # These are error codes of the JetStream API.
 _NO_STREAM: Final = 10059

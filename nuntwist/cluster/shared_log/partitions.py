@@ -1,7 +1,8 @@
-"""Keeps the role of primary on the larger side when nodes reach the engine but not each other.
+"""Keeps the role of primary on the larger side of a network partition between the nodes.
 
-The engine is then the only channel between the sides. Each entry carries the *reach* of its
-primary, which is the number of other nodes that the primary hears from.
+If both sides still reach NATS or PostgreSQL, the shared log is the only channel between them. Each
+entry carries the *reach* of its primary, which is the number of other nodes that the primary hears
+from. A node *claims* the role of primary by appending an entry.
 
 - A primary appends an empty batch when its reach changes. While a node that may lead is missing, it
   also appends such *heartbeats* at growing intervals, so that the missing node does not consider it
@@ -26,7 +27,7 @@ from nuntwist.base.addresses import node_address
 from nuntwist.base.clock import IClock
 
 SILENT_TIMEOUTS: Final = 0.5
-"""A node that is silent for this many election timeouts is not counted in the primary's reach."""
+"""The primary counts a node as unreachable when it is silent for this many election timeouts."""
 FIRST_HEARTBEAT_TIMEOUTS: Final = 0.5
 LAST_HEARTBEAT_TIMEOUTS: Final = 8.0
 HEARTBEAT_GROWTH: Final = 1.5
@@ -38,11 +39,13 @@ MINORITY_TIMEOUTS: Final = 3.0
 This gives the followers of a new primary time to connect."""
 GAP_STARTS: Final = (4.0, 6.0, 8.0, 10.0)
 GAP_TIMEOUTS: Final = 0.25
-"""A primary that reaches only a minority pauses its appends at these times after its reach has
-changed, and for this long, in election timeouts. Without the pauses a busy primary could starve all
-claims, because a claim succeeds only if nothing was appended since the claimant's last read."""
+"""A primary that reaches only a minority pauses its appends, so that another node can take over:
+that node's append succeeds only if nothing was appended since its last read. The pauses begin
+``GAP_STARTS`` election timeouts after the number of reachable nodes has changed, and each lasts
+``GAP_TIMEOUTS``."""
 SETTLED_TIMEOUTS: Final = 10.0
-"""After how many election timeouts a smaller reach is accepted as the new size of the set."""
+"""After how many election timeouts the nodes that the primary reaches count as the whole set,
+although there were more before."""
 MAX_CANDIDATES: Final = 64
 """How many addresses of other nodes that may lead are remembered."""
 
@@ -51,8 +54,8 @@ class Takeover:
     """Decides when a node that may lead stops waiting for the primary.
 
     :param timeout: the election timeout, in seconds.
-    :ivar full_reach: the reach of a primary in the whole set, as far as this node knows. A node
-        that knows nothing yet assumes a set of three.
+    :ivar full_reach: how many other nodes a primary hears from (its *reach*) without a partition,
+        as far as this node knows. A node that knows nothing yet assumes a set of three.
     """
 
     def __init__(self, timeout: float, clock: IClock, chance: random.Random) -> None:
@@ -93,7 +96,7 @@ class Takeover:
         self._heard_at = self._clock.seconds() - 2 * MAX_PATIENCE_TIMEOUTS * self._timeout
 
     def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
-        """Record the primary's latest epoch and reach, and whether the primary is connected."""
+        """Record the primary's epoch, how many nodes it hears from, and whether it is connected."""
         now = self._clock.seconds()
         if (epoch, reach, is_connected) != self._situation:
             self._situation, self._since = (epoch, reach, is_connected), now
@@ -103,7 +106,7 @@ class Takeover:
         self._least_reach = half if is_connected else max(self._least_reach, min(reach, half))
 
     def led(self, reach: int) -> None:
-        """Record this node's reach as primary, which it compares with that of later primaries."""
+        """Record how many nodes this primary hears from, to compare with later primaries."""
         self.full_reach, self._least_reach = max(self.full_reach, reach), reach
         self.wait_again()
 
@@ -135,7 +138,7 @@ class Takeover:
 
 
 class Heartbeats:
-    """Decides when the primary appends an empty batch, and when it lets another node claim.
+    """Decides when the primary appends an empty batch, and when it lets another node take over.
 
     :param timeout: the election timeout, in seconds.
     """
@@ -177,9 +180,9 @@ class Heartbeats:
         return True
 
     def gap(self, full_reach: int) -> float:
-        """Return how many seconds the primary must pause so that others can claim; usually 0.
+        """Return how many seconds the primary must pause so that others can take over; usually 0.
 
-        :param full_reach: the reach that a primary has when no node is partitioned from it.
+        :param full_reach: how many other nodes a primary hears from when there is no partition.
         """
         if not self._misses_candidate or 2 * self._reach + 1 >= full_reach:
             return 0.0

@@ -1,7 +1,8 @@
 """Keeps shared logs in two tables of PostgreSQL. psycopg blocks, so it runs in threads.
 
 Each log has a head row. An append is one statement that compares and updates the column ``last``
-and inserts the entry. The primary key of the entries would be no fence, because a trim leaves gaps.
+and inserts the entry. The primary key of the entries alone would not stop a deposed primary,
+because trimming frees old numbers.
 
 A commit waits for the synchronous standby, and its rows are invisible meanwhile. But they become
 visible without the standby if the wait is cancelled, its process is terminated, or the server
@@ -49,7 +50,8 @@ ANSWER_SECONDS: Final = 5.0
 PROBE_SECONDS: Final = 1.0
 """How often the listening connection polls, which also detects a dead server."""
 CONFIRM_SECONDS: Final = 0.005
-"""How long a read waits for the appender to confirm an entry before it confirms it itself."""
+"""How long a read waits for the writer of an entry to raise the column ``confirmed``, before the
+reader does that itself."""
 SHARED_SESSIONS: Final = (
     "a connection does not keep its session, as behind PgBouncer in transaction or statement mode;"
     " connect to the server itself, or set pool_mode = session"
@@ -312,7 +314,7 @@ class PostgresLog:
         self._listener = _Connection(parameters, name)
         self._calls: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
         self._appended = 0
-        """The number of an entry that is committed and still has to be confirmed, or 0."""
+        """The number of a committed entry that is above the column ``confirmed``, or 0."""
         self._followers: list[Callable[[int, bytes | None], None]] = []
         self._closed = threading.Event()
         self._at_start(self._connection.connect)

@@ -1,15 +1,16 @@
 """Keeps a node with another secret out of a set.
 
-Nodes prove the secret to each other when they connect, but a node that has the URL of the engine
-needs no connection to copy the log, or to claim while the primary is down. So each entry carries a
-*verifier* of the secret of its primary, and a node compares that of the newest entry with its own.
+Nodes prove the secret to each other when they connect, but a node that has the URL of NATS or
+PostgreSQL needs no such connection to copy the log, or to become primary while the primary is down.
+So each entry carries a *verifier* of the secret of its primary, and a node compares that of the
+newest entry with its own.
 
 The verifier is a scrypt hash, salted with the random id of the set. The secret may be the password
 of the admin, so guessing it is made as expensive as guessing a stored token. This protects against
-a wrong configuration, not against an attacker: anyone who can write to the engine can write any
+a wrong configuration, not against an attacker: anyone who can write to the shared log can write any
 verifier.
 
-An entry of release 1.0.0 has no verifier and admits every node; the next claim adds one.
+An entry of release 1.0.0 has no verifier and admits every node; the next primary adds one.
 """
 
 from __future__ import annotations

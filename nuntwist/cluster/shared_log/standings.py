@@ -14,8 +14,8 @@ class Standing(Message):
     :ivar index: the sender's commit index.
     :ivar may_lead: whether the sender is able to become primary now.
     :ivar is_reader: whether the sender is configured never to become primary.
-    :ivar resigned: the last epoch in which the sender resigned as primary. Its followers then claim
-        the role without waiting for a timeout.
+    :ivar resigned: the last epoch in which the sender resigned as primary. Other nodes then take
+        over without waiting for a timeout.
     """
 
     index: int

@@ -73,7 +73,7 @@ class SharedLogStatus(SetStatus):
         member, why = self.member, self.not_serving()
         stale = None if why is None else Obstacle(why)
         if why == self._engine_trouble():
-            # Only admins may see the engine's error text, and this obstacle keeps that text
+            # Only admins may see the error text of NATS or PostgreSQL, and ``away`` keeps that text
             # separate from the public reason.
             stale = member.engine_health.away
         return self._readiness.obstacle(stale)

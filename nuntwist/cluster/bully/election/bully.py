@@ -72,8 +72,8 @@ class Bully:
     """The election as one node sees it.
 
     :param members: the ids of all members; this node may not be one.
-    :param position: where its log ends.
-    :param started: when it was started, in milliseconds since 1970.
+    :param position: where this node's log ends.
+    :param started: when this node was started, in milliseconds since 1970.
     :param chance: random numbers, so that two nodes rarely stand at the same time.
     :param now: the monotonic time in seconds, as in all methods.
     :param promised: the highest epoch it has voted in, from disk.
@@ -82,15 +82,15 @@ class Bully:
         (quorum ``none``, see docs/architecture.md).
     :param at_once: whether to stand for election at once, without listening for a primary first.
     :param may_be_primary: tells whether a node, given by its id, may be primary.
-    :ivar state: see the diagram above.
+    :ivar state: see the diagram in the module docstring.
     :ivar number: the number of the epoch that it serves or follows; 0 if there was none.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
     :ivar due: when :meth:`tick` must be called next.
     :ivar connected: the members with a connection.
     :ivar learners: the joining nodes, which get heartbeats but have no vote yet.
-    :ivar incomplete: the members whose log may be incomplete. Their votes count only if all members
-        vote.
-    :ivar reluctant: whether this node takes the lowest seniority, because it is shutting down.
+    :ivar incomplete: the members that may have lost acknowledged log entries. Their votes count
+        only if all members vote.
+    :ivar reluctant: whether this node ranks last among equal logs, because it is shutting down.
     :ivar can_write: whether its log accepts entries; if not, the node votes but is no candidate.
     """
 
@@ -245,8 +245,8 @@ class Bully:
     def receive(self, sender: int, message: object, now: float) -> None:
         """Handle a message of a node of the set. Replies count only from members and learners.
 
-        Requests and claims to be primary are accepted from any node of the set: it may be a member
-        by a change that this node does not have yet, and would only get from that primary.
+        Requests and claims to be primary are accepted from any node of the set, because the sender
+        may have become a member by a log entry that this node can only get from that sender.
         """
         known = sender in self.members or sender in self.learners
         if known or type(message) in _FROM_ANY:
@@ -266,7 +266,7 @@ class Bully:
             self._send(sender, PreVoteReply(ask.number, True))
 
     def _on_request_vote(self, sender: int, stand: RequestVote, now: float) -> None:
-        # The sender has voted for itself in that epoch.
+        # A candidate has voted for itself, so its epoch is taken even if this node refuses.
         self._known = max(self._known, stand.number)
         again = stand.number == self.promised and self._promised_to == sender
         if stand.number <= self.promised and not again:
@@ -508,7 +508,8 @@ class Bully:
 
 
 _ALONE: Final = {State.CHECKING: Event.AGREED, State.STANDING: Event.WON}
-"""With the quorum ``none``, a timeout in these states counts as this successful event."""
+"""The event that a timeout counts as in each state if NUN_ELECTION_QUORUM is ``none``, so that a
+node that gets no answers wins."""
 
 _WAITS: Final = {
     Event.REFUSED: (0.05, 0.3),

@@ -62,7 +62,7 @@ class BullyElection:
         self._timer_due = 0.0
 
     def start(self) -> None:
-        """Take part; see :class:`nuntwist.interfaces.IElection`."""
+        """Join the election; see :class:`nuntwist.interfaces.IElection`."""
         self._peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
         self._is_started = True
         self._run()
@@ -241,7 +241,8 @@ class Unopposed:
 class BullyKind:
     """Creates Bully elections.
 
-    :param may_be_primary: whether the node at an address may be primary, given a voter.
+    :param may_be_primary: is called with this node's ``Voter`` and an address; returns whether the
+        node at that address may be primary.
     """
 
     def __init__(self, name: str, may_be_primary: Callable[[Voter, str], bool]) -> None:

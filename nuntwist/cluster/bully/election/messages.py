@@ -88,7 +88,7 @@ class Victory(Message):
 
 
 class Heartbeat(Message):
-    """The primary announces that it is alive. The field is that of :class:`Victory`."""
+    """The primary announces that it is alive. ``sent`` is as in :class:`Victory`."""
 
     sent: float
 

@@ -31,7 +31,7 @@ class Tally:
 
         :param members: the ids of all members.
         :param majority: how many votes are enough.
-        :param incomplete: the members whose log may be incomplete.
+        :param incomplete: the members that may have lost acknowledged log entries.
         """
         return len(self.agreed - incomplete) >= majority or self.agreed >= members
 

@@ -1,4 +1,4 @@
-"""How a reader finds its primary. It takes no part in elections, whatever their kind."""
+"""How a reader (a secondary that never votes and never becomes primary) finds its primary."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Observer:
         self.update()
 
     def stop(self) -> None:
-        """Look for the primary no longer."""
+        """Stop looking for the primary."""
         self._is_started = False
 
     def update(self) -> None:

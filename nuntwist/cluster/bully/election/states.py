@@ -23,7 +23,7 @@ class State(Enum):
 
 
 class Event(Enum):
-    """What changes the state."""
+    """An event that can change the state of the election. Its value is shown in the server log."""
 
     DUE = "time has run out"
     CALLED = "a node of lower rank asks, or the primary has given way"

@@ -30,8 +30,9 @@ class Voter:
     :ivar started: when the node was started, in milliseconds since 1970.
     :ivar updated: lets the node act on a change. The election calls it when it has set ``number``
         and ``primary``.
-    :ivar on_failed: called when the hard state cannot be written. The node leaves its set then.
-    :ivar reluctant: whether another node should be primary, because this one stops.
+    :ivar on_failed: called when ``identity`` cannot be written to disk. The node then leaves its
+        set.
+    :ivar reluctant: whether this node should lose elections, because it is shutting down.
     :ivar election: the election of the current set.
     :ivar transitions: the last changes of the election, for ``debug elections``.
     """
@@ -64,7 +65,7 @@ class Voter:
 
     @property
     def epoch(self) -> Epoch:
-        """The highest epoch on disk; a new one must be higher."""
+        """The highest epoch in which this node has voted; a new one must be higher."""
         return self.identity.epoch
 
     @property
@@ -79,7 +80,7 @@ class Voter:
         return found | {self.peers.me} if self.identity.hard_state.incomplete else found
 
     def save(self, **changes: int | bool) -> None:
-        """Change fields of the hard state."""
+        """Write changed fields of ``HardState`` to disk; call ``on_failed`` if that fails."""
         try:
             self.identity.save(**changes)
         except OSError as error:

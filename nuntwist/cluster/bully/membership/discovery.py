@@ -297,7 +297,8 @@ class Discovery:
             self._voter.save(left=peers.set_id, formed=0)
 
     def _committed(self) -> None:
-        """Store that this node belongs to a formed set, once the list of members is committed."""
+        """Once a list of several members is committed, store on disk that this node belongs to that
+        set."""
         peers = self._peers
         belongs = peers.is_member or (peers.options.is_reader and peers.is_logged)
         if belongs and len(peers.members) > 1:

@@ -41,8 +41,8 @@ class LogIntegrity:
         self._identity, self._replica, self._save = identity, replica, save
 
     def check_log(self) -> None:
-        """At a start, compare the log with the hard state. If entries are missing, the node is
-        incomplete.
+        """At startup, mark the log as incomplete if it ends before the index that the hard state
+        records as being on disk.
 
         :raise OSError: if the hard state cannot be written.
         """

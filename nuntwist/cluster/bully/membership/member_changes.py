@@ -30,9 +30,9 @@ class MemberChanges:
     """Adds and removes members while this node is primary in one epoch.
 
     :param membership: the members, as the log has them.
-    :param begins: the index of the first entry of the epoch.
+    :param begins: the log index of the first entry of the epoch.
     :param configure: logs an encoded list of members, and returns the index of that entry.
-    :ivar changed_at: the index that must be committed before the next change.
+    :ivar changed_at: the log index that must be committed before the next change.
     :ivar leaving: the members that are to be removed, in order.
     """
 

@@ -47,17 +47,17 @@ _Address = Annotated[str, Meta(pattern=r"\A[!-~]{1,255}\Z")]
 class Hello(Message):
     """Announces a node's set, role and log position to another node.
 
-    :ivar number: the epoch that it serves or follows; 0 for none.
-    :ivar set_id: 0 for none.
+    :ivar number: the epoch in which the sender is primary or secondary; 0 for none.
+    :ivar set_id: the id of the sender's set; 0 for none.
     :ivar formed: whether that set has had more than one member.
-    :ivar complete: whether its log has all entries that it acknowledged.
+    :ivar complete: whether the sender's log has all entries that the sender has acknowledged.
     :ivar holds_data: whether it has a database other than ``$admin``.
     :ivar serves: whether it is primary.
     :ivar member: whether it is a member of that set, as far as it knows.
     :ivar eligible: whether it may be primary.
     :ivar can_write: whether its log takes new entries.
     :ivar since: when the first node of the set was started, in milliseconds since 1970.
-    :ivar position: where its log ends.
+    :ivar position: where the sender's log ends.
     :ivar plugins: the names of its plugins, in their order.
     :ivar reader: whether it is a reader, which never becomes a member.
     """
@@ -153,8 +153,8 @@ def decode_members(value: bytes | None) -> Membership:
 def gives_way(mine: Hello, theirs: Hello) -> bool | None:
     """Whether the set of this node is given up for that of another node.
 
-    A formed set remains; otherwise the one whose node may be primary, then the one with data, then
-    the older one.
+    A set that has had several members (*formed*) remains; otherwise the one whose node may be
+    primary, then the one with data, then the older one.
 
     :return: None if both sets are formed: then neither is given up.
     """

@@ -15,8 +15,8 @@ class BullyPeers(Peers):
     """The set as one node knows it.
 
     :param membership: the members; its ``set_id`` is 0 while there is no set.
-    :ivar is_logged: whether the log has that list. A node that joins a set, or creates one, has
-        not logged it yet.
+    :ivar is_logged: whether ``membership`` comes from this node's log. It does not yet while the
+        node joins or creates a set.
     :ivar hellos: the last ``Hello`` of each connected node, which may be of another set.
     :ivar progress: what this node, as the primary, knows of each secondary.
     """
@@ -54,7 +54,7 @@ class BullyPeers(Peers):
     def connected(self) -> set[int]:
         """The ids of the connected nodes of the set."""
         set_id = self.membership.set_id
-        # A single node has the set id 0, and only its own workers can connect to it.
+        # A single node has the set id 0, and only its own worker processes can connect to it.
         return {
             node
             for node, hello in self.hellos.items()

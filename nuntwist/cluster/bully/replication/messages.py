@@ -23,7 +23,7 @@ secondary whose log diverges from the primary's before these epochs needs a full
 
 
 class LogSummary(Message):
-    """:ivar position: where the log ends.
+    """:ivar position: where the secondary's log ends.
     :ivar epochs: its last epochs, ascending, each with the index of its first entry.
     """
 
@@ -32,7 +32,7 @@ class LogSummary(Message):
 
 
 class Truncate(Message):
-    """:ivar index: the last entry to keep."""
+    """:ivar index: the index of the last log entry that the secondary keeps."""
 
     index: int
 
@@ -40,7 +40,7 @@ class Truncate(Message):
 class Append(Message):
     """:ivar before: the position of the entry that precedes the first record.
     :ivar committed: the commit index.
-    :ivar data: whole records as in the log; empty if only the commit index is new.
+    :ivar data: whole records in the format of the log file; empty if only the commit index is new.
     """
 
     before: Position
@@ -49,7 +49,7 @@ class Append(Message):
 
 
 class AppendReply(Message):
-    """:ivar index: where the log ends.
+    """:ivar index: the last index of the secondary's log.
     :ivar durable: the last index that the secondary knows to be on its disk.
     """
 

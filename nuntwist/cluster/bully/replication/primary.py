@@ -8,7 +8,7 @@ count until they have caught up:
 - an *incomplete* member may have lost entries that it acknowledged
   (:mod:`nuntwist.cluster.bully.membership.log_integrity`).
 
-A reader gets the stream too, and never counts.
+A reader (a secondary without a vote) gets the stream too, and never counts towards a majority.
 """
 
 from __future__ import annotations
@@ -87,8 +87,8 @@ class Primary:
             return
         try:
             epoch = Epoch(peers.number, self._voter.chance.getrandbits(64))
-            # A worker counts as current only after it has applied a committed entry, so an empty
-            # log needs a first entry.
+            # A worker process serves clients only after it has applied a committed entry, so an
+            # empty log needs a first entry.
             needs_entry = peers.is_followed and not replica.last.index
             self._begins = replica.lead(epoch, peers.is_alone and not needs_entry)
         except StorageUnavailable as error:
@@ -133,7 +133,7 @@ class Primary:
             changes.end()
 
     def change_members(self) -> None:
-        """Make the next change of the members, if one is due."""
+        """Add or remove the next member, if such a change is due."""
         if self.changes is None:
             return
         progress = self._peers.progress

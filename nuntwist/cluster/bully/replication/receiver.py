@@ -26,7 +26,7 @@ from nuntwist.storage.oplog.record import split
 
 
 class LogReceiver:
-    """The stream from one primary over one connection.
+    """Receives the log of one primary over one connection.
 
     :param replica: the log and the state of this node.
     :param number: the number of the primary's epoch.
@@ -50,7 +50,7 @@ class LogReceiver:
         """Append the records that continue the local log, and acknowledge them.
 
         :raise CorruptData: if these are not whole records, so the connection must be closed.
-        :raise StorageUnavailable: if the log takes nothing new now.
+        :raise StorageUnavailable: if the local log rejects new entries, as on a full disk.
         """
         last = self._replica.last
         records = split(message.data, "records of the primary")

@@ -37,7 +37,7 @@ class Secondary:
         committed.
     :ivar stream: receives the log; None while this node follows no primary.
     :ivar full_sync: receives the primary's whole state when the log cannot be continued.
-    :ivar integrity: whether the log here has all that this node has acknowledged.
+    :ivar integrity: tracks whether the local log has all entries that this node has acknowledged.
     :ivar promised: the highest commit index that the primary has sent.
     :ivar trouble: why the log here does not take the records of the primary; None if it does.
     """
@@ -87,7 +87,7 @@ class Secondary:
                 self.stream.begin()
 
     def refusal(self) -> str | None:
-        """Why the log here takes nothing new; None if it does."""
+        """Why the local log rejects new entries; None if it accepts them."""
         return self._voter.oplog.refusal if self._peers.primary is None else self.trouble
 
     def order_full_sync(self) -> None:

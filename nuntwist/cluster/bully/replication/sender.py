@@ -61,7 +61,7 @@ def common_index(log: IOplog, summary: LogSummary) -> int | None:
 
 
 def last_index(data: bytes) -> int:
-    """The index of the last entry in a run of whole records.
+    """The index of the last entry in a sequence of whole log records.
 
     :raise CorruptData: if the data does not consist of valid records.
     """
@@ -71,7 +71,7 @@ def last_index(data: bytes) -> int:
 
 
 class LogSender:
-    """The stream to one secondary over one connection.
+    """Sends the log to one secondary over one connection.
 
     :param log: the log of this node, the primary.
     :param number: the number of the epoch.
@@ -83,8 +83,8 @@ class LogSender:
     :ivar took: how long their acknowledgement took, in seconds.
     :ivar appended: where the log of the secondary ends.
     :ivar durable: the last index that the secondary has on disk.
-    :ivar target: the last index of this log when the secondary connected. A learner or an
-        incomplete member has caught up when it reaches that index.
+    :ivar target: the last index of this log when the secondary connected. A node that is joining,
+        or has lost entries, has caught up when it reaches that index.
     """
 
     def __init__(
@@ -171,7 +171,7 @@ class LogSender:
             self.flow()
 
     def committed(self, index: int) -> None:
-        """Send the commit index, with the next records or alone."""
+        """Record a new commit index, and send it at once if the stream is running."""
         self._committed = max(self._committed, index)
         if self.is_streaming:
             self._send_commit_index()
@@ -221,11 +221,11 @@ class Progress:
 
     :ivar stream: sends it the log; None until it has sent a summary in this epoch, over this
         connection.
-    :ivar summary: a summary that came before this node began its epoch.
+    :ivar summary: a ``LogSummary`` that arrived before this node became primary, kept until then.
     :ivar acknowledged: up to where it has acknowledged the log in earlier streams. If it returns
         with less, it has lost data.
     :ivar incomplete: whether it is connected, and may lack entries that it acknowledged.
-    :ivar learns: whether it has asked to become a member, and is none yet.
+    :ivar learns: whether it has asked to become a member, and is not one yet.
     :ivar checksum: the checksum of its state at the last check, until that is compared.
     :ivar agreed: the last index at which its state was equal to that of this node.
     :ivar differs: whether its state was found to differ, and it had no full sync since.
