@@ -83,7 +83,7 @@ def client_endpoint(address: str, seconds: int) -> str:
 
 
 def parse_peer(text: str) -> str:
-    """Validate the address of a node of the set, and return it without surrounding spaces.
+    """Validate the address of a node, and return it without surrounding spaces.
 
     :param text: see :func:`client_endpoint`.
     :raise ValueError: if the address is invalid, or cannot be sent in a handshake.
@@ -96,7 +96,7 @@ def parse_peer(text: str) -> str:
 
 
 def worker_address(node: str, number: int) -> str:
-    """Return the name under which a worker is known in the set of its node."""
+    """Return the name under which a node's worker process is known in the replica set."""
     return f"{in_short(node)}/worker-{number}"
 
 

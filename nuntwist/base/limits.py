@@ -97,8 +97,8 @@ class Limits:
     :ivar line: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.
     :ivar quota: the maximum size of each database.
-    :ivar output_high_water: bytes of replies that one session may produce in a turn. Its next
-        commands wait until a later turn, and until those replies were read.
+    :ivar output_high_water: bytes of replies that one session may produce in a reactor iteration.
+        Its next commands wait until a later one, and until those replies were read.
     :ivar output_limit: bytes of unsent output of one session, above which it is closed.
     :ivar output_total: bytes of unsent output of all sessions, above which some are closed
         (:mod:`nuntwist.sessions.eviction`).
@@ -108,12 +108,12 @@ class Limits:
     :ivar watch_total: bytes of all subscriptions, above which some sessions are closed.
     :ivar windows: live queries of one session.
     :ivar visitor_windows: live queries of one signed-in visitor, over all of its sessions.
-    :ivar orders: cached sort orders by a JSON field, in all databases together.
-    :ivar order_total: bytes of those sort orders, above which unused ones are dropped and new ones
-        are refused.
-    :ivar arbiters: arbiters of one node, for all its databases.
+    :ivar orders: cached indexes for queries with ``order_by``, in all databases together.
+    :ivar order_total: bytes of those indexes, above which unused ones are dropped and new ones are
+        refused.
+    :ivar arbiters: clients that resolve conflicts, on one node and for all its databases.
     :ivar arbiter_conflicts: unresolved conflicts that may be in flight to one arbiter.
-    :ivar turn_seconds: how long one turn runs commands before the rest waits for the next.
+    :ivar turn_seconds: how long one reactor iteration (*turn*) runs commands before the rest waits.
     :ivar early_commit: the number of sessions with pending output at which a batch is committed
         before its turn ends. It is low enough that clients can process answers while the turn
         continues, and high enough that they share one write to the log. A batch without log entries
@@ -124,8 +124,8 @@ class Limits:
         schedule. This bounds the log that a restart has to replay.
     :ivar partitions: the number of files that a database's snapshot is split into.
     :ivar one_partition: the number of keys below which a snapshot is a single file.
-    :ivar snapshot_commit: seconds that a snapshot in a set waits until its log entries are
-        committed; then it is abandoned.
+    :ivar snapshot_commit: seconds that a snapshot waits for the replica set to commit the log
+        entries in it; then it is abandoned.
     :ivar failed_logins: failures after which the logins of an address are delayed; 0 for never.
     :ivar token_warning: seconds before a signed token expires at which the client is warned, or
         half of the token's remaining lifetime if that is shorter.

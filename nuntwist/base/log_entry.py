@@ -67,7 +67,7 @@ ADMIN_ID: Final = 0
 """The id of the database ``$admin``, which always exists."""
 
 IN_RESOLUTION: Final = -2
-"""The version of a key with a conflict that waits for the arbiter."""
+"""The version of a key with a write conflict that a client (an *arbiter*) has yet to resolve."""
 EXPIRED: Final = -3
 """The version of a REMOVE that deletes an expired key."""
 
@@ -100,7 +100,7 @@ _SCATTER = 1 << 20
 
 
 def stamp_milliseconds(stamp: int) -> int:
-    """The wall time of a stamp, in milliseconds since 1970."""
+    """The wall time in a :class:`StampClock` timestamp, in milliseconds since 1970."""
     return stamp >> _COUNTER_BITS
 
 
@@ -120,7 +120,7 @@ class StampClock:
         self.last = 0
 
     def wall(self) -> int:
-        """Wall time as a stamp."""
+        """Return the wall time in the format of a stamp, with the counter 0."""
         return int(self._wall() * 1000.0) << _COUNTER_BITS
 
     def catch_up(self) -> int:

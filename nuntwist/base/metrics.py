@@ -113,7 +113,7 @@ class Counters:
     snapshot_seconds: float = 0.0
 
     def note_time(self, seconds: float) -> None:
-        """Add a sample to the moving average, with a weight of a tenth."""
+        """Add the duration of a command to the moving average, with a weight of a tenth."""
         self.command_time += (seconds * 1000.0 - self.command_time) * 0.1
 
     def note_refusal(self, database: bytes, details: Mapping[str, object], kind: str) -> None:

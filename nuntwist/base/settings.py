@@ -97,7 +97,7 @@ def size(low: int, high: int) -> Callable[[str], int]:
 
 
 def set_name(text: str) -> str:
-    """Read the name of a set, which becomes a part of stream and table names in the engine."""
+    """Read the name of a replica set; it is used in NATS stream and PostgreSQL table names."""
     if not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", text):
         raise ValueError("it must be up to 32 lower-case letters, digits and _, a letter first")
     return text

@@ -1,10 +1,10 @@
 """Commits batches of log entries, and schedules the work of a node.
 
 A *turn* is one iteration of the reactor. The log entries of a turn form a *batch*, which is
-appended to the log as one record. An entry is *committed* when a majority of the members, or the
-engine, has stored it. It is *visible* when clients may be told of it: when it is as durable as
-configured, and with the write concern ``majority`` also committed. Output that depends on an entry
-is *held* until that entry is visible.
+appended to the log as one record. An entry is *committed* when a majority of the members has stored
+it (or NATS or PostgreSQL has, if the log is kept there). It is *visible* when clients may be told
+of it: when it is as durable as configured, and with the write concern ``majority`` also committed.
+Output that depends on an entry is *held* until that entry is visible.
 
 In reading order:
 

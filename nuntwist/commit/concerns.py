@@ -41,7 +41,8 @@ class WriteConcerns:
 
     :param commit: writes the current batch to the log.
     :ivar default: the write concern of sessions that have not set one.
-    :ivar allows_primary: False on a shared log, where only the engine can acknowledge a write.
+    :ivar allows_primary: whether the concern ``primary`` may be chosen. False if the log is kept in
+        NATS or PostgreSQL, because only that server can acknowledge a write.
     """
 
     def __init__(self, journal: Journal, commit: Callable[[], None], clock: IClock) -> None:

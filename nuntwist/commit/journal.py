@@ -35,8 +35,8 @@ class Staleness(Enum):
     """How current the state of a node is."""
 
     STARTING = auto()
-    """The node has not caught up with its set since it started. Its data and permissions may be
-    arbitrarily old, so it serves only admin commands and writes that it can forward."""
+    """The node has not caught up with its replica set since it started. Its data and permissions
+    may be arbitrarily old, so it serves only admin commands and writes that it can forward."""
     CURRENT = auto()
     """The node is the primary, or follows one."""
     CUT_OFF = auto()
@@ -48,7 +48,7 @@ class Journal:
     """Creates log entries, writes them to the log, and tracks the progress of the log.
 
     :param oplog: this node's copy of the log, already open.
-    :ivar log: the log of the set; :mod:`nuntwist.cluster.services` sets it after the recovery.
+    :ivar log: the replicated log; :mod:`nuntwist.cluster.services` assigns it after recovery.
     :ivar batch: the entries of the current batch; the fast path appends to it directly.
     :ivar majority: whether clients see only committed entries.
     :ivar is_stalled: whether the commit index has stopped advancing; see ``stalls``.
@@ -56,7 +56,7 @@ class Journal:
     :ivar not_primary: why clients may not write here; None on a primary.
     :ivar congestion: why the replicated log temporarily accepts no entries; None if it does.
     :ivar refusal: the error with which writes are refused; None while they are accepted.
-    :ivar staleness: how current the state is; the replica set updates it.
+    :ivar staleness: how up to date this node's data is; the replica set updates it.
     :ivar reset_listeners: are called by :meth:`reset`.
     """
 
@@ -125,7 +125,7 @@ class Journal:
         return max(self.visible, base)
 
     def update(self) -> None:
-        """Recompute the visible index, and whether writes are refused."""
+        """Recompute the last index that clients may see, and whether writes are refused."""
         oplog = self.oplog
         refusal = oplog.refusal or self.congestion
         self.refusal = self.not_primary
@@ -146,7 +146,7 @@ class Journal:
         self.update()
 
     def reset(self, index: int, committed: int) -> None:
-        """Reset the indexes after the state was replaced. All Deferreds of :meth:`when` fail.
+        """Reset the log indexes after a full sync. All Deferreds of :meth:`when` fail.
 
         :param index: the index of the last entry in the new state.
         :param committed: the highest index that is known to be committed.
@@ -183,7 +183,7 @@ class Journal:
         return self.when(lambda: index <= self.visible)
 
     def when_visible_or_stalled(self, index: int) -> Deferred[None]:
-        """As :meth:`when_visible`, but a stall of the log ends the wait too."""
+        """As :meth:`when_visible`, but the wait also ends if commits have stopped."""
         return self.when(lambda: index <= self.visible or self.is_stalled)
 
     def when_committed(self, index: int) -> Deferred[None]:
@@ -207,8 +207,8 @@ class Journal:
     # -- removed keys ------------------------------------------------------------------------
 
     def purge_when_visible(self, database: Database, tombstone: LogEntry) -> None:
-        """Remove the tombstone of a key when its removal is visible. Until then, the tombstone
-        gives a read of the key the index that it must wait for.
+        """Remove the tombstone of a key once clients may see the removal. Until then, a read of the
+        key needs the tombstone's log index to know which commit to wait for.
         """
         self._tombstones.append((database, tombstone))
 

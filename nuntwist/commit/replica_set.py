@@ -66,7 +66,7 @@ class WriteForwarder(Protocol):
 
 
 class ReplicatedLog(Protocol):
-    """The log of the set. Entries are read from the copy of this node, ``Journal.oplog``.
+    """The log of the replica set. Entries are read from this node's copy, ``Journal.oplog``.
 
     It calls back when entries have arrived (``StateMachine.apply``), when the commit index has
     advanced (``Batches.progress``), when the primary changes (``Journal.refuse``), and when a full
@@ -109,7 +109,7 @@ class ReplicatedLog(Protocol):
 
 
 class ReplicaSet(Protocol):
-    """The status of the set, and the changes that operators ask for."""
+    """The status of the replica set, and the changes that operators ask for."""
 
     def view(self) -> SetView:
         """The current status."""
@@ -122,7 +122,8 @@ class ReplicaSet(Protocol):
         one of the reasons."""
 
     def impose(self, obstacle: Obstacle | None) -> None:
-        """Set an obstacle from outside the set, such as a shutdown of the node; None clears it."""
+        """Report a reason for not taking writes that is unrelated to replication, such as a
+        shutdown; None clears it."""
 
     def behind(self) -> int | None:
         """How many committed entries this node lacks; None on the primary, and if no primary is
@@ -158,7 +159,7 @@ class ReplicaSet(Protocol):
         """
 
     def join(self, address: str) -> Deferred[None]:
-        """Add the node at an address to the set.
+        """Add the node at an address to the replica set.
 
         :return: fires with None when it is a member or a learner; fails with CommandError after a
             timeout of some seconds.
@@ -166,7 +167,7 @@ class ReplicaSet(Protocol):
         """
 
     def leave(self, address: str) -> Deferred[None]:
-        """Remove the member at an address from the set.
+        """Remove the member at an address from the replica set.
 
         :return: fires with None when the change is committed; fails with CommandError.
         :raise CommandError: there is no such member, or this node is not the primary.

@@ -11,10 +11,10 @@ turn, each queue gets its own slice of time, so none of them can starve another:
    handshake runs per turn, so that thousands of clients that reconnect after a restart are
    admitted no faster than they can be served.
 
-An account that has recently used much time is *heavy*. While others are active, all heavy accounts
-together get ``HEAVY_SHARE`` of the time: after each of their tasks, all of them are paused. Queue
-order alone would not be enough, because a running task cannot be preempted by a request that
-arrives later.
+CPU time is charged to *accounts*, one for each visitor at each IP address. An account that has
+recently used much time is *heavy*. While others are active, all heavy accounts together get
+``HEAVY_SHARE`` of the time: after each of their tasks, all of them are paused. Queue order alone
+would not be enough, because a running task cannot be preempted by a request that arrives later.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ NO_TURN: Final = math.inf
 SHORT_QUEUE: Final = 32
 """Requests that may wait before the node counts as busy."""
 HEAVY_SHARE: Final = 0.4
-"""The share of the node that all heavy accounts get together while others are active."""
+"""The share of CPU time that all heavy CPU users get together while other clients are active."""
 MAX_CHARGE: Final = 0.5
 """The most seconds charged for one task. A longer time means that the process was suspended."""
 ACTIVE_SECONDS: Final = 1.0
@@ -60,14 +60,14 @@ ALWAYS_HEAVY: Final = level_above_now(0.02)
 half as much as the heaviest one. So a busy legitimate visitor is not paused with attackers."""
 HEAVY_ADDRESS: Final = level_above_now(0.2)
 OVERLOAD_SECONDS: Final = 1.0
-"""The node is overloaded if a task that is not heavy has waited this long."""
+"""The node is overloaded if a task has waited this long, unless it is that of a heavy CPU user."""
 CALM_SECONDS: Final = 30.0
-"""The time without such a wait after which an overload has ended."""
+"""An overload has ended when no task has waited too long for this many seconds."""
 _logger = Logger()
 
 
 class Scheduler:
-    """Opens and closes the turns of a node, and runs the queued tasks.
+    """Limits the work in each reactor iteration (*turn*), and runs the queued tasks.
 
     :param turn_seconds: how long one turn runs commands.
     :param call_at_end: schedules a call for the end of the reactor's iteration; None to use a timer
@@ -76,7 +76,8 @@ class Scheduler:
     :param commit: sends the answers that are ready.
     :param resume: continues with the backlog of a session.
     :ivar deadline: when the time of the current turn or slice is over; ``NO_TURN`` between turns.
-    :ivar trusted_at: when a trusted session (one without an account) was last active.
+    :ivar trusted_at: when a session that is exempt from CPU accounting (one with a token, or the
+        admin's) was last active.
     :ivar running: the account whose task is running, if any.
     """
 
@@ -117,18 +118,19 @@ class Scheduler:
     # -- turns ---------------------------------------------------------------------------------
 
     def open_turn(self) -> None:
-        """Make sure that a turn is open, so that the batch is committed at its end."""
+        """Start the time limit of this reactor iteration unless it is running, and have the batch
+        committed at its end."""
         if self.deadline is NO_TURN:
             self.deadline = self.seconds() + self.turn_seconds
             self._call_at_end(self._close_turn)
 
     def turn_is_over(self) -> bool:
-        """Whether the current turn has used up its time."""
+        """Whether this reactor iteration has used up its time for requests."""
         return self.seconds() > self.deadline
 
     @property
     def is_busy(self) -> bool:
-        """Whether many requests wait now. Those of heavy accounts that pause do not count."""
+        """Whether many requests are queued, not counting those of paused heavy CPU users."""
         visitors = self._visitors
         return len(self._trusted) + visitors.size - visitors.paused_size > SHORT_QUEUE
 
@@ -150,7 +152,7 @@ class Scheduler:
         self.assign_account(session)
 
     def assign_account(self, session: Session) -> None:
-        """Assign a session to the account of its principal; call this when the principal
+        """Choose the account that is charged for a session's CPU time; call this when its login
         changes."""
         principal, database = session.principal, session.database
         if not session.address or session.closed:
@@ -166,11 +168,11 @@ class Scheduler:
             self._payer = session.account
 
     def is_heavy(self, account: Account | None) -> bool:
-        """Whether an account has recently used much time."""
+        """Whether an account has recently used so much CPU time that it must yield to others."""
         return account is not None and self._is_heavy(account, self.seconds())
 
     def has_heavy_address(self, account: Account | None) -> bool:
-        """Whether the users of an account's address together have used a fifth of the node."""
+        """Whether all users at an account's IP address together use over a fifth of the CPU."""
         return account is not None and account.address.level > self.seconds() + HEAVY_ADDRESS
 
     def _is_heavy(self, account: Account, now: float) -> bool:
@@ -187,7 +189,8 @@ class Scheduler:
             self._charge(account, seconds, self.seconds())
 
     def charge_forwarded(self, account: Account, seconds: float) -> None:
-        """Charge an account for time used on the primary. Only the primary pauses it for that."""
+        """Charge an account for the CPU time of its writes on the primary. This causes no pause
+        here, because the primary imposes that."""
         if seconds > 0.0:
             self._add(account, min(seconds, MAX_CHARGE), self.seconds())
 
@@ -218,7 +221,7 @@ class Scheduler:
         return max(0.0, self._paused_until - self.seconds()) if self._must_pause(account) else 0.0
 
     def _must_pause(self, account: Account) -> bool:
-        # Short pauses add up to the length of a turn first, because timers are not precise.
+        # Timers are not precise, so short pauses are saved up until they exceed ``turn_seconds``.
         now = self.seconds()
         return self._paused_until > now + self.turn_seconds and self._is_heavy(account, now)
 
@@ -259,7 +262,7 @@ class Scheduler:
             self.submit(account, task)
 
     def submit(self, account: Account | None, task: Task) -> None:
-        """Let a task run at the end of this turn, or in a later one."""
+        """Queue a task to run at the end of this reactor iteration, or in a later one."""
         if account is None:
             self._trusted.append((task, self.seconds()))
         else:
@@ -268,7 +271,7 @@ class Scheduler:
         self.open_turn()
 
     def enqueue(self, session: Session) -> None:
-        """Let a session's backlog be run at the end of this turn, or in a later one."""
+        """Queue a task that runs a session's waiting requests, unless it has one already."""
         if not session.queued:
             session.queued = True
             self.submit(session.account, partial(self._resume_session, session))

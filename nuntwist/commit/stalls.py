@@ -31,8 +31,8 @@ from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Event, ParkedAnswers, ReadAnswers, Session
 
 STALL_TIMEOUTS: Final = 1.25
-"""Election timeouts between two checks of the commit index. A stall is found after one or two such
-periods: later than a failover ends, and within three election timeouts."""
+"""The time between two checks of the commit index, in election timeouts. A stall is detected after
+one or two such periods: longer than a failover takes, but less than three election timeouts."""
 NO_MAJORITY: Final = outcome_unknown(b"no majority has confirmed the write")
 
 _logger = Logger()
@@ -40,7 +40,7 @@ _logger = Logger()
 
 @dataclass(eq=False)
 class Stalls:
-    """Maintains ``Journal.is_stalled``, and fails held answers.
+    """Detects that commits have stopped, and fails the calls whose answers wait for one.
 
     :param commit: writes the current batch to the log.
     :param release_parked: adds to the batch the answers that were waiting until their session had
@@ -75,7 +75,7 @@ class Stalls:
             self._timer = self.clock.callLater(STALL_TIMEOUTS * self.election_timeout, self._check)
 
     def progress(self) -> None:
-        """End the stall if more is committed, or the state was replaced."""
+        """End the stall if the commit index has advanced, or a full sync has replaced the data."""
         journal = self.journal
         if journal.visible != self._last_visible or journal.visible == journal.index:
             _logger.info("the replica set commits writes again")
@@ -85,7 +85,7 @@ class Stalls:
                 self.expect_commit()
 
     def stop(self) -> None:
-        """Cancel the timer."""
+        """Cancel the pending check for a stall, or the timeout of stalled writes."""
         cancel_timer(self._timer)
         self._timer = None
 
@@ -126,8 +126,8 @@ class Stalls:
             if self.journal.not_primary is not None or not _has_writes(session):
                 self._answer(session, NO_LONGER_PRIMARY)
             elif self._timer is None:
-                # A primary may only have a slow disk, and an unknown outcome is hard for a client
-                # to handle. So writes get the rest of the timeout of a write concern.
+                # The cause may be just a slow disk, and an unknown outcome is hard for a client to
+                # handle. So writes fail only when their write concern has timed out.
                 self._timer = self.clock.callLater(self._rest_of_timeout(), self._writes_timed_out)
 
     def _writes_timed_out(self) -> None:

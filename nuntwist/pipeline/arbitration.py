@@ -30,7 +30,7 @@ from nuntwist.sessions.session import Session
 OUTPUT_DIVISOR: Final = 4
 """The unresolved conflicts sent to an arbiter may total its output limit divided by this."""
 AT_ONCE: Final = 1_000
-"""The most queued conflicts that are examined in one turn."""
+"""The most queued conflicts that are examined in one step, so that other work is not delayed."""
 
 
 @dataclass(slots=True)

@@ -162,7 +162,7 @@ class Batches:
         self.stalls.fail_writers(NO_LONGER_PRIMARY, readers_too)
 
     def replace_state(self, replace: Callable[[], Callable[[], int]]) -> int:
-        """Replace the whole state, as after a full sync. Calls whose answers wait are answered
+        """Replace all data of the node, as after a full sync. Calls whose answers wait are answered
         with errors.
 
         :param replace: replaces the state, and returns a function to call afterwards, which
@@ -170,7 +170,7 @@ class Batches:
         :return: how many keys differ.
         """
         self.fail_writers(readers_too=True)
-        # Drop the held events of the old state: watchers are sent the current values instead.
+        # Drop the unsent events about the old data: watchers are sent the current values instead.
         waiting = self._delivery.holding()
         for session in waiting:
             self._delivery.take_held(session)

@@ -44,8 +44,7 @@ class BlockingCalls:
             session, operation, call
         )
         if has_concern and not operation.writes:
-            # The confirmation fires in the middle of applying entries, so run the read in a
-            # separate task.
+            # The Deferred fires while log entries are being applied, so read in a separate task.
             confirmed = self.scheduler.in_turn(session, concerns.when_linearizable())
             outcome: Any = confirmed.addCallback(self._start_confirmed, session, call)
         else:

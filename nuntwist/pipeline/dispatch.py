@@ -79,7 +79,7 @@ class Dispatcher:
         """Authorise and run a call."""
         operation, journal = self.operations[call.operation], self._journal
         outcome: Any = unmet_need(session, operation, call)
-        # A numbered call always needs the log, because its answer is saved for retries.
+        # A call with a sequence number always writes to the log: its answer is saved for retries.
         needs_log = not operation.only_reports or call.numbering is not None
         refusal = journal.refusal if needs_log else journal.not_primary
         if journal.staleness is Staleness.STARTING and _needs_current_state(session, operation):

@@ -63,7 +63,7 @@ def fast_database(pipeline: Core, session: Session) -> Database | None:
     """Return the database of a session if it may take a fast path there; else None.
 
     The fast paths are off in ``$admin``, in a database with rules, validators or links, for a
-    session with its own read or write concern, and until the node has caught up with its set.
+    session with its own read or write concern, and until the node has caught up after its start.
     """
     database, validated = session.database, pipeline.validated
     if database is None or database.number == ADMIN_ID or session.has_concern:
@@ -175,7 +175,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
     index = answered = journal.index
-    # A batch shares one stamp: an int for each write would be a seventh of a small key's memory.
+    # A batch shares one timestamp: an int for each write would be 1/7 of a small key's memory.
     stamp = journal.stamps.last if entries else 0
     for line in lines:
         try:

@@ -117,7 +117,7 @@ def _sets(
         index, stamp = journal.index + 1, stamps.last + 1
         shown = b"%d-%x" % (index, stamp)
         if once:
-            # Leave a retried write, and a session's first numbered write, to the general path.
+            # Leave retries, and a session's first write with ``once``, to the general path.
             kept = kept or pipeline.idempotency.find(database, session.name)
             if kept is None or params.again or once < kept.lowest or once in kept.answers:
                 break

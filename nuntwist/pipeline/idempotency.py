@@ -52,7 +52,7 @@ UNLOGGED: Final = 2_000
 """The most visitors' sessions whose unlogged answers are kept in memory. If a session is evicted
 while it has later writes in flight, those are refused with a retryable error."""
 UNANSWERED: Final = 64
-"""How many of a client's latest numbered writes have their answers saved."""
+"""How many of a client's latest writes have their answers saved for retries."""
 REPEAT_SECONDS: Final = 1_800.0
 """For how many seconds after first sending a write a client may retry it."""
 CLIENT_BYTES: Final = 64 << 10
@@ -69,7 +69,8 @@ KEPT_VALUE: Final = 256
 KEPT_RESULT: Final = 20 << 10
 """The most bytes of values in a saved result. Only a plugin's command can return more."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
-"""A marker that a restore writes: the restored data include writes whose answers are not saved."""
+"""The key that a restore from backup sets, to record that the answers to some of the restored
+writes are not saved."""
 _UNKNOWN: Final = Error(
     ErrorKind.OUTCOME_UNKNOWN, b"this write may have been applied; its answer is no longer saved"
 )
@@ -81,7 +82,7 @@ _MISSING: Final = b"write %d of this session is missing; repeat it first, or cou
 
 
 class SavedAnswers(Struct, array_like=True):
-    """The saved answers of one session.
+    """The answers to a session's latest writes, saved so that a retry does not run again.
 
     :ivar lowest: the lowest request number that may still run or be retried.
     :ivar answers: by request number. They stay encoded, because few are ever read again.
@@ -91,7 +92,7 @@ class SavedAnswers(Struct, array_like=True):
     answers: dict[int, Raw]
 
     def add(self, number: int, lowest: int, encoded: bytes) -> None:
-        """Add the results of a request, as :func:`encode_results` gives them.
+        """Add the results of a request, encoded by :func:`encode_results`.
 
         :param lowest: the lowest request that is not answered yet.
         """
@@ -123,7 +124,7 @@ class SavedAnswers(Struct, array_like=True):
 
 
 def encode_results(results: Sequence[WriteResult]) -> bytes:
-    """Encode results for the table."""
+    """Encode the results of a request for saving, without values that are too long."""
     return json.encode([_shortened(one) for one in results])
 
 
@@ -148,7 +149,7 @@ class IdempotencyTable:
     def once(
         self, session: Session, numbering: Numbering, run: Callable[[], WriteResult]
     ) -> WriteResult:
-        """Run a numbered write of a client, or return its saved result if it has run before.
+        """Run a write that has a sequence number, or return its saved result if it is a retry.
 
         :param run: does the write.
         """

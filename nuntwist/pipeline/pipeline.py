@@ -120,7 +120,7 @@ class Pipeline:
             return
         started = scheduler.seconds() if self._until_timed <= 1 else None
         is_ready = not (session.waiting or session.paused or session.backlog)
-        # A single get or set runs even if the turn's time is used up: queueing it would cost more.
+        # A single get or set runs even past the scheduler's deadline: queueing it would cost more.
         if not (
             is_ready
             and plain
@@ -132,7 +132,7 @@ class Pipeline:
                 session.backlog.append((lines, 0, plain))
                 self._postpone(session)
                 return
-            # Open the turn before the commands run, so that their time counts against it.
+            # Set the deadline before the commands run, so that their time counts against it.
             scheduler.open_turn()
             self._run(session, lines, 0, plain)
         if started is None:
@@ -172,7 +172,7 @@ class Pipeline:
                 return
 
     def _postpone(self, session: Session) -> None:
-        """Hand a session's backlog to the forwarder, or schedule it for a later turn."""
+        """Forward a session's queued requests to the primary, or schedule them to run later."""
         if session.forwards is not None:
             self.journal.log.forwarder.pull(session)
             return
@@ -181,7 +181,7 @@ class Pipeline:
             self.scheduler.enqueue(session)
 
     def _run(self, session: Session, lines: Inputs, at: int, plain: bool) -> bool:
-        """Run requests until the turn is over, a call blocks, or ``session.room`` is used up.
+        """Run requests until the deadline passes, a call blocks, or too much output is produced.
 
         :return: whether all were run.
         """
@@ -200,7 +200,7 @@ class Pipeline:
                 at += self._run_call(session, lines[at])
             if at == len(lines) or session.closed:
                 return True
-            # A login may have changed the CPU account, which must then wait for its own turn.
+            # After a login the session may have another CPU account, which must queue anew.
             is_other = session.account is not account and session.account is not None
             if session.waiting or session.room < 0 or is_other or self.scheduler.turn_is_over():
                 session.backlog.appendleft((lines, at, plain))
@@ -208,7 +208,7 @@ class Pipeline:
                 return False
 
     def _run_call(self, session: Session, item: Input) -> bool:
-        """Run one request on the general path; return False if the forwarder takes it over."""
+        """Parse and run one request; return False if it must be forwarded to the primary."""
         call, forwarder = self.dispatcher.parse(session, item), self.journal.log.forwarder
         operation = self.dispatcher.operations[call.operation]
         if operation.writes and forwarder.takes(session, call):

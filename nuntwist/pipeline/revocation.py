@@ -120,7 +120,7 @@ class Access:
         self._arbitration.review(session, database)
 
     def make_admin(self, session: Session) -> None:
-        """Make a session an admin's, after it has presented the admin's credentials."""
+        """Give a session admin rights, after it has presented the admin's credentials."""
         session.principal = structs.replace(session.principal, admin=True)
         self._connections.assign_account(session)
         for database, principal in session.watched_as.items():
@@ -132,8 +132,8 @@ class Access:
     # -- changed rights ----------------------------------------------------------------------
 
     def _update_read_scope(self, session: Session) -> None:
-        """Update the read scope of a session of the JSON dialect, and end all its watches if the
-        scope has changed. With more rights the client's view would lack keys; with fewer it would
+        """Recompute which keys a session of the JSON dialect may be sent, and end all its watches
+        if that has changed. With more rights the client's view would lack keys; with fewer it would
         keep keys that it may no longer read."""
         before, database = session.read_scope, session.database
         if not session.speaks_json or database is None:
@@ -240,8 +240,8 @@ class Access:
                     self._end_watch(database, session, key)
 
     def _recheck_session(self, database: Database, session: Session) -> None:
-        """Check the subscriptions of a session to a database that it has selected again, as another
-        user or with another permission list."""
+        """After a session has logged in to a database again, end the subscriptions that its new
+        user or permission list does not allow."""
         if session in database.arbiters:
             self._recheck_arbiter(database, session)
         watched = session.watching.get(database, set())

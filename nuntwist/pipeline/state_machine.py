@@ -171,8 +171,8 @@ class StateMachine:
     def end_json_watches(self) -> None:
         """End the watches of the JSON dialect, because this node is cut off from the primary.
 
-        A named session without watches is notified too, because its ephemeral keys are removed
-        while its node is cut off.
+        A session that may own ephemeral keys (one with a name) is notified even without watches,
+        because those keys are removed while its node is cut off.
         """
         self._batches.commit()
         for database in tuple(self._catalogue.by_id.values()):
@@ -180,7 +180,8 @@ class StateMachine:
                 if not session.speaks_json:
                     continue
                 if session.held:
-                    # Its held output may never commit, and the notice would queue behind it.
+                    # Its output waits for a commit that may never come, and the notice would queue
+                    # behind it.
                     session.revoked = True
                     session.connection.abort("no primary")
                 elif session.watch_count or session.name:

@@ -28,7 +28,7 @@ path takes only plain commands. This is a bare tuple for speed: one is made for 
 
 
 def is_plain(data: bytes) -> bool:
-    """Whether all lines in ``data`` need no cleaning and name no ``$`` key; see :data:`Chunk`."""
+    """Whether the fast path may take all lines in ``data``; :data:`Chunk` has the conditions."""
     # Searching for an int is ten times as fast as searching for a one-byte string.
     if (_DOLLAR in data and b" $" in data) or _RETURN in data:
         return False

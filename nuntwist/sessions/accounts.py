@@ -21,7 +21,7 @@ from nuntwist.access.tokens.secrets import Recent
 HALF_LIFE: Final = 5.0
 """The half-life of recorded CPU usage, in seconds."""
 REMEMBERED: Final = 50_000
-"""How many addresses, and accounts, are kept. The least recently logged in is evicted first."""
+"""The most addresses, and accounts, whose CPU usage is kept; the least recent login goes first."""
 NOT_LOGGED_IN: Final = "not logged in"
 """The pseudo-user whose account all callers from an address share until they have logged in."""
 HANDSHAKES: Final = "handshakes"
@@ -36,7 +36,7 @@ def level_above_now(fraction: float) -> float:
 
 
 class Usage:
-    """The time that an address or a user has used recently.
+    """The CPU time that an IP address or a user has used recently.
 
     :ivar level: the monotonic time at which the decayed usage will equal one second; a higher level
         means more usage.
@@ -54,7 +54,7 @@ class Usage:
 
 
 class Account(Usage):
-    """One user at one address.
+    """The recent CPU usage and the queued work of one user at one IP address.
 
     :ivar name: the address, for the server log.
     :ivar address: the usage of all accounts at that address together.
@@ -72,8 +72,7 @@ class Account(Usage):
 
 
 class Accounts:
-    """The accounts of a node. They outlive connections, so reconnecting does not reset the
-    usage."""
+    """The CPU accounts of a node. They outlive connections, so reconnecting resets no usage."""
 
     def __init__(self) -> None:
         self._addresses = Recent[str, Usage](REMEMBERED)

@@ -26,7 +26,7 @@ class Guard:
     :param found: whether the key existed when the rules allowed the subscriptions that depend on
         it.
     :param on_change: is called when the key may have been created or removed.
-    :ivar watches: how many subscriptions depend on it.
+    :ivar watches: how many subscriptions depend on this key.
     """
 
     def __init__(

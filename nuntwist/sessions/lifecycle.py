@@ -40,10 +40,10 @@ COUNT_SECONDS: Final = 0.1
 class Connections:
     """Connects and disconnects the sessions of a node.
 
-    :param enqueue: schedules the backlog of a session to run in a later turn.
+    :param enqueue: schedules the queued requests of a session to run later.
     :param assign_account: chooses the CPU account of a session whose principal has changed.
     :param commit: writes the current batch to the log and sends its output.
-    :param work: runs a generator cooperatively, one step per turn.
+    :param work: runs a generator in the background, one step per reactor iteration.
     :param notify: notifies the watchers of a key.
     :ivar left_listeners: are called with a session and the database that it has deselected.
     :ivar opened_listeners: are called with the session of a client that has connected.
@@ -119,8 +119,7 @@ class Connections:
         close_reason = REPLACED if replaced else DROPPED
         for session in everyone if replaced else watching:
             session.ending, session.close_reason = True, session.close_reason or close_reason
-            # Close it in a later turn, so that the command that has dropped the database is
-            # answered first.
+            # Close it later, so that the command that has dropped the database is answered first.
             self.enqueue(session)
 
     def end_watches(self, database: Database) -> None:
@@ -135,8 +134,7 @@ class Connections:
         for session in ended:
             self.subscriptions.unsubscribe_all(session, database)
             if session.speaks_json or session.paused:
-                # Abort, so that no more output is sent, such as the position of an unfinished
-                # watch.
+                # Abort, so that no queued output tells the client that it is up to date.
                 session.revoked = True
                 session.connection.abort("full sync")
                 continue
@@ -156,7 +154,7 @@ class Connections:
         session.connection.pause_reading()
         self.deselect(session)
         session.ending, session.close_reason = True, session.close_reason or SIGNED_OUT
-        # Close it in a later turn, because the revoking command may not have finished yet.
+        # Close it later, because the revoking command may not have finished yet.
         self.enqueue(session)
 
     def end_if_answered(self, session: Session) -> None:
@@ -164,8 +162,8 @@ class Connections:
         if not session.closed and not session.backlog and not session.waiting:
             self.commit()
             if session.held or session.ready:
-                # Continue in a later turn, because finishing an HTTP response runs the next
-                # request.
+                # Do not close it inside the callback: finishing an HTTP response runs the
+                # connection's next request.
                 drained = self.delivery.drained(session)
                 drained.addCallback(lambda _: self.enqueue(session))
             else:

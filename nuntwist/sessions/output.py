@@ -1,4 +1,4 @@
-"""Sends the output of sessions: at once, in a later turn, or when its log entries are visible.
+"""Sends the output of sessions: at once, in the next reactor iterations, or after a commit.
 
 A change of a key with 5,000 watchers takes 5,000 socket writes. So that these do not delay other
 sessions, the events of a batch for more than ``Limits.sends`` sessions are queued, and each turn of
@@ -47,7 +47,7 @@ class Delivery:
 
     @property
     def busy(self) -> bool:
-        """Whether output waits for the next turn."""
+        """Whether output is queued for the next reactor iteration."""
         return bool(self._queue)
 
     @property
@@ -56,7 +56,8 @@ class Delivery:
         return sum(session.unsent for session in self._waiting_for)
 
     def add_event(self, sessions: Collection[Session], data: bytes, index: int) -> None:
-        """Add an event to the output of sessions. The caller must call ``Scheduler.open_turn``.
+        """Add an event to the output of sessions. It is sent only if the caller then calls
+        ``Scheduler.open_turn``.
 
         :param index: the log index that must be visible before the event is sent.
         """
@@ -80,7 +81,8 @@ class Delivery:
             self.dirty.append(session)
 
     def add_parked(self, session: Session) -> None:
-        """Move ``Session.parked`` to the batch. The caller must call ``Scheduler.open_turn``."""
+        """Add to the batch the answers that were delayed until the session had been sent its own
+        changes. The caller must call ``Scheduler.open_turn``."""
         answers = ParkedAnswers(b"".join(session.parked))
         answers.place, answers.calls = session.answers, len(session.parked)
         answers.needed = session.parked_needed
@@ -144,7 +146,7 @@ class Delivery:
     def send(self, session: Session, data: bytes, at_once: bool = True) -> None:
         """Send bytes to a client, after what it was sent before.
 
-        :param at_once: False queues the bytes for a later turn.
+        :param at_once: False queues the bytes for a later reactor iteration.
         """
         if at_once and not (session.ready or session.streaming):
             if not session.paused or self._fits(session, len(data)):
@@ -156,8 +158,7 @@ class Delivery:
             session.direct = False
 
     def pump(self) -> None:
-        """Send the output that was queued for a later turn, to at most ``Limits.sends``
-        sessions."""
+        """Send queued output to the next ``Limits.sends`` sessions; the others keep waiting."""
         for _ in range(min(len(self._queue), self._limits.sends)):
             session = self._queue.popleft()
             is_blocked = session.streaming or session.held or session.paused
@@ -176,7 +177,7 @@ class Delivery:
                 session.write(data[taken:])
 
     def send_ready(self, session: Session) -> None:
-        """Send ``Session.ready``: output that has waited for a later turn or for a long listing."""
+        """Send the output that was queued behind other sessions, or behind a long key listing."""
         if session.streaming or session.closed:
             return
         if session.ready:
@@ -219,7 +220,7 @@ class Delivery:
                 self.wake(session)
 
     def holding(self) -> list[Session]:
-        """The sessions that have held output."""
+        """The sessions with output that waits for its log entries to become visible."""
         return list(self._held)
 
     def take_held(self, session: Session) -> list[Held]:

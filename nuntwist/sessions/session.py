@@ -124,8 +124,7 @@ class Encoding(Protocol):
         """Encode the result of a call, or its error."""
 
     def again(self, errors: Sequence[Error]) -> bytes:
-        """Encode one error for each of the latest calls, to replace answers that were never
-        sent."""
+        """Encode errors that replace the unsent answers to the last ``len(errors)`` calls."""
 
     def notice(self, notice: Notice) -> bytes:
         """Encode a notice."""
@@ -226,7 +225,7 @@ class Session:
         reconnect.
     :ivar watching: the watched keys, by database.
     :ivar windows: its live queries, by the name under which they are watched.
-    :ivar watched_as: the principal as which it watches keys, by database.
+    :ivar watched_as: the identity with whose rights it watches keys, by database.
     :ivar watched_bytes: the memory of its subscriptions, without the shared results of live
         queries.
     :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the changes of
@@ -237,7 +236,7 @@ class Session:
     :ivar out: the encoded answers and events of the current batch.
     :ivar needed: the log index that must be visible before ``out`` is sent.
     :ivar held: output of earlier batches that waits until its log entries are visible.
-    :ivar ready: output that is sent in a later turn.
+    :ivar ready: output that is queued for a later reactor iteration.
     :ivar answers: how many commands ``out`` answers.
     :ivar stalled: reading is paused because too much output is held, until all of that is sent.
     :ivar backlog: input that has not run yet, as tuples: the requests, the index of the next one,
@@ -251,10 +250,10 @@ class Session:
     :ivar linearizable: whether its reads are linearizable.
     :ivar has_concern: whether ``concern`` or ``linearizable`` is set, which disables the fast
         paths.
-    :ivar direct: output may be written at once: it is neither paused nor streaming, and nothing is
-        held or ready.
+    :ivar direct: output may be written at once: it is neither paused nor streaming, and nothing
+        waits in ``held`` or ``ready``.
     :ivar dirty: the current batch has output for it.
-    :ivar queued: a later turn will run its backlog.
+    :ivar queued: the scheduler has a task that will run its ``backlog``.
     :ivar room: how many more bytes of answers it may produce before it must yield to other
         sessions.
     :ivar unsent: the bytes of its output that are held, ready, or buffered by a full transport.
@@ -335,8 +334,8 @@ class Session:
 
     @property
     def idempotency_name(self) -> bytes:
-        """The session's name in the idempotency table. For a visitor it includes the user id, so
-        that one user cannot reach the saved answers of another."""
+        """The name under which the session's answers are saved for retries. For a visitor it
+        includes the user id, so that one user cannot reach the saved answers of another."""
         user = self.principal.user
         return b"%b/%b" % (user, self.name) if user and self.principal.is_visitor else self.name
 

@@ -50,7 +50,8 @@ GUARD: Final = 1_000
 _logger = Logger()
 
 Watchers: TypeAlias = dict[Any, dict[Session, None]]
-"""The watchers of a key or pattern, grouped by encoding (classic) or by read scope (JSON)."""
+"""The watchers of a key or pattern, grouped so that they can share a message: by encoding in the
+classic dialect, and by read permissions (``ReadScope``) in the JSON dialect."""
 
 
 def watchers_of(database: Database, key: bytes) -> list[Watchers]:
@@ -87,8 +88,8 @@ class Subscriptions:
     """The subscriptions of all sessions of a node.
 
     :ivar tracker: the changes that :mod:`nuntwist.watches.send_changes` has yet to send.
-    :ivar suspect_guards: the guards whose key may have been created or removed. They must be
-        checked before further changes are sent.
+    :ivar suspect_guards: the monitors of keys on which the permission for a watch depends, if that
+        key may have been created or removed. They are checked before further changes are sent.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
@@ -142,7 +143,7 @@ class Subscriptions:
                 self._delivery.add_event(sessions, event, entry[INDEX])
 
     def changed_for(self, session: Session) -> list[KeyTopic]:
-        """Return the topics of a session's keys and patterns that have changes it was not sent."""
+        """Return the watched keys and patterns with changes that a session has not been sent."""
         topics, known = self.tracker.key_topics, session.known
         if len(topics) <= session.watch_count:
             return [one for one in topics.values() if one.last > known and session in one.sessions]
@@ -262,7 +263,7 @@ class Subscriptions:
             group.order.unfollow(group.prefix, group)
 
     def refresh(self, topic: WindowTopic) -> None:
-        """Bring a stale window up to date, and count the memory that it has gained."""
+        """Bring the result of a live query up to date, and count the memory that it has gained."""
         topic.refresh()
         self.total += topic.window.growth()
 
@@ -338,7 +339,7 @@ class Subscriptions:
         if self.total <= self._limit:
             return
         sizes = {session: _held_by(session) for session in self._holders}
-        # What a closed session still holds is released within the next turns.
+        # The memory of closed sessions is about to be released, so it does not count.
         closed = [
             sizes.pop(session) for session in self._holders if session.revoked or session.closed
         ]
@@ -367,6 +368,6 @@ class Subscriptions:
 
 
 def _held_by(session: Session) -> int:
-    """Return the bytes of a session's subscriptions, with its part of each shared window."""
+    """Return the bytes of a session's subscriptions, with its share of live query results."""
     windows = session.windows.values()
     return session.watched_bytes + sum([one.window.size // len(one.sessions) for one in windows])

@@ -9,8 +9,9 @@ it is missing, with repeated changes of a key merged::
     write ──▶ KeyTopic ─────────────────────────────────▶ sessions
         └───▶ WindowGroup ──▶ WindowTopic (refresh) ────▶ sessions
 
-KeyTopic, WindowGroup and WindowTopic are *sources*. A source with new changes requests a *pass*,
-which hands the changes to its followers: the sessions of a topic, or the topics of a group.
+A *window* is the current result of a live query. KeyTopic, WindowGroup and WindowTopic are
+*sources*. A source with new changes requests a *pass*: one round that hands the changes to its
+followers, which are the sessions of a topic, or the topics of a group.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ Sessions: TypeAlias = dict[Any, None]
 
 
 class ChangeTracker:
-    """Assigns sequence numbers to changes, and queues the sources that need a pass.
+    """Numbers all changes, and queues the sources whose changes await delivery (a *pass*).
 
     :ivar sequence: the number of the last change.
     :ivar due: the sources whose next pass may begin.
@@ -45,7 +46,7 @@ class ChangeTracker:
         self.key_topics: dict[int, KeyTopic] = {}
 
     def announce(self, source: Source) -> None:
-        """Mark a source as changed, and schedule a pass unless one is scheduled already."""
+        """Mark a source as changed, and schedule the delivery of its changes if not yet done."""
         source.has_news = True
         if not source.is_scheduled:
             source.is_scheduled = True
@@ -53,7 +54,7 @@ class ChangeTracker:
             self.due.append(source)
 
     def rested(self, source: Source) -> None:
-        """End the pause after a pass: queue the next pass if the source has changed meanwhile."""
+        """End a source's pause between deliveries; queue it again if it has changed meanwhile."""
         if source.has_news:
             self.due.append(source)
             return
@@ -75,9 +76,9 @@ class ChangeTracker:
 
 
 class Source:
-    """A topic or a window group: it records changes, which passes hand to its followers.
+    """Records changes for its followers: watching sessions, or a group of live queries.
 
-    :ivar has_news: whether it has changed since its last pass began.
+    :ivar has_news: whether it has changed since the last delivery to them (*pass*) began.
     """
 
     __slots__ = ("has_news", "is_scheduled")
@@ -86,7 +87,7 @@ class Source:
         self.has_news = self.is_scheduled = False
 
     def passed(self, sequence: int) -> None:
-        """Handle the end of a pass: all followers now have the changes up to ``sequence``."""
+        """Note that all followers now have the changes up to ``sequence``."""
         raise NotImplementedError
 
 
@@ -106,8 +107,7 @@ class Topic(Source):
         super().__init__()
         self.sessions = sessions
         self.last = self.floor = 0
-        # Whether completed passes have delivered all its changes. If so, the next one sets
-        # ``floor``.
+        # Whether all its changes were delivered. If so, the next change sets ``floor``.
         self._is_settled = True
 
     def mark(self, sequence: int) -> None:
@@ -121,10 +121,9 @@ class Topic(Source):
 
 
 class KeyTopic(Topic):
-    """The topic of a key or a pattern.
+    """The undelivered changes of a watched key or pattern, and its watchers.
 
-    :ivar changes: the latest change of each key with its sequence number, in ascending order of
-        these.
+    :ivar changes: the sequence number and the log entry of each key's latest change, oldest first.
     """
 
     __slots__ = ("changes",)
@@ -149,9 +148,9 @@ class KeyTopic(Topic):
 
 
 class WindowTopic(Topic):
-    """The topic of a live query.
+    """A live query: its current result (``window``) and its watchers.
 
-    :ivar matched: the sequence number up to which the writes of its group were compared with it.
+    :ivar matched: the sequence number of the last write that :meth:`match` has examined.
     """
 
     __slots__ = ("group", "matched", "window")
@@ -161,19 +160,19 @@ class WindowTopic(Topic):
         self.window, self.group, self.matched = window, group, group.last
 
     def match(self) -> bool:
-        """Compare the new writes of its group with the window; return whether it is stale."""
+        """Examine the new writes; return whether the query's result may be out of date."""
         group, window = self.group, self.window
         if self.matched < group.last:
             was_stale = window.is_stale
             window.on_writes(group.items_since(self.matched))
             self.matched = group.last
-            # If the window was stale before, a pass that will refresh it is scheduled already.
+            # If the result was out of date before, its refresh is scheduled already.
             if window.is_stale and not was_stale:
                 group.tracker.announce(self)
         return window.is_stale
 
     def refresh(self) -> None:
-        """Bring a stale window up to date, right after :meth:`match`."""
+        """Apply to the query's result the writes that :meth:`match` has just found."""
         sequence = self.group.tracker.sequence
         if self.window.refresh(sequence):
             self.mark(sequence)
@@ -214,7 +213,7 @@ class WindowGroup(Source):
             tracker.announce(self)
 
     def items_since(self, matched: int) -> list[bytes]:
-        """Return the items that were written after a sequence number, sorted."""
+        """Return the sort keys that were written after a sequence number, in ascending order."""
         if (found := self._sorted.get(matched)) is None:
             found = self._sorted[matched] = []
             for item, sequence in reversed(self._items.items()):

@@ -49,8 +49,9 @@ MAX_KEYS: Final = 25_000
 """The most changed keys that may be queued for a session. Beyond that it is closed, and its client
 can resume from its position."""
 MAX_STEP: Final = 4
-"""The longest time, in turns, that one step may spend refreshing windows. Steps are lengthened when
-the windows change faster than shorter steps can refresh them."""
+"""The longest time that one step may spend refreshing live queries, as a multiple of
+``Limits.turn_seconds``. Steps are lengthened when the results change faster than shorter steps can
+refresh them."""
 STARVED_SECONDS: Final = 10.0
 """A session is closed if, for this long, its live queries change faster than they are refreshed."""
 _EACH: Final = 100
@@ -63,21 +64,22 @@ _logger = Logger()
 class _Behind:
     """The catch-up state of one session: what it has yet to be sent.
 
-    :ivar scope: the read scope with which the keys were selected.
-    :ivar since: the sequence number up to which the session was sent its windows when it fell
-        behind. While it is behind, ``Session.known`` covers only its keys and patterns.
-    :ivar collected: for each window, the sequence number up to which its changes were collected.
+    :ivar scope: the read permissions with which the keys were selected.
+    :ivar since: the sequence number up to which the session had the changes of its live queries
+        when it fell behind. While it is behind, ``Session.known`` covers only keys and patterns.
+    :ivar collected: for each live query, the sequence number up to which changes were collected.
     :ivar keys: the keys to send, each with whether its last change was an expiry.
-    :ivar windows: the changes of windows as JSON, which follow the keys.
+    :ivar windows: the changes of live queries as JSON, which are sent after the keys.
     :ivar source: yields further keys: the initial state of a ``watch`` that is not answered yet.
     :ivar source_ready: fires when the source may be read.
     :ivar done: fires when that ``watch`` can be answered.
     :ivar size: the bytes that are charged to the session's watch memory.
-    :ivar backlog: how many keys and windows waited before the last chunk; None before the first.
+    :ivar backlog: how many keys and live queries waited before the last chunk; None at first.
     :ivar is_slow: whether the client has read too slowly since the session fell behind.
-    :ivar has_sent: whether a chunk without a position was sent, so that a position must follow.
-    :ivar setbacks: the number of steps that ran out of time or room after collecting a window
-        again.
+    :ivar has_sent: whether a chunk was sent without a log position. The client applies it only when
+        a position follows.
+    :ivar setbacks: how many steps had to refresh a live query again, and then reached their time or
+        size limit before all others were up to date.
     :ivar starved_at: the time of the first setback.
     """
 
@@ -109,7 +111,7 @@ class _Behind:
 
 @dataclass(eq=False)
 class CatchUp:
-    """The sessions of a node that are behind.
+    """Sends missed changes, in chunks, to watchers that are new or cannot keep up (are *behind*).
 
     :ivar sessions: what each of them is still to be sent.
     """
@@ -135,7 +137,7 @@ class CatchUp:
         :param ready: fires when ``keys`` may be iterated; None if they may be now. New changes are
             collected meanwhile.
         :param are_few: whether there are probably few keys; then the first chunk is sent at once.
-        :param window: the name of a window to send whole.
+        :param window: the name of a live query whose whole result must be sent.
         :return: a Deferred that fires with True when the session was sent everything up to the
             current position, or with False if its database or its rights have changed.
         """
@@ -151,7 +153,8 @@ class CatchUp:
     def fall_behind(self, session: Session, topic: KeyTopic | None = None) -> None:
         """Mark a session as behind, so that tasks in its own queue bring it up to date.
 
-        :param topic: a topic whose changes must be collected now, because it is about to drop them.
+        :param topic: a watched key or pattern whose recorded changes are about to be discarded, and
+            so must be copied now.
         """
         if session.database is None or session.revoked:
             return
@@ -169,7 +172,7 @@ class CatchUp:
             self._collect_all_keys(session, one)
 
     def has_collected(self, session: Session) -> bool:
-        """Whether keys or windows were collected for a session, and are not sent yet."""
+        """Whether changes of keys or live queries are queued for a session."""
         one = self.sessions.get(session)
         return one is not None and bool(one.keys or one.windows)
 
@@ -179,7 +182,8 @@ class CatchUp:
         wait.
 
         :param written: the keys of the write.
-        :param may_work: whether the running task is charged to this session, so a step may run now.
+        :param may_work: whether the CPU time is now charged to this session, so that a chunk may be
+            sent at once.
         """
         one = self.sessions.get(session)
         if one is None or not one.is_for(session):
@@ -236,8 +240,8 @@ class CatchUp:
         self._subscriptions.charge(session, size)
 
     def _collect_windows(self, session: Session, one: _Behind) -> bool:
-        """Refresh the windows of a session and collect their changes, one by one, while there is
-        time and room. Return whether all of them are current."""
+        """Refresh the live queries of a session and queue their changes, until a time or size limit
+        is reached. Return whether all of them are up to date."""
         scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
         now, size = scheduler.seconds(), sum(map(len, one.windows))
         deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, MAX_STEP)
@@ -301,7 +305,7 @@ class CatchUp:
             elif session.paused or session.held or session.ready:
                 wait = self._delivery.drained(session)
                 if session.paused:
-                    # A slow client causes this delay, so it does not count as a setback.
+                    # The client causes this delay, so do not blame it on fast-changing queries.
                     one.setbacks, one.is_slow = 0, True
             elif self._step(session, one):
                 return
@@ -317,7 +321,7 @@ class CatchUp:
 
     def _step(self, session: Session, one: _Behind) -> bool:
         """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
-        because the session would otherwise never reach a position.
+        because the session would otherwise never catch up.
 
         :return: whether the session is no longer behind.
         """
@@ -369,7 +373,7 @@ class CatchUp:
             size += len(windows[-1])
         self._release(session, one, min(one.size, freed + sum(map(len, windows))))
         is_last = is_current and not one.keys and not one.windows
-        # A new watch gets its position in its answer, together with the ``reset`` flag.
+        # A new watch gets its log position in the answer to the ``watch`` request instead.
         has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
         if entries or windows or has_position:
             one.has_sent = True

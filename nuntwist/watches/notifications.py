@@ -25,8 +25,8 @@ from nuntwist.watches.resume import position_of
 BEHIND: Final = 64 << 10
 """The bytes of unsent output above which a session counts as a slow reader."""
 MIN_CHARGE: Final = 2e-6
-"""If refreshing a window costs each watcher fewer seconds than this, the watchers are not charged,
-because the accounting would cost as much as the refresh."""
+"""If refreshing a live query costs each watcher fewer seconds than this, their CPU accounts are not
+charged, because the accounting would cost as much as the refresh."""
 
 
 @dataclass(eq=False)
@@ -46,7 +46,7 @@ class Notifications:
         windows: Collection[bytes],
         has_position: bool = True,
     ) -> bytes:
-        """Make a notification ``changes`` from encoded entries and windows.
+        """Make a ``changes`` notification from the encoded changes of keys and of live queries.
 
         :param has_position: whether to include the current log position, which promises the
             receivers that they have all changes up to it.
@@ -59,12 +59,12 @@ class Notifications:
         return scope.notify(b"changes", position, fields)
 
     def write(self, sessions: Collection[Session], text: bytes) -> None:
-        """Add a message to the output of sessions. It is sent once the current index is visible."""
+        """Queue a message for sessions. It is sent once all log entries so far are visible."""
         self._delivery.add_event(sessions, text, self._journal.index)
         self._scheduler.open_turn()
 
     def refresh(self, topic: WindowTopic) -> None:
-        """Refresh a stale window, and split the CPU time evenly among its watchers' accounts."""
+        """Update the result of a live query, and charge its watchers equally for the CPU time."""
         scheduler, sessions = self._scheduler, topic.sessions
         began = scheduler.seconds()
         self._subscriptions.refresh(topic)

@@ -47,28 +47,27 @@ from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.session import Session
 
 IDLE_SECONDS: Final = 300.0
-"""How long an order is kept after its last use, at least."""
+"""The minimum time that a sorted index is kept after its last use."""
 SWEEP_SECONDS: Final = 60.0
 OF_KEY: Final = 64
-"""The most orders that may contain one key; each write to the key updates all of them."""
+"""The most sorted indexes that may contain one key; each write to the key updates them all."""
 ADDRESS_DIVISOR: Final = 4
-"""One IP address may use 1/ADDRESS_DIVISOR of the orders allowed for a key, and of those of the
-node."""
+"""One IP address may use 1/ADDRESS_DIVISOR of the sorted indexes allowed per key and per node."""
 WORK: Final = 2_000_000
-"""The budget for building orders per ``IDLE_SECONDS``, for each IP address and for each user. The
+"""The budget for building indexes per ``IDLE_SECONDS``, for each IP address and for each user. The
 unit is indexing one key with a short value, which takes about 7 microseconds."""
 MIN_WORK: Final = 200
-"""The fixed cost of building an order, in units of ``WORK``."""
+"""The fixed cost of building an index, in units of ``WORK``."""
 _STEPS_AT_ONCE: Final = 2
-"""How many steps of a build run within the request. Two complete a small order: one reads the keys,
-and one finds that there are no more."""
+"""How many steps of an index build run within the request. Two complete a small index: one reads
+the keys, and one finds that there are no more."""
 _RIGHTS_PER_KEY: Final = 40
 """Checking a key against this many bytes of a permission list costs as much as indexing the key."""
 _logger = Logger()
 
 
 class _Identity(NamedTuple):
-    """The cache key of an order: all that determines its contents.
+    """The cache key of a sorted index: all that determines its contents.
 
     :ivar policy: filters the keys in the ranges; None if all of them may be read.
     """
@@ -80,8 +79,8 @@ class _Identity(NamedTuple):
 
 
 class _VisitorsOrder(NamedTuple):
-    """The cache key of an order for visitors. ``depth`` is the number of leading key segments by
-    which its items are grouped."""
+    """The cache key of a sorted index that visitors share. ``depth`` is the number of leading key
+    segments by which its keys are grouped."""
 
     database: Database
     keys: KeyOrder
@@ -92,7 +91,7 @@ class _VisitorsOrder(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class _Cached:
-    """A cached order.
+    """A sorted index in the cache.
 
     :ivar address: the IP address of the session that first requested it; None for an admin.
     :ivar used: when it was last used.
@@ -110,7 +109,7 @@ class _Cached:
 
 @dataclass(eq=False)
 class OrderCache:
-    """The orders of one node."""
+    """The sorted indexes (*orders*) that the queries on one node use."""
 
     _scheduler: Scheduler
     _limits: Limits
@@ -128,17 +127,16 @@ class OrderCache:
     _timer: Any = None
 
     def sort_all(self, catalogue: Catalogue) -> None:
-        """Begin to build the order of keys of each database, after a state was loaded."""
+        """Begin to sort the keys of each database, after a start or a full sync."""
         for database in catalogue.by_id.values():
             self.when_sorted(database)
 
     def when_sorted(
         self, database: Database, session: Session | None = None
     ) -> Deferred[None] | None:
-        """Complete the order of a database's keys.
+        """Sort the keys of a database, unless they are sorted already.
 
-        :param session: the session that waits, if any; the Deferred then fires in a task of its
-            own.
+        :param session: the session that waits, if any; it is charged for the Deferred's callbacks.
         :return: None if the order is complete now; else a Deferred that fires when it is. A full
             sync may have replaced the database's contents by then, so call this again.
         """
@@ -153,11 +151,11 @@ class OrderCache:
     def select(
         self, session: Session, database: Database, query: Query
     ) -> Selection | Deferred[None]:
-        """Find the items that answer a query of a session.
+        """Find the sorted index, and the ranges in it, that answer a query of a session.
 
-        :return: the selection; or, while an order is being built, a Deferred after which to call
-            this again. The Deferred fails with CommandError if the order turns out too large.
-        :raise CommandError: if an order would have to be built, and a limit forbids it.
+        :return: the selection; or, while the index is being built, a Deferred after which to call
+            this again. The Deferred fails with CommandError if the index turns out too large.
+        :raise CommandError: if an index would have to be built, and a limit forbids it.
         """
         if (unsorted := self.when_sorted(database, session)) is not None:
             return unsorted
@@ -175,7 +173,7 @@ class OrderCache:
         return self._when_built(cached.order, session) or Selection(query, cached.order, EVERYTHING)
 
     def stop(self) -> None:
-        """Cancel the timer."""
+        """Stop the periodic eviction of unused indexes."""
         cancel_timer(self._timer)
 
     # -- visitors ------------------------------------------------------------------------------
@@ -200,7 +198,7 @@ class OrderCache:
         return self._when_built(order, session) or Selection(query.grouped(), order, EVERYTHING)
 
     def _drop_outdated(self) -> None:
-        """Drop the visitors' orders of databases whose rules or contents have been replaced."""
+        """Drop the visitors' indexes of databases whose rules or contents have been replaced."""
         for identity, order in list(self._of_visitors.items()):
             database, keys, rules, _, _ = identity
             is_current = database.order is keys and keys.is_complete and database.rules is rules
@@ -287,13 +285,12 @@ class OrderCache:
         return lambda work: self._work.update(dict.fromkeys(payers, work))
 
     def _make_room_for_keys(self, keys: KeyOrder, prefix: bytes, address: str | None) -> int:
-        """Evict unused orders until every key with a prefix has room for one more order.
+        """Evict unused indexes until no key with a prefix is at its limit of indexes (``OF_KEY``).
 
         :return: how many prefixes it has looked at.
         """
         places = self._by_prefix.get(keys, SortedDict())
-        # A stack of nested prefixes, each with all the orders that contain the keys with that
-        # prefix.
+        # A stack of nested prefixes, each with all the indexes that contain its keys.
         stack = [(b"", [one for end in range(len(prefix)) for one in places.get(prefix[:end], ())])]
         below = [prefix, *places.irange(prefix, prefix + END, inclusive=(False, False))]
         for place in below:
@@ -305,7 +302,7 @@ class OrderCache:
         return len(below)
 
     def _thin_out(self, orders: list[_Cached], address: str | None) -> None:
-        """Evict one of the ``orders`` that contain a key, if ``address`` could not add another."""
+        """Evict one of the indexes that contain a key, if ``address`` could not add another."""
         left = [one for one in orders if one in self._by_address.get(one.address, ())]
         own = [one for one in left if address and one.address == address]
         if len(own) >= OF_KEY // ADDRESS_DIVISOR or len(left) >= OF_KEY:
@@ -314,7 +311,7 @@ class OrderCache:
             self._drop_one(chosen, b"these keys are watched in too many orders already")
 
     def _make_room(self, count: int, size: int) -> None:
-        """Evict unused orders until ``count`` more orders with ``size`` bytes fit the limits."""
+        """Evict unused indexes until there is room for ``count`` more, and ``size`` bytes."""
         limits = self._limits
         while len(self._cached) + count > limits.orders or self._size + size > limits.order_total:
             candidates = self._cached.values() if size <= limits.order_total else ()
@@ -333,7 +330,7 @@ class OrderCache:
     # -- dropping ------------------------------------------------------------------------------
 
     def _drop_one(self, candidates: Iterable[_Cached], refusal: bytes) -> None:
-        """Evict the first unused order among ``candidates``.
+        """Evict the first unused index among ``candidates``.
 
         :raise CommandError: with the message ``refusal``, if all are in use.
         """
@@ -358,7 +355,7 @@ class OrderCache:
     def _sweep(self) -> None:
         now = self._scheduler.seconds()
         self._drop_outdated()
-        # Recompute the total, because writes have changed the sizes of the orders.
+        # Recompute the total, because writes have changed the sizes of the indexes.
         self._size = sum(cached.order.size for cached in self._cached.values())
         for cached in list(self._cached.values()):
             if not cached.is_unused:
@@ -370,7 +367,7 @@ class OrderCache:
 
 
 def _new_order(identity: _VisitorsOrder) -> KeyOrder | FieldOrder:
-    """Make an order for visitors. It tracks new writes at once, but has yet to be built."""
+    """Make a sorted index for visitors. It tracks new writes at once, but has yet to be built."""
     database, keys, rules, path, depth = identity
     if path is None:
         order = KeyOrder(database.shards, (), rules.of_key)

@@ -1,4 +1,4 @@
-"""Positions, and the keys to send to a new or resumed watch: all that match, or the changed ones.
+"""Log positions, and the keys to send to a new or resumed watch: all, or the changed ones.
 
 A position has the form ``EPOCH-INDEX-CHECK``. The check is a hash of the epoch's random id, the
 index, the database and the rights of the session. So a position is not accepted under other rights,
@@ -44,7 +44,7 @@ MAX_READ: Final = 100_000
 """The most log entries that a resuming client may have missed; beyond that it gets the full
 state."""
 BLOCK: Final = 512
-"""The number of log entries in a block."""
+"""How many consecutive log entries have their keys cached together, as one block."""
 STEP_BYTES: Final = 1 << 20
 """One step stops reading the log after this many bytes of values."""
 STEP_KEYS: Final = 500
@@ -67,7 +67,7 @@ def position_of(journal: Journal, scope: ReadScope, index: int) -> bytes:
 
 
 def index_of(position: str) -> int:
-    """The index in a position that this node has made."""
+    """Return the log index in a string from :func:`position_of`."""
     return int(position.split("-")[1])
 
 
@@ -176,7 +176,7 @@ class ChangeHistory:
         self._size = 0
 
     def is_ahead(self, position: str) -> bool:
-        """Whether a position is later than all that is visible here, by its epoch or its index."""
+        """Whether a client's log position is later than the last visible entry of this node."""
         found, journal = _POSITION.fullmatch(position), self._journal
         epoch = journal.oplog.epoch_at(journal.visible) or NO_EPOCH
         return found is not None and (int(found[1]), int(found[2])) > (

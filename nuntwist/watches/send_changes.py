@@ -1,9 +1,10 @@
 """Sends changes to watchers of the JSON dialect. Under load, it merges them into fewer messages.
 
-A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the turn, each changed
-topic begins a *pass* over its sessions. A session gets one message with the latest values for all
-its watches and the current position, so it never sees part of a transaction at a position. Sessions
-that are missing the same changes share one encoded message.
+A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the reactor iteration,
+each changed *topic* (a watched key, pattern or live query) begins a *pass* over its sessions. A
+session gets one message with the latest values for all its watches and the current log position, so
+it never sees part of a transaction at a position. Sessions that are missing the same changes share
+one encoded message.
 
 A pass over many sessions runs in slices, and newly begun passes go first. Afterwards the topic
 *rests* for at least twice as long as the pass took, and changes during the rest are merged into the
@@ -41,18 +42,18 @@ from nuntwist.watches.notifications import BEHIND, Notifications
 SLICE: Final = 256
 """How many sessions or live queries a pass visits before it yields to other passes."""
 MAX_VISIT: Final = 0.0002
-"""The most seconds that visiting one session or window should take, even over TLS."""
+"""The most seconds that serving one session or live query should take, even over TLS."""
 REST: Final = 2.0
 BUSY_REST: Final = 5.0
-"""How long a source pauses after a pass, as a multiple of the duration of that pass: normally, and
-while many requests are queued."""
+"""How long a topic pauses after sending its changes, as a multiple of the time that this took:
+normally, and while many requests are queued."""
 MAX_BUSY_REST: Final = 1.2
 """``BUSY_REST`` does not lengthen a pause beyond this many seconds."""
 MIN_REST: Final = 0.002
 """A pause of fewer seconds than this is skipped, because it is not worth a timer."""
 HELD_COST: Final = 4.0
-"""If messages are held for the log, most of their cost arises after the pass. The duration of the
-pass is then multiplied by this factor."""
+"""If messages must wait for a commit, most of their cost arises later, when they are sent. The
+measured duration of the pass is then multiplied by this factor."""
 MAX_LIVE: Final = 256 << 10
 """The most bytes of keys and values in one message of a pass; larger ones are sent by catch-up."""
 FEW_WINDOWS: Final = 16
@@ -60,8 +61,8 @@ FEW_TOPICS: Final = 256
 """The most live queries, and the most keys and patterns, that a pass examines for one session. A
 session with more is served by catch-up."""
 LARGE_TOPIC: Final = 64
-"""With more sessions than this, the work for a topic counts as shared and is not charged to
-them."""
+"""If a key, pattern or live query has more watchers than this, the work for it counts as shared,
+and is not charged to their CPU accounts."""
 SHARED_MESSAGES: Final = 4
 """How many different messages in one slice of a large topic count as shared work."""
 PRIVATE_FRACTION: Final = 0.25
@@ -82,16 +83,16 @@ class _Message(NamedTuple):
 
 
 _Missing: TypeAlias = tuple[tuple[Topic, int], ...]
-"""The topics that have changed for a session, each with the sequence number that it was sent."""
+"""The changed watches of a session, each with the sequence number up to which it was sent."""
 _Messages: TypeAlias = dict[_Missing, _Message | None]
 """The messages of one slice, by the changes they contain; None for one that is too long."""
 
 
 @dataclass(slots=True)
 class _Pass:
-    """A pass in progress.
+    """A delivery of the changes of one source to all its followers, in progress.
 
-    :ivar followers: the sessions of a topic, or the topics of a group.
+    :ivar followers: the watching sessions; for a ``WindowGroup``, its live queries.
     :ivar sequence: the number of the last change when it began.
     :ivar done: how many followers it has visited.
     :ivar cost: the seconds that it has taken so far.
@@ -169,9 +170,9 @@ class ChangeSender:
     # -- passes ------------------------------------------------------------------------------
 
     def run_passes(self) -> bool:
-        """Run passes for the time of one turn. The current batch must be empty.
+        """Deliver changes for up to ``Limits.turn_seconds``. The current batch must be empty.
 
-        :return: whether some are left for the next turn.
+        :return: whether work is left for the next reactor iteration.
         """
         due, long_passes, scheduler = self._tracker.due, self._long_passes, self._scheduler
         if due or long_passes:
@@ -197,14 +198,14 @@ class ChangeSender:
         if isinstance(source, WindowTopic) and len(followers) > LARGE_TOPIC:
             if source.match():
                 self.notifications.refresh(source)
-            # The window has not changed since the last pass, so there is nothing to send.
+            # The query's result has not changed since it was last sent.
             if source.last <= source.floor:
                 followers.clear()
         source.has_news = False
         return _Pass(source, followers, self._tracker.sequence)
 
     def _advance(self, one: _Pass) -> int:
-        """Run one slice of a pass; return how many sessions it has visited (0 for a group)."""
+        """Serve the next followers of a pass; return how many sessions were among them."""
         source, scheduler, before = one.source, self._scheduler, one.done
         began, weight = scheduler.seconds(), 1.0
         followers = one.followers[before : before + min(SLICE, self._most_sends)]
@@ -216,7 +217,8 @@ class ChangeSender:
             for topic in followers:
                 if topic.sessions:
                     topic.match()
-        # Cap the cost: more means that the process was suspended, which must not lengthen the rest.
+        # Cap the measured time: more means that the process was suspended, which must not lengthen
+        # the pause after this pass.
         longest = scheduler.turn_seconds + MAX_VISIT * len(followers)
         one.cost += min(scheduler.seconds() - began, longest) * weight
         if one.done < len(one.followers):
@@ -272,7 +274,7 @@ class ChangeSender:
                 message.sessions.append(session)
                 if signature is not None:
                     alike[signature] = message
-                # Making the message may have refreshed the live query, which moves its floor.
+                # Making the message may have refreshed the live query, and so changed ``floor``.
                 floor = topic.floor
             if scheduler.seconds() > began + scheduler.turn_seconds:
                 visited = sessions.index(session) + 1

@@ -44,7 +44,8 @@ class Operation:
         unless it ``is_local``.
     :ivar waits: whether it may block (on password hashing or disk I/O) or changes the session
         itself. Such an operation runs alone, outside a batch.
-    :ivar is_local: whether it uses something that only this node has, such as a running restore.
+    :ivar is_local: whether it must run on the node that received it, because it uses something that
+        only that node has, such as a running restore.
     :ivar only_reports: whether it changes nothing, and declares ``writes`` only to be forwarded to
         the primary. It still runs when the log is full.
     """

@@ -29,11 +29,12 @@ class Write(Struct, array_like=True, tag=True, gc=False):
     :ivar ttl_ms: after how many milliseconds the key is removed.
     :ivar ephemeral: whether the key is removed when the session ends.
     :ivar keep_ttl: whether ``set`` keeps the key's current TTL and ephemeral owner.
-    :ivar renew: whether ``set`` only restores an ephemeral key of its session after a reconnect.
+    :ivar renew: whether ``set`` only reclaims an ephemeral key after a reconnect: a missing key is
+        created, the session's own key keeps its value, and any other key is refused.
     :ivar version: for the source ``classic``, the version argument of the command. For the sources
         ``arbiter`` and ``node``, the version to store.
-    :ivar lifetime: for a replayed write, the original expiry time of the key (milliseconds since
-        1970) and the session that owned it.
+    :ivar lifetime: for a write that an admin replays after a failover has lost it, the original
+        expiry time of the key (milliseconds since 1970) and the session that owned it.
     """
 
     source: Source

@@ -168,8 +168,9 @@ class LinkReport(Struct):
 
 
 class LinksReport(Struct):
-    """The links of a database, and the number of its conflicts. ``family`` is its lineage id and
-    ``site`` the id of this site; both are None for a database that is not linked."""
+    """The links of a database to other sites, and the number of its conflicts. ``family`` is the
+    random id that all its linked copies share, and ``site`` the id of this site; both are None for
+    a database that is not linked."""
 
     database: str
     family: str | None
@@ -213,7 +214,7 @@ class ConflictList(Struct):
 
 @dataclass(frozen=True, slots=True)
 class ReplicaView:
-    """The status of one node of the set.
+    """The status of one node of the replica set.
 
     :ivar address: ``host:port``.
     :ivar role: ``StartingUp``, ``Primary`` or ``Secoundary``, as on the wire; or ``Reader``.
@@ -251,7 +252,7 @@ class SetView:
     """The status of the replica set.
 
     :ivar set_id: 16 hexadecimal digits; all 0 until the set has an id.
-    :ivar formed: whether it has ever had more than one member.
+    :ivar formed: whether the replica set has ever had more than one member.
     :ivar epoch: the number of the epoch that this node serves or follows; 0 for none.
     :ivar primary: the address of the primary; None if there is none.
     :ivar state: this node's state in the election protocol.
@@ -274,7 +275,7 @@ class SetView:
 class WorkerView(NamedTuple):
     """The status of one worker, as its main process knows it.
 
-    :ivar address: its name in the set.
+    :ivar address: its name in the replica set.
     :ivar down: why it accepts no clients; None if it accepts them.
     :ivar obstacle: why the writes of its clients fail; None if they succeed.
     """

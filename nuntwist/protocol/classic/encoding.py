@@ -49,8 +49,7 @@ class Encoding:
         return self._lay_out(call.encode(result, *call.arguments), None)
 
     def again(self, errors: Sequence[Error]) -> bytes:
-        """Encode one error for each of the latest calls, to replace answers that were never
-        sent."""
+        """Encode errors that replace the unsent answers to the last ``len(errors)`` calls."""
         return b"".join(map(self._error, errors))
 
     def _error(self, error: Error) -> bytes:

@@ -28,7 +28,7 @@ def parse(text: bytes, commands: Mapping[bytes, Command] = BY_WORD) -> Call:
     """Parse one command.
 
     :param text: a line, or the text between two ``;``.
-    :param commands: all commands of the node, by word.
+    :param commands: all commands of the node, by name and by alias.
     """
     try:
         command, words = split(text, commands)

@@ -21,7 +21,7 @@ from nuntwist.protocol.calls.results import (
 from nuntwist.protocol.framing import frame, line
 
 _SPARE_IDS: Final = 64
-"""How many ids of sent answers may accumulate before they are dropped in one step."""
+"""How many request ids are kept after their answers were sent, so as to drop them in bulk."""
 _CODES: Final = {
     "parse_error": -32700,
     "invalid_request": -32600,
@@ -122,8 +122,7 @@ class JsonEncoding:
         )
 
     def again(self, errors: Sequence[Error]) -> bytes:
-        """Encode one error for each of the latest calls, to replace answers that were never
-        sent."""
+        """Encode errors that replace the unsent answers to the last ``len(errors)`` calls."""
         numbers = self.answered[len(self.answered) - len(errors) :]
         return b"".join(map(self._error, numbers, errors))
 

@@ -90,7 +90,7 @@ class RemoveParams(WriteParams):
 
 
 def numbering_of(params: Numbered | WriteParams) -> Numbering | None:
-    """Return the numbering of a write; None if it has no number."""
+    """Return the sequence number that makes a write safe to retry; None if it has none."""
     return Numbering(params.once, params.answered or 0, params.again) if params.once else None
 
 
@@ -147,7 +147,7 @@ class LoginParams(Struct, forbid_unknown_fields=True):
 
 
 class RulesParams(Struct, forbid_unknown_fields=True):
-    """The text of rules; None removes them."""
+    """The text of a database's access rules; None removes them."""
 
     text: str | None
 
@@ -194,7 +194,7 @@ class NoParams(Struct, forbid_unknown_fields=True):
 
 
 class LinkParams(Struct, forbid_unknown_fields=True):
-    """A message of a link between sites."""
+    """A replication message from a linked database at another site."""
 
     text: str
 

@@ -78,8 +78,8 @@ def call_of(method: Method, params: bytes | Raw, commands: Mapping[bytes, Comman
     except MALFORMED as error:
         call = _refused("invalid_params", error)
     if "once" in method.params.__struct_fields__:
-        # An invalid numbered write is still routed to the primary as a write. It must use up its
-        # sequence number, or the later writes of the session would be refused as out of order.
+        # An invalid write with a sequence number (``once``) still goes to the primary. It must use
+        # up that number, or the later writes of the session would be refused as out of order.
         with suppress(*MALFORMED):
             call.numbering = numbering_of(json.decode(params, type=Numbered))
         call.operation = "write" if call.numbering else INVALID

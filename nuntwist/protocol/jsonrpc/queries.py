@@ -55,7 +55,7 @@ def query_of(params: QueryParams) -> Query:
     high = _bound(*last, path) + (NEXT if path is None else END) if last[1] else END
     after = params.after.encode() if path is None else _item_of(params.after)
     if params.count and (low, high, after) == (b"", END, b""):
-        path = None  # The order makes no difference, so it need not be built.
+        path = None  # Sorting cannot change the count, so no index is built.
     pattern, limit = pattern_of(params.pattern), params.limit or MAX_IN_WINDOW
     # The name is a hash of the parameters as given, not of their normalised form. Otherwise a
     # client that unwatches one query would also end an equivalent one that it had spelled
