@@ -1,8 +1,9 @@
 """The configuration of a node: written in Python, or read from options and the environment.
 
 An option has priority over the environment, and the environment over the default. An empty text
-counts as not given, except for the three listeners, where it disables one. An unknown variable that
-begins with ``NUN_`` is refused, because it is probably a typing error.
+counts as not given, except for the WebSocket, HTTP and TCP addresses, where it disables that
+listener. An unknown variable that begins with ``NUN_`` is refused, because it is probably a typing
+error.
 
 Without credentials a node serves only its own machine: it listens on 127.0.0.1, and refuses to
 listen elsewhere.
@@ -30,7 +31,7 @@ MIN_SECRET = 16
 _LISTENERS = ("websocket_endpoints", "http_endpoints", "tcp_endpoints")
 
 ELSEWHERE = ("NUN_SOURCE_PWD", "NUN_TOKEN", "NUN_URL")
-"""Variables of ``nun-db`` and of NunDB's exporter, which a node ignores."""
+"""Environment variables of the ``nun-db`` tool and of NunDB's exporter; a node ignores them."""
 
 OF_NUNDB = {
     "NUN_LOG_DIR": "the option --logfile of twistd",

@@ -167,13 +167,13 @@ class StorageUnavailable(NuntwistError):
 
 
 class EngineUnavailable(NuntwistError):
-    """A call to the engine of a shared log has failed or was not answered. It may have had
-    effect."""
+    """A call to the external store of the log, such as NATS or PostgreSQL, has failed or timed out.
+    It may still have taken effect."""
 
 
 class EngineRefuses(EngineUnavailable):
-    """The engine runs, but will not store an entry until its operator acts: it is full or
-    read-only, or the entry exceeds one of its limits."""
+    """The external store of the log is running, but will not accept an entry until its operator
+    acts: it is full or read-only, or the entry exceeds one of its limits."""
 
 
 class LogFailed(NuntwistError):
@@ -183,8 +183,8 @@ class LogFailed(NuntwistError):
 
 
 class NeedsFullSync(NuntwistError):
-    """This node has applied log entries that the rest of its set does not have, so it needs a full
-    copy of the state. Nothing has changed."""
+    """This node has applied log entries that the rest of its replica set does not have, so it needs
+    a full copy of the state. Nothing has changed."""
 
 
 class CorruptData(NuntwistError):

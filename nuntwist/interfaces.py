@@ -4,7 +4,8 @@
   One object may provide several of them.
 - :class:`IStorageKind` creates an :class:`IStorage`, which stores snapshots.
 - :class:`IElectionKind` creates an :class:`IElection`, which elects the primary of a replica set.
-- :class:`ISharedLogKind` connects to an external engine that stores an :class:`ISharedLog`.
+- :class:`ISharedLogKind` connects to an *engine*, such as NATS or PostgreSQL, that stores an
+  :class:`ISharedLog`.
 
 :mod:`nuntwist.testing` has a conformance suite for storages, elections and engines.
 
@@ -325,12 +326,13 @@ class LogPage(NamedTuple):
 
 
 class ISharedLog(Interface):
-    """A log in an external engine. Its entries are opaque, and numbered from 1 without gaps.
+    """A log in an external system (*engine*), such as NATS or PostgreSQL.
 
-    An entry has up to ``MAX_ENTRY`` bytes. Only committed entries may be returned or announced.
-    Each Deferred fires in the reactor thread, or fails with EngineUnavailable, whose text has no
-    credentials. The node cancels a call that takes too long, and then retries; a call that hangs
-    must not block later ones for ever. The implementation reconnects by itself.
+    Entries are opaque, numbered from 1 without gaps, and up to ``MAX_ENTRY`` bytes long. Only
+    committed entries may be returned or announced. Each Deferred fires in the reactor thread, or
+    fails with EngineUnavailable, whose text has no credentials. The node cancels a call that takes
+    too long, and then retries; a call that hangs must not block later ones for ever. The
+    implementation reconnects by itself.
     """
 
     def append(after: int, data: bytes) -> Deferred[bool]:
@@ -363,9 +365,9 @@ MAX_ENTRY: Final = (512 << 10) + 4096
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """An open connection to an engine, for one set.
+    """An open connection to the system that stores one replica set's log, such as NATS.
 
-    :ivar entries: the log of the set.
+    :ivar entries: the operation log of the replica set.
     :ivar checkpoints: a second log, which stores snapshots of the whole state.
     :ivar close: closes the connection; it blocks for a few seconds at most.
     :ivar description: names the engine for the operator, without credentials.
@@ -380,12 +382,13 @@ class Engine:
 
 
 class ISharedLogKind(Interface):
-    """Connects to engines of one kind. It is a Twisted plugin, found by the scheme of NUN_OPLOG."""
+    """Connects to one kind of external log store, such as NATS or PostgreSQL. It is a Twisted
+    plugin, found by the scheme of the URL in NUN_OPLOG."""
 
     name = Attribute("The scheme of its URLs: str, like ``nats``.")
 
     def open(url: str, set_name: str, reactor: object) -> Engine:
-        """Connect, create the two logs of a set unless they exist, and check the engine's settings.
+        """Connect, create a replica set's two logs if missing, and check the server's settings.
 
         This blocks, because the reactor may not run yet. Several nodes may call it at once.
 
@@ -455,8 +458,7 @@ class IElectionKind(Interface):
     name = Attribute("Its name in NUN_ELECTION: str, like ``my-election``.")
 
     def make(voter: object) -> IElection:
-        """Make an election for one node and one set; when the node joins another set, a new one is
-        made.
+        """Make an election for one node in one replica set; called again if it joins another.
 
         :param voter: a :class:`nuntwist.plugins.Voter`. It provides the members, the last log
             position, the clock and the peer connections, and stores epochs on disk.
@@ -508,8 +510,9 @@ class IChangeListener(Interface):
     primary_only = Attribute("Whether it runs only on the primary, or on every node: bool.")
 
     def position(db: Any) -> Any:
-        """Return the stored position to resume from, or None to begin with all keys. It is called
-        after a start, and with ``primary_only`` each time the node becomes primary."""
+        """Return the ``Changes.position`` that the listener has saved, or None to begin with all
+        keys. It is called after a start, and with ``primary_only`` each time the node becomes
+        primary."""
 
     def changed(db: Any, changes: Any) -> Any:
         """Handle changes.

@@ -102,7 +102,7 @@ class Options(usage.Options):
 
 
 class TwistdNode(MultiService):
-    """A node as a service of twistd; see the module.
+    """Wraps a node for twistd: sets up logging, and reports a failed start in one sentence.
 
     :param config: says how to log.
     :param output: where the server log is written, from :func:`log_stream`. A file is rotated on

@@ -107,7 +107,7 @@ class Policy(ABC):
 
     @abstractmethod
     def shown_ranges(self, pattern: bytes) -> tuple[Ranges, bool]:
-        """Find the keys of a pattern that :meth:`shows` allows, in the form of :meth:`ranges`."""
+        """Like :meth:`ranges`, for the keys of a pattern whose values may be sent."""
 
     @abstractmethod
     def check(self, action: Action, key: bytes) -> None:
@@ -177,7 +177,8 @@ NO_RIGHTS: Final = ListPolicy(b"", False, Permissions())
 
 
 def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
-    """Return the current policy of a principal. For a visitor, the result allows nothing.
+    """Return the policy that a principal's permission list gives it. A visitor has no such list, so
+    it gets ``NO_RIGHTS`` here; its rights come from a ``VisitorPolicy``.
 
     :param lists: the permission lists of the principal's database, by user name.
     """

@@ -132,8 +132,9 @@ class Catalogue:
         return entry is not None and entry[INDEX] == number
 
     def loaded(self) -> None:
-        """Rebuild derived state after loading. Snapshots can be newer than the replayed entries, so
-        if several databases have had the same name, the one with the highest id gets it."""
+        """Rebuild the index by name after loading snapshots and replaying the log. A snapshot can
+        be newer than the replayed entries, so two databases may claim one name; the higher id
+        wins."""
         named = [d for _, d in sorted(self.by_id.items()) if not d.name.startswith(STAGED)]
         self.by_name = {database.name: database for database in named}
         for name, database in self.by_name.items():

@@ -3,8 +3,8 @@
 Keys are hashed into 64 dictionaries (*shards*), because resizing one dictionary of a million keys
 blocks the reactor for 100 ms, while resizing a shard takes less than 3 ms. Each key maps to the
 immutable log entry that last set it (:mod:`nuntwist.base.log_entry`). A removed key keeps its
-REMOVE entry as a tombstone until the removal is visible, so that a read of the key knows which log
-index to wait for.
+REMOVE entry as a tombstone until clients may be told of the removal, so that a read of the key
+knows which log index to wait for.
 
 ``store`` applies any log entry for a key. The fast paths inline the same steps for keys that do not
 begin with ``$``.
@@ -55,10 +55,11 @@ HAD_RULES_KEY = b"$$had_rules"
 """This key is set when the rules are removed. While it exists, the signed tokens of former visitors
 are refused, because they would otherwise get the rights of a classic user of the same name."""
 RECOUNT_KEY = b"$$recount"
-"""This key exists while the counts that the rules define are being recomputed."""
+"""This key exists while the fields that count other keys (``counts`` in the rules) are being
+recomputed, so that a new primary knows to restart that job."""
 SERVER_PREFIXES = (SESSION_PREFIX, MEMBERS_KEY, LIFETIME_PREFIX, RECOUNT_KEY, LINK_PREFIX)
 """Prefixes of internal keys. Only the server writes them, and they have no meaning in another
-set."""
+replica set."""
 
 TOMBSTONE_VERSION = -1
 """The version of a REMOVE entry. It is -1 so that a recreated key starts at version 0."""
@@ -94,7 +95,7 @@ class Database:
     :param strategy: how classic version conflicts are settled: ``none``, ``newer`` or ``arbiter``.
 
     :ivar order: its keys in sorted order, for range scans.
-    :ivar watchers: the watching sessions, by key and then by their encoding or read scope.
+    :ivar watchers: the watching sessions by key, grouped so that each group is sent the same bytes.
     :ivar pattern_lengths: the number of watched prefix patterns (``x*``) of each length.
     :ivar selected: the sessions that have selected this database, oldest first.
     :ivar permissions: the permission lists, by user name.
@@ -102,15 +103,16 @@ class Database:
         :func:`nuntwist.access.rules.parser.rules_of` replaces it with the parsed rules.
     :ivar conflicts: for each key with open conflicts, its conflict keys, oldest first.
     :ivar resolved: the conflict keys that have been resolved but not yet removed.
-    :ivar arbiters: the sessions of this node that are arbiters.
+    :ivar arbiters: the sessions on this node that have offered to decide version conflicts.
     :ivar lifetimes: the TTLs and owners of its expiring and ephemeral keys.
     :ivar links: its replication state with other sites; None if it is not linked.
-    :ivar sessions: the size of each ``SESSION_PREFIX`` key, least recently written first. It is an
-        OrderedDict because a plain dict is slow to find its first key after many removals.
+    :ivar sessions: the size of each key that saves answers for retried writes (``SESSION_PREFIX``),
+        least recently written first. It is an OrderedDict because a plain dict is slow to find its
+        first key after many removals.
     :ivar session_bytes: the sum of the sizes in ``sessions``.
     :ivar visitor_sessions: each visitor's keys in ``sessions``, named ``$$session_USER/NAME``.
     :ivar usage: its size, if there is a quota.
-    :ivar scans: open views, which are notified before an entry changes.
+    :ivar scans: the point-in-time views being read, which are notified before an entry changes.
     :ivar last_index: the log index of the last change to this database.
     :ivar saved_index: the log index at which its last snapshot began; -1 before the first.
     :ivar saved_stamp: the time of that snapshot; 0 if unknown.
@@ -118,8 +120,8 @@ class Database:
     :ivar selected_at: the wall time in seconds when a session last selected it; 0 if none has since
         the node started.
     :ivar partitions: the number of partitions of its last snapshot.
-    :ivar removed_from: the partitions that have lost a key since the last snapshot. Other changes
-        need no tracking, because the log index of an entry shows them.
+    :ivar removed_from: the snapshot partitions that have lost a key since the last snapshot. Other
+        changes need no tracking, because a changed entry has a log index above ``saved_index``.
     """
 
     number: int
@@ -160,8 +162,8 @@ class Database:
     def is_overdue(self, key: bytes, now: float) -> bool:
         """Whether a key has expired but the primary has not removed it yet.
 
-        A key in conflict between sites is never overdue, because a sibling may replace the value
-        that expires.
+        A key with concurrent values from linked sites is never overdue, because another of those
+        values may replace the one that expires.
 
         :param now: wall time in seconds since 1970.
         """

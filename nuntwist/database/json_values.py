@@ -37,7 +37,8 @@ _SPACE: Final = b" \t\r\n"
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
 _DOT_SEGMENT: Final = re.compile(r"(?:^|[/\\])(?:\.|%2[eE]){1,2}(?:[/\\]|$)")
-"""Browsers and Node.js take a backslash for a slash, and ``%2e`` for a dot."""
+"""Matches a path segment ``.`` or ``..``, also as browsers and Node.js read it: they take a
+backslash for a slash, and ``%2e`` for a dot."""
 _DIGITS: Final = 309
 """An integer needs at least this many digits to exceed the range of a double."""
 _LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
@@ -236,7 +237,7 @@ def pattern_of(text: str) -> bytes:
 def version_of(entry: LogEntry) -> bytes:
     """Return an entry's version in the JSON dialect: an opaque text that is unique to the entry.
 
-    It includes the stamp, because a log index can be reused after a failover.
+    It includes the timestamp, because a log index can be reused after a failover.
     """
     if entry[KEY] == CONNECTIONS_KEY:
         # `$connections` is local to each node and not logged, so its value serves as its version.

@@ -5,8 +5,8 @@ saved in snapshots. Overwriting a key does not touch it. Created and removed key
 merged in batches, which is faster than one by one; a read merges the buffer first. After a snapshot
 is loaded, the order is built in slices while writes continue.
 
-A *follower* is notified of each write to a key with a given prefix. Field orders, windows and long
-listings keep themselves current that way.
+A *follower* is an observer that is notified of each write to a key with a given prefix. Indexes by
+field, live queries and long listings keep themselves current that way.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from nuntwist.base.log_entry import KEY, VALUE, LogEntry, freeze_heap
 from nuntwist.database.ranges import NEXT, Ranges
 
 BATCH: Final = 500
-"""Items that are added to an order, or read from it, in one step: one to three milliseconds."""
+"""How many keys are added to a sorted list, or read from it, in one step of 1 to 3 ms."""
 _FREEZE_AFTER: Final = 10_000
-"""After growing by this many items, an order freezes the heap (``gc.freeze``): the collector would
-need 50 ms to walk a million items, which contain no cycles. The number is small because sublists
-that fill evenly all split at about the same time, which creates many unfrozen lists at once."""
+"""After a sorted list has grown by this many keys, ``gc.freeze`` hides it from the garbage
+collector, which would need 50 ms to walk a million keys. The number is small because sublists that
+fill evenly all split at about the same time, which creates many unfrozen lists at once."""
 _SAMPLE: Final = 4
 """Every fourth key of the first shard becomes a bucket boundary of the sample sort. With 64 shards,
 a bucket has 256 keys on average, and rarely more than 2,500."""
@@ -47,7 +47,7 @@ class Follower(Protocol):
 
 
 class Order:
-    """A sorted list of items, each of which is a byte string that stands for one key.
+    """A sorted index. Each *item* is a byte string: a key, or a sort key followed by a key.
 
     :ivar is_complete: whether the order has been built; it must not be read before.
     """
@@ -209,8 +209,8 @@ class KeyOrder(Order):
     def _add_waiting(self) -> Iterator[None]:
         left = len(self._waiting)
         while waiting := self._waiting:
-            # Each step also takes as many changes as have arrived since the last, so the build
-            # ends.
+            # On top of one batch, merge as many changes as have arrived since the previous step.
+            # Otherwise a high write rate could keep the build from ever finishing.
             count = min(len(waiting), BATCH + max(0, len(waiting) - left), 4 * BATCH)
             self._merge(dict([waiting.popitem() for _ in range(count)]))
             left = len(waiting)

@@ -4,16 +4,16 @@ The state is stored in hidden keys, which are logged and snapshotted like any ot
 parses those keys, and maintains indexes over them so that no lookup needs a scan.
 
 ========================== ===================================================================
-``$$link_family``          the lineage id, followed by `` open`` while it can still be replaced
+``$$link_family``          the id that all linked copies share, then `` open`` if it may change
 ``$$link_site``            the id of this site
 ``$$link_own_REPLICA_ID``  the first log index that this site wrote under that replica id
 ``$$link_seen_REPLICA_ID`` one element of the version vector
-``$$link_note_NUMBER``     a context, to which the records of many keys may refer
+``$$link_note_NUMBER``     a version vector to which the records of many keys may refer
 ``$$link_peer_SITE``       the position up to which the log of another site was merged
-``$$link_dial_URLS``       an outgoing link: the user name and the sealed token
+``$$link_dial_URLS``       an outgoing link: the user name and the encrypted token
 ``$$link_lag_LINK``        the time since which a link has lagged, in milliseconds since 1970
-``$$link_ids_KEY``         the record of a key: its :class:`RecordKind`, then its entries
-``$$link_due_KEY``         when an entry of a key expires, if the key's lifetime differs
+``$$link_ids_KEY``         the *record* of a key: its :class:`RecordKind`, then its CRDT entries
+``$$link_due_KEY``         when a CRDT entry of a key expires, if not together with the key
 ========================== ===================================================================
 """
 
@@ -48,18 +48,19 @@ class RecordKind(bytes, Enum):
 
     VALUE = b"v"
     CONFLICT = b"c"
-    """A winning value and its concurrent siblings."""
+    """Concurrent values from several sites, one of which clients read."""
     TOMBSTONE = b"r"
-    """A removed counter, or a removed key that the access rules look up."""
+    """A removed counter, or a removed key whose existence the access rules test."""
     CONTEXT_ONLY = b"n"
-    """No entries, only a reference to the key's own version vector (its context)."""
+    """No value, only a reference to a version vector that applies to this key alone."""
 
 
 class LinkState:
     """The hidden link keys of one database, parsed.
 
     :ivar size: the number of these keys.
-    :ivar lineage_id: empty while the keys of an unlinked database are being removed.
+    :ivar lineage_id: the random id that all linked copies of the database share; empty while the
+        hidden keys are being removed after unlinking.
     :ivar is_open: whether the database can still adopt the lineage id of another site.
     :ivar own: the replica ids of this site, by their first log index.
     :ivar vector: the version vector, without the replica id that this site currently writes under.
@@ -67,7 +68,7 @@ class LinkState:
     :ivar peers: the unparsed ``$$link_peer_`` values, by site id.
     :ivar dials: the unparsed ``$$link_dial_`` values, by URLs.
     :ivar lags: for each link name, when its lag began, in seconds since 1970.
-    :ivar conflicts: the keys that have siblings.
+    :ivar conflicts: the keys that have concurrent values.
     :ivar valueless: the keys that have a record and no value.
     :ivar context_only: the valueless keys whose record has no entries.
     :ivar due: (deadline in milliseconds since 1970, key) for each key with an expiring entry.

@@ -1,4 +1,4 @@
-"""Ranges of keys, and of the items of other orders.
+"""Ranges of byte strings in a sorted index, such as ranges of keys.
 
 A range is a pair of byte strings: an inclusive lower bound and an exclusive upper bound. A set of
 ranges is a sorted tuple of ranges that do not overlap.

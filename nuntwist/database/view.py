@@ -27,7 +27,7 @@ _BY_INDEX: Final = 0x9E3779B97F4A7C15
 _BY_VERSION: Final = 0x6A09E667F3BCC909
 _BY_DATABASE: Final = 0xBB67AE8584CAA73B
 SLICE: Final = 2_000
-"""Entries in one step: about a millisecond."""
+"""How many entries are added to the checksum in one step of about a millisecond."""
 
 
 class View:

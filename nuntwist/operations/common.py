@@ -77,7 +77,8 @@ def standing_of(session: Session) -> Standing:
 
 
 def depends_on_all(session: Session, database: Database) -> None:
-    """Delay a session's output until all log entries of a database so far are visible."""
+    """Hold back a session's output until clients may see every change to a database so far, so that
+    the answer reveals no write that could still be lost."""
     session.needed = max(session.needed, database.last_index)
 
 
@@ -94,7 +95,7 @@ def refuse_if_dropped(catalogue: Catalogue, database: Database) -> None:
 class Hashing:
     """Hashes the token of a request in a thread, before the request is executed.
 
-    :param commit: ends the current batch.
+    :param commit: writes the pending batch of entries to the log.
     """
 
     secrets: ScryptSecrets

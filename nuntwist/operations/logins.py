@@ -95,7 +95,7 @@ class Logins:
     @operation(Needs.NOTHING, waits=True)
     def login(self, session: Session, given: Credentials) -> Deferred[LoggedIn]:
         """Select a database with its token, as a user, with a signed token, as a visitor or as the
-        admin; name the session."""
+        admin. Also name the session, for its ephemeral keys and retried writes."""
         user, token = given.user, given.token
         if session.admin and not self._is_password(token):
             # A session never loses admin status, so this login would give the user admin rights.

@@ -27,15 +27,16 @@ from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.sessions.session import Session
 
 NODE_SECONDS: Final = 10.0
-"""Is added to the grace period for the sessions of a node that the primary cannot reach."""
+"""Extra seconds before the primary removes the ephemeral keys of a node that it cannot reach."""
 CROWD_SECONDS: Final = 120.0
-"""Is added to the grace period while many clients are waiting for their handshake."""
+"""Extra seconds before ephemeral keys are removed while many clients wait for their handshake,
+because the owner of the keys may be among them."""
 SWEEP_SECONDS: Final = 1.0
 NO_PRIMARY: Final = b"this node has no primary, so it cannot keep ephemeral keys"
 SLICE: Final = 2_000
 END_COST: Final = 400
-"""``SLICE`` owners are checked per step; removing one owner's keys counts as ``END_COST``
-checks."""
+"""One step of the periodic check looks at ``SLICE`` owners of ephemeral keys. Removing the keys of
+one owner costs as much as looking at ``END_COST`` owners."""
 
 
 class Presence:

@@ -40,7 +40,7 @@ _EACH: Final = 50
 class Reads:
     """The operations that read keys.
 
-    If an operation needs a sort order that is still being built, it waits and then restarts,
+    If an operation needs a sorted index that is still being built, it waits and then restarts,
     because the session's rights or database may have changed meanwhile.
     """
 
@@ -56,7 +56,7 @@ class Reads:
         entry = database.find(key)
         if entry is None:
             return None
-        # The answer waits until the entry, or its removal, is visible.
+        # Hold back the answer until clients may see this write or removal.
         session.needed = max(session.needed, entry[INDEX])
         if entry[VALUE] is None or database.is_overdue(key, self.clock.wall()):
             return None
@@ -160,7 +160,8 @@ def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
     """
     principal, policy = session.principal, session.policy
     if principal.admin or principal.rights is not None:
-        # A position is tied to the permission list in the token, so the rights were the same.
+        # An admin may see everything. With a signed token, the resume position has a checksum of
+        # the token's permission list, so it is valid only with the same rights.
         return True
     source = (
         RULES_KEY if principal.is_visitor else PERMISSION_PREFIX + (principal.user or ALL_USERS)

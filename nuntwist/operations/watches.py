@@ -72,8 +72,8 @@ class Watches:
         """Start a JSON-dialect watch: send the changes that the client has missed, then new ones.
 
         :param wanted: patterns, or a live query.
-        :param since: the position up to which the client is current for these patterns; empty if it
-            has no earlier state.
+        :param since: the log position up to which the client has all changes of these patterns;
+            empty if it has no earlier state.
         """
         if not self.history.is_ahead(since):
             return self._watch(session, wanted, since)
@@ -84,7 +84,7 @@ class Watches:
             reason.trap(CommandError)
             raise CommandError(NOT_CAUGHT_UP)
 
-        # Resume in a later turn, so that the call that applies the last log entry finishes first.
+        # Continue in a later reactor iteration, after the call that applies the last log entry.
         confirmed = self.scheduler.in_turn(session, self.batches.concerns.when_linearizable())
         return confirmed.addCallbacks(lambda _: self._watch(session, wanted, since), refuse)
 
@@ -195,8 +195,8 @@ class Watches:
             elif self.changes.catch_up.has_collected(session) and self.subscriptions.is_guarded(
                 session, pattern
             ):
-                # Catch-up keys are queued for this session. Without this pattern's guard, they
-                # would still be sent if the visitor lost its right, so cancel all watches.
+                # Missed changes are still queued for this visitor. Once the pattern is unwatched,
+                # nothing would notice if the visitor lost its right to them, so cancel all watches.
                 self.changes.notifications.end_watches(session)
             self.subscriptions.unsubscribe(session, selected(session), pattern)
 

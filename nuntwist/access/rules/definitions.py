@@ -62,7 +62,7 @@ class KeyRule:
     :ivar created: the field in which the node stores the creation time, in milliseconds since 1970.
     :ivar counts: maps a field to a pattern; the node stores the number of matching keys there.
     :ivar order_by: the paths of the fields by which visitors may order a query.
-    :ivar node_fields: the names of all fields that the node writes.
+    :ivar node_fields: the fields of a value that the node fills in: owner, created and counts.
     """
 
     template: Template
@@ -111,7 +111,7 @@ class Rules:
     :param anonymous: the rate at which one address may create anonymous users; None if anonymous
         users are disabled.
     :param upload: the rate at which one user may write bytes.
-    :ivar counting: the key rules that have ``counts``.
+    :ivar counting: the key rules whose values have a field that counts other keys.
     :ivar roles: the roles that occur in any condition.
     """
 
@@ -144,7 +144,7 @@ class Rules:
         return [] if prefix.startswith(b"$") else reached, closed
 
     def counting_keys(self, key: bytes) -> list[bytes]:
-        """Return the keys whose counts change when the given key is created or removed."""
+        """Return the keys whose values count the given key, as a question counts its votes."""
         segments = key.split(b"/")
         forms = ((form, rule) for rule in self.counting for form in rule.counts.values())
         return [

@@ -202,7 +202,7 @@ def _byte_rate(value: object) -> Rate:
 
 
 def is_safe_url(url: str) -> bool:
-    """Whether keys may be fetched from a URL: it is https, or http to this machine."""
+    """Whether public keys may be fetched from a URL: it is https, or http to this machine."""
     try:
         parts = urlsplit(url)
         host, is_plain = (
@@ -324,8 +324,8 @@ def _counts(template: Template, value: object) -> dict[str, KeyForm]:
     for field, text in _typed(dict, 'a table such as { votes = "votes/{id}/*" }', value).items():
         form = counts[field] = KeyForm.parse(_text(text), template)
         places = {part for part in form.parts if isinstance(part, int)}
-        # The pattern must use every variable, so that each counted key belongs to exactly one
-        # counting key.
+        # The pattern must use every variable, so that a key (a vote) is counted in the value of
+        # exactly one other key (its question).
         if form.parts[-1] != b"*" or ME in places or len(places) < len(template.places):
             raise ValueError(
                 f'"{text}" must end in /*, and use exactly the variables of the template'

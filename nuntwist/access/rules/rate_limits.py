@@ -52,8 +52,9 @@ class TokenBuckets:
     def spend_refused(
         self, database: int, rules: Rules, visitor: Principal, error: Error, size: int
     ) -> None:
-        """Charge the bytes of a visitor's refused request to its ``upload`` bucket, at most until
-        the bucket is empty. Nothing is charged if the error asks the visitor to retry.
+        """Charge the bytes of a visitor's refused request to its ``upload`` bucket, so that invalid
+        requests are limited too. The bucket never goes into debt, and nothing is charged if the
+        error asks the visitor to retry.
 
         :param database: the id of the database.
         """

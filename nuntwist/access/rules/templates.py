@@ -122,8 +122,9 @@ class KeyForm:
         return b"/".join(filled)
 
     def counting_key(self, segments: Sequence[bytes], template: Template) -> bytes | None:
-        """The inverse of :meth:`fill`: return the key of ``template`` whose filled-in pattern
-        matches the key with the given segments; None if there is no such key.
+        """The inverse of :meth:`fill`: return the key of ``template`` that counts the key with the
+        given segments; None if there is none. For the form ``votes/{id}/*`` and the template
+        ``questions/{id}``, the key ``votes/7/ann`` gives ``questions/7``.
 
         This form must be a pattern, and must contain every variable of the template.
         """

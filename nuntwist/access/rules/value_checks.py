@@ -27,9 +27,9 @@ _DECODING_STEPS: Final = 2
 _MERGING_STEPS: Final = 64
 """The cost of merging one object of a patch, in steps."""
 _FIELD_BYTES: Final = 512
-"""The maximum size of one node field, in bytes."""
+"""The maximum size of a field that the node adds to a value, such as the owner, in bytes."""
 _SMALL: Final = 256
-"""Slack for the size estimate, in bytes; so few bytes are always cheap to decode."""
+"""How many bytes a text may exceed its size limit by and still be decoded for the exact check."""
 _MAX_REASON: Final = 200
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _fields = json.Decoder(dict[str, Raw]).decode
@@ -66,7 +66,7 @@ def _number(text: str) -> int | float:
 
 
 def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
-    """Validate a stored text, ignoring its node fields; return the error if it is invalid."""
+    """Validate a value without the fields that the node adds; return the error, or None."""
     value, failure = None, None
     try:
         value = _checked_form(text)
@@ -146,7 +146,8 @@ def _least_stored(sent: bytes) -> int:
 
 
 def _own_size(rule: KeyRule, text: bytes) -> int:
-    """Return the size of a value without its node fields, which clients send back in updates."""
+    """Return the size of a value without the fields that the node adds. Clients send those back in
+    updates, and they must not count against ``max_bytes``."""
     # Node fields are short, so a much longer value is too long even without them.
     if not rule.node_fields or len(text) > rule.max_bytes + _FIELD_BYTES * len(rule.node_fields):
         return len(text)
@@ -165,7 +166,7 @@ def with_fields(
     now: float,
     is_back_end: bool,
 ) -> bytes:
-    """Add the node fields to a value that has passed :func:`check`.
+    """Add the owner, creation time and counts to a value that has passed :func:`check`.
 
     :param old: the entry that the value replaces; None if the key is being created.
     :param user: the id of the writing visitor; None if the writer is not a visitor.

@@ -75,10 +75,10 @@ class VisitorPolicy(Policy):
 
     :ivar built_from: the rules that the database had when this policy was created.
     :ivar rules: the rules that it applies; ``NO_RULES`` if they have changed since the login.
-    :ivar looked_up: while this is a set, each key and pattern that an ``exists`` term tests is
-        added.
-    :ivar since: while this is a log index, a term counts as true only if it is known to have been
-        true ever since that index.
+    :ivar looked_up: if not None, collects each key and pattern that an ``exists`` term tests, so
+        that a watch can be checked again when one of them changes.
+    :ivar since: if not None, a term counts as true only if it is known to have been true ever since
+        this log index; see :meth:`has_allowed`.
     """
 
     __slots__ = ("built_from", "database", "looked_up", "principal", "rules", "since", "text")
@@ -161,7 +161,8 @@ class VisitorPolicy(Policy):
         return entry is not None and entry[INDEX] <= since
 
     def has_allowed(self, patterns: Sequence[bytes], since: int) -> bool:
-        """Whether the conditions are known to have allowed some patterns ever since a log index."""
+        """Whether the visitor is known to have been allowed to watch all of ``patterns`` at all
+        times since the log index ``since``."""
         self.since = since
         try:
             for pattern in patterns:
@@ -221,7 +222,8 @@ class VisitorPolicy(Policy):
         reached, _ = self.rules.reached_by(query.prefix)
         if query.shallow:
             raise CommandError(rule_error(reached[0], "list", "visitors cannot use `shallow`"))
-        # Requiring whole segments limits the cached orders to one per field and prefix depth.
+        # The node keeps a sorted index per field and number of prefix segments. Requiring whole
+        # segments keeps visitors from making it build one for every possible prefix.
         if query.pattern != b"*" and not query.pattern.endswith(b"/*"):
             why = "with `order_by`, the pattern of a visitor ends in /*"
             raise CommandError(rule_error(reached[0], "list", why))

@@ -36,8 +36,8 @@ FIRST_PAUSE: Final = 0.5
 MAX_PAUSE: Final = 30.0
 MAX_WAIT: Final = 60.0
 REFUSAL_SECONDS: Final = 10.0
-"""How long a refused login waits for its answer. At that pace fifty connections with wrong tokens
-stay below the limit of guesses."""
+"""How long a refused login waits for its answer, in seconds. Fifty connections that keep retrying a
+wrong token then fail no faster than one every ``GUESS_SECONDS``."""
 GUESSES: Final = 1_000
 GUESS_SECONDS: Final = 0.2
 REMEMBERED: Final = 20_000

@@ -46,7 +46,8 @@ REFRESH_SECONDS: Final = 600.0
 PAUSE_SECONDS: Final = 60.0
 """The shortest time between two fetches, so that forged tokens cannot flood a provider."""
 FIRST_PAUSE_SECONDS: Final = 5.0
-"""Replaces ``PAUSE_SECONDS`` until a provider first answers, as none of its users can log in."""
+"""The shorter pause that applies until a provider first answers, since until then none of its users
+can log in."""
 MAX_WAITING: Final = 1_000
 """How many logins may wait for the keys of one provider."""
 MAX_PROVIDERS: Final = 1_000

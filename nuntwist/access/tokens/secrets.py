@@ -2,10 +2,9 @@
 
 A *token* (of a database or a user) is only compared, so the node stores its hash. A secret *signing
 key* for JWTs must be readable, so it is *sealed*: encrypted with AES-256-GCM (NIST SP 800-38D)
-under a key derived from the secret of the node or its set. Both use scrypt (RFC 7914), which
-deliberately takes tens of milliseconds and 16 MiB, so that stolen strings are expensive to crack.
-The stored form is ``$NAME$ln=14,r=8,p=1$SALT$RESULT`` (base64 without padding). Each string
-includes its cost parameters, so they can be raised later.
+under a key derived from the secret of the node or its replica set. Both use scrypt (RFC 7914),
+which deliberately takes tens of milliseconds and 16 MiB, so that stolen strings are expensive to
+crack.
 
 Every wrong token costs a full scrypt run in a thread, so a client that sends wrong tokens could
 occupy all threads. :class:`HashQueue` therefore decides which check runs next. A matching token and
@@ -41,11 +40,11 @@ come from an archive, whose author must not be able to make logins arbitrarily s
 REMEMBERED = 20_000
 """How many successful checks are cached; the least recently used one is dropped first."""
 PER_ADDRESS: Final = 100
-"""How many checks of one address may wait. That is about three seconds of work, because the clients
-behind an address may all reconnect at the same time.
+"""How many token checks from one address may be queued: about three seconds of work. The limit is
+this high because all clients behind one address may reconnect at the same time.
 """
 TOTAL: Final = 1_000
-"""How many checks may wait in total."""
+"""How many token checks may be queued for all addresses together."""
 TOO_MANY: Final = Error(
     ErrorKind.RATE_LIMITED, b"too many logins are waiting: try again in a few seconds"
 )
@@ -139,7 +138,8 @@ class Recent(OrderedDict[K, V]):
 
 
 class Results(Generic[V]):
-    """Caches the results of slow work, except False. Concurrent requests for a key share a run."""
+    """Caches the results of a slow function; concurrent requests for a key share one call. False is
+    not cached, so that wrong tokens cannot push out correct ones."""
 
     def __init__(self, size: int) -> None:
         self._known = Recent[bytes, V](size)

@@ -27,7 +27,7 @@ from nuntwist.database.ranges import NEXT, Ranges, clip
 MAX_STRING: Final = 1_024
 """Only this many bytes of a string are used for sorting."""
 EACH: Final = 48
-"""The memory overhead of one item, in bytes."""
+"""The memory that the index needs per key besides the bytes of its item, in bytes."""
 _STEP_KEYS: Final = 300
 _STEP_BYTES: Final = 64 << 10
 """One step of a build stops after it has parsed this many bytes of values."""
@@ -57,19 +57,19 @@ def sort_key(value: object) -> bytes:
 
 
 _parsed: Final = lru_cache(maxsize=2)(parsed)
-"""A cache, so that the old and new value of a write are parsed once for all orders."""
+"""A cache, so that the old and new value of a write are parsed once for all indexes."""
 
 
 class ItemFollower(Protocol):
     """An observer of the changes in a field order."""
 
     def on_item_change(self, old: bytes | None, new: bytes | None) -> None:
-        """Called when a key is written. ``old`` is None if its item is new, ``new`` if it is
-        gone."""
+        """Called when a key is written, with its item (sort key plus key) before and after the
+        write; None where the key did not exist."""
 
 
 class FieldOrder(Order):
-    """Some keys of a database, in the order of a field of their values.
+    """An index that sorts some keys of a database by a field of their values.
 
     :param prefix: a prefix that all keys of the order share.
     :param ranges: the key ranges that the order covers; at least one.
@@ -80,7 +80,7 @@ class FieldOrder(Order):
         group, so one order serves all prefixes of that depth, such as all rooms of a chat. All keys
         must have more segments than that.
     :ivar size: the memory of its items, in bytes.
-    :ivar windows: the followers of each group, by the group's prefix.
+    :ivar windows: the live queries to notify of changes in each group, by the group's prefix.
     """
 
     def __init__(
@@ -141,7 +141,8 @@ class FieldOrder(Order):
         return item
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """Move the item of a changed key, and notify the followers of its group."""
+        """Move a changed key to its new place in the index, and notify the affected live
+        queries."""
         if not (self.is_complete or key < self._built_to):
             return
         if not clip(self._ranges, key, key + NEXT) or (self._shows and not self._shows(key)):
@@ -184,7 +185,7 @@ class FieldOrder(Order):
         self.is_complete = True
 
     def close(self) -> Iterator[None]:
-        """Stop following the keys; return the steps that free the items."""
+        """Stop updating the index; return an iterator that frees its memory step by step."""
         self.keys.unfollow(self.prefix, self)
         self._of_long.clear()
         return self.clear()

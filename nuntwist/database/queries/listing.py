@@ -55,7 +55,7 @@ class Listing:
         return self._choose(keys) if len(keys) <= most else None
 
     def begin(self) -> None:
-        """Make this the moment whose keys are listed."""
+        """Fix the point in time: the listing will show the keys that exist now."""
         if self._order is None:
             self._order, self.index = self.database.order, self.database.last_index
             self._order.follow(self._prefix, self)
@@ -67,7 +67,7 @@ class Listing:
             self._was_there.setdefault(key, old is not None)
 
     def close(self) -> None:
-        """Stop following the database."""
+        """Stop tracking the keys that are created and removed."""
         if self._order is not None and self in self._order.followers.get(self._prefix, ()):
             self._order.unfollow(self._prefix, self)
             self._order.listings -= 1

@@ -1,9 +1,9 @@
-"""Queries, and the items of an order that match them.
+"""Queries, and the parts of a sorted index that match them.
 
-A query is answered from a *selection*: an order, plus the ranges in it that the session's rights
-and the query's bounds allow. So each query costs a binary search and a short scan, however large
-the database is. A *shallow* query collapses all keys below a further ``/`` into one *level*, like
-the common prefixes of an S3 listing.
+A query is answered from a *selection*: a sorted index (``Order``), plus the ranges in it that the
+session's rights and the query's bounds allow. So each query costs a binary search and a short scan,
+however large the database is. A *shallow* query collapses all keys below a further ``/`` into one
+*level*, like the common prefixes of an S3 listing.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ MAX_IN_WINDOW: Final = 1_000
 class Query:
     """The parameters of a query. Equal queries have the same answer under the same rights.
 
-    :ivar name: the id of the query's window, which also names the subscription to it. It contains a
+    :ivar name: the id of a live query, which also names the subscription to it. It contains a
         space, so it cannot collide with a key.
     :ivar pattern: a key, or a prefix and ``*``.
     :ivar field: the path of the field to order by; empty for the whole value, and None to order by
         key.
-    :ivar low: the inclusive lower bound on items; ``high`` is the exclusive upper bound.
-    :ivar after: the cursor: the item or level after which the answer begins; empty at the start.
-    :ivar group: the prefix of the query's items, if its order has groups (see ``FieldOrder``).
+    :ivar low: the inclusive lower bound in the sorted index; ``high`` is the exclusive upper bound.
+    :ivar after: the cursor: where in the index the previous page ended; empty for the first page.
+    :ivar group: the query's key prefix if one index serves many prefixes (see ``FieldOrder``).
     """
 
     name: bytes
@@ -50,8 +50,8 @@ class Query:
         return self.pattern.removesuffix(b"*")
 
     def grouped(self) -> Query:
-        """Return this query adapted to a grouped order, whose items begin with the query's
-        prefix."""
+        """Return this query with its key prefix put before its bounds and cursor, for an index that
+        serves many prefixes and sorts by prefix first."""
         group = self.prefix
         low, high, after = group + self.low, group + self.high, self.after and group + self.after
         return replace(self, low=low, high=high, after=after, group=group)
@@ -59,7 +59,8 @@ class Query:
 
 @dataclass(slots=True)
 class Selection:
-    """The items that match a query. A *name* is an item, or a level of a shallow query.
+    """The part of a sorted index that matches a query. A *name* is one row of the result: an item
+    of the index or, in a shallow query, a *level* (a prefix that stands for all keys below it).
 
     :param ranges: the ranges of the order that contain exactly the keys that the session may see.
     """
@@ -85,16 +86,16 @@ class Selection:
         return self.query.shallow and name[len(self.query.prefix) :].endswith(b"/")
 
     def end_of(self, name: bytes) -> bytes:
-        """Return the first byte string after the items of a name."""
+        """Return the exclusive upper bound of the index range that a result row stands for."""
         return name + (END if self.is_level(name) else NEXT)
 
     def count(self, name: bytes | None = None) -> int:
-        """Count all items, or those of one name."""
+        """Count all matching keys, or only those that the result row ``name`` stands for."""
         ranges = self.ranges if name is None else clip(self.ranges, name, self.end_of(name))
         return self.order.count(ranges)
 
     def names(self, limit: int, after: bytes | None = None) -> list[bytes]:
-        """Return the first names in the direction of the query, or those after a name."""
+        """Return up to ``limit`` result rows in query order, from the start or after a row."""
         order, reverse = self.order, self.query.reverse
         ranges = self.ranges if after is None else self._beyond(after)
         if not self.query.shallow:

@@ -4,9 +4,9 @@ A write is only compared with the two ends of the window, and queued if it lies 
 ``refresh`` later processes the queued items, and then trims or refills the far end, so its cost is
 proportional to the change. It runs between transactions, so no client sees a half-updated window.
 
-A *name* is an item of the order, or a level of a shallow query. The window records the sequence
-number at which each name last changed, so ``difference`` can serve sessions that know different
-earlier states.
+A *name* is one row of the window: an item of the sorted index, or a prefix (*level*) that stands
+for many keys in a shallow query. The window records the sequence number at which each name last
+changed, so ``difference`` can serve sessions that know different earlier states.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from nuntwist.database.ranges import END
 UNKNOWN: Final = -1
 """The sequence number of a session that has never been sent the window."""
 SPARE_NAMES: Final = 32
-"""The history of names that have left the window may exceed the window's size by this many."""
+"""A live query remembers as many departed rows as its result has rows, plus this many."""
 SPARE_ITEMS: Final = 256
-"""If more than twice the window's size plus this many writes are queued, it is recomputed."""
+"""A live query is recomputed if its queued writes exceed twice its rows plus this many."""
 _BASE: Final = 2_000
 _EACH: Final = 100
-"""The estimated memory of a window (``_BASE``) and of each name in it or its history, in bytes."""
+"""The estimated bytes of a live query (``_BASE``), and of each current or departed row."""
 
 
 class Difference(NamedTuple):
-    """How a window has changed.
+    """How the result of a live query has changed.
 
-    :ivar text: the names that entered, moved or left, as a JSON object; empty if there are none.
+    :ivar text: the rows that entered, moved or left, as a JSON object; empty if there are none.
     :ivar keys: the keys that have entered the window or were written.
     """
 
@@ -46,7 +46,7 @@ class Difference(NamedTuple):
 
 
 class _History(NamedTuple):
-    """The sequence numbers at which a name last changed, last entered, and first entered."""
+    """When a row last changed, last entered the result, and first entered it (sequence numbers)."""
 
     changed: int = UNKNOWN
     entered: int = UNKNOWN
@@ -98,7 +98,7 @@ class Window:
         self.size, self.is_stale = 0, False
 
     def on_writes(self, items: list[bytes]) -> None:
-        """Queue those items of a sorted list of written items that may change the window."""
+        """Queue the writes that may change the result; ``items`` is their sorted index items."""
         first = bisect_left(items, self._low)
         if first == len(items) or items[first] >= self._high:
             return
@@ -176,8 +176,8 @@ class Window:
         return has_changed
 
     def _most_left(self, before: dict[bytes, int]) -> int:
-        """Return how many departed names to remember. Those of the last refresh always fit, so an
-        up-to-date session never needs the whole window."""
+        """Return how many rows that have left the result to remember. Those of the last refresh
+        always fit, so an up-to-date session never needs to be sent the whole result."""
         return max(len(before), len(self._names) + SPARE_NAMES)
 
     def difference(self, known: int) -> Difference:
@@ -209,8 +209,8 @@ class Window:
             del self._names[bisect_left(self._names, name)]
 
     def _fill(self, before: dict[bytes, int]) -> None:
-        """Trim or refill the far end, and update the range in which writes can affect the
-        window."""
+        """Drop or add rows at the end of the result to meet the query's limit, and update the index
+        range in which writes can affect the result."""
         query, names, selection = self._query, self._names, self._selection
         far = 0 if query.reverse else -1
         while len(names) > query.limit:

@@ -48,12 +48,12 @@ class Cluster:
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def join(self, session: Session, text: bytes) -> Deferred[None]:
-        """Add a node to the set; it becomes a member once it has caught up with the log."""
+        """Add a node to the replica set; it becomes a member once it has caught up with the log."""
         return self.replica_set().join(_address(text))
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def leave(self, session: Session, text: bytes) -> Deferred[None]:
-        """Remove a member from the set; answered when the change is committed."""
+        """Remove a member from the replica set; answered when the change is committed."""
         return self.replica_set().leave(_address(text))
 
     @operation(Needs.ADMIN, waits=True, reads=False)

@@ -50,8 +50,7 @@ class LinkOperations:
     def link_db(
         self, session: Session, name: bytes, urls: bytes, user: bytes, token: bytes
     ) -> Deferred[None]:
-        """Link a database to the database of the same name at another site, which this site
-        dials."""
+        """Link a database to the one of the same name at another site; this site connects to it."""
         database, links = named(self.catalogue, name), self.links
         plain = _check_urls(urls)
         links.site_or_hello(database)

@@ -138,8 +138,8 @@ class RuleOperations:
     # -- counts --------------------------------------------------------------------------------
 
     def recount(self, database: Database) -> None:
-        """Start to recompute all counts of a database. ``RECOUNT_KEY`` exists until the job is
-        done, so that a new primary restarts it.
+        """Start to recompute all fields that count other keys (``counts`` in the rules).
+        ``RECOUNT_KEY`` exists until the job is done, so that a new primary restarts it.
 
         :raise CommandError: if the node is not accepting writes.
         """

@@ -23,7 +23,7 @@ from nuntwist.sessions.session import Session
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 SLICE: Final = 10_000
-"""The approximate number of entries that are counted in one reactor turn."""
+"""About how many keys ``debug list-dbs`` measures before it lets other requests run."""
 
 
 @dataclass(eq=False)
@@ -45,7 +45,7 @@ class Status:
 
     @operation(Needs.ADMIN, reads=False)
     def cluster_state(self, session: Session, form: bytes) -> SetState:
-        """Return the members of the set; a standalone node returns itself."""
+        """Return the members of the replica set; a standalone node returns itself."""
         if form not in (b"", b"json"):
             raise CommandError(b"cluster-state takes json, or nothing: " + shorten(form))
         counters = {name: getattr(self.counters, name) for name in EVENTS}

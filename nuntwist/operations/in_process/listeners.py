@@ -32,15 +32,15 @@ from nuntwist.protocol.jsonrpc.methods import WatchParams, watch
 from nuntwist.watches.resume import index_of
 
 CHECK_SECONDS: Final = 0.25
-"""The interval of the check whether a listener must be started or stopped."""
+"""How often to check whether a plugin's listener must be started or stopped."""
 MAX_DELAY: Final = 60.0
-"""The longest delay after a failure, in seconds. The delay starts at one second and doubles."""
+"""The longest delay before a failed listener is retried, in seconds. It doubles from one."""
 
 
 class _Inbox:
     """The latest change of each key that the session has received but the listener has not.
 
-    :ivar position: the position up to which the changes are complete; empty while more are coming.
+    :ivar position: the log position up to which ``entries`` is complete; empty while more follow.
     """
 
     def __init__(self) -> None:
@@ -60,7 +60,8 @@ class _Inbox:
             arrived.callback(None)
 
     async def take(self, reset: bool) -> Changes | None:
-        """Wait for a position, and return the changes up to it; None if the session ends."""
+        """Wait until the received changes are complete up to a log position, and return them; None
+        if the session ends first."""
         while not (self.position or self.has_ended):
             self._arrived = Deferred()
             await self._arrived
@@ -116,7 +117,7 @@ class Listening:
         if self._running is not None:
             return
         if term != self._term:
-            # The listener may have advanced on another primary, so ask it for its position again.
+            # The listener may have advanced on another primary, so ask it again where to resume.
             self._term, self._position, self._not_before = term, None, 0.0
         is_there = self.database.name.encode() in self.catalogue.by_name
         is_ready = is_there and self.journal.staleness is Staleness.CURRENT
@@ -164,7 +165,8 @@ class Listening:
             # A full sync or a restore may have replaced the log, so the position may be invalid.
             return False
         local.pipeline.connections.set_paused(local.session, True)
-        # The journal fires inside the pipeline, where plugins must not run; use a later turn.
+        # This Deferred fires in the middle of request processing, where plugin code must not run,
+        # so continue in a later reactor iteration.
         later: Deferred[object] = Deferred()
         committed = self.journal.when_committed(index_of(changes.position))
         committed.addErrback(lambda failure: failure.trap(StorageUnavailable))

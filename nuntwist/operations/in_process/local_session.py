@@ -1,8 +1,8 @@
 """A session inside the process: it calls operations directly, and gets their results as values.
 
 REST, server-sent events and the node itself use such sessions. Their calls take the same path as
-any client's: they are forwarded to the primary, and answered only when the log entries that they
-depend on are visible.
+any client's: writes are forwarded to the primary, and an answer is held back until clients may see
+the log entries that it depends on.
 """
 
 from __future__ import annotations
@@ -108,8 +108,8 @@ class NodeSession(LocalSession):
     """A session of the node itself, for plugins and for the program that embeds the node.
 
     It has admin rights, is not counted in ``$connections``, and does not delay a shutdown. It
-    delivers results and notifications in order, but in a later reactor turn, so that foreign code
-    never runs inside the pipeline.
+    delivers results and notifications in order, but in a later reactor iteration, so that plugin or
+    application code never runs in the middle of request processing.
 
     :param heard: is called with the JSON parameters of each notification ``changes``, and with None
         when the session has ended.

@@ -3,8 +3,8 @@
 While a key is in conflict resolution, its version is -2 and its value does not change. Each write
 to it is stored as a conflict key, ``$conflicts_KEY_OPID``, whose value is the message for the
 arbiters. The conflict key and the version -2 are written in one batch, so the log has both or
-neither. Every conflict key stores, as its own version, the key's version before the first conflict
-plus one. So that version survives a restart, whichever conflicts are resolved by then.
+neither. The -2 overwrites the key's real version, so every conflict key stores that version plus
+one as its own. It thus survives a restart, whichever conflicts are resolved by then.
 
 A sibling (a concurrent value from another site that has not won) is offered to arbiters in the same
 way. Its key stays writable, and the answer is an ordinary write (:mod:`nuntwist.links.site`).
@@ -70,8 +70,7 @@ class Conflicts:
     def resolve(
         self, session: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
     ) -> Written | Error:
-        """Apply an arbiter's decision. The key leaves conflict resolution with its last
-        conflict."""
+        """Apply an arbiter's decision. Deciding a key's last open conflict unlocks the key."""
         database, author = named(self.catalogue, name), Author.of(session)
         if not session.admin and database is not session.database:
             raise CommandError(NO_DATABASE)

@@ -26,7 +26,7 @@ from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.state_machine import Feed
 
 AT_ONCE: Final = 100
-"""Keys removed in one turn: about a millisecond of work."""
+"""How many keys are removed before other work may run: about a millisecond's worth."""
 SPARE: Final = 1_000
 """The heap is rebuilt when its outdated entries outnumber the valid ones by this many."""
 RETRY_SECONDS: Final = 1.0

@@ -68,7 +68,8 @@ class Plan(Struct, gc=False):
     """The state that is collected while the writes of one request are checked.
 
     :ivar key_rules: the rule that matches each key; empty if the database has no rules.
-    :ivar allowed: the result of :meth:`Writer.authorise` for each key.
+    :ivar allowed: for each key, False if its write is refused but the error is reported last, so as
+        not to reveal whether an unreadable key exists.
     :ivar sizes: for each key, the value bytes to charge to a visitor's ``upload`` limit.
     :ivar is_counted: whether the writes have been charged to the visitor's rate limits.
     :ivar read: the total size of the old values that merges and increments have read.

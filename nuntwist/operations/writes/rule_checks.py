@@ -72,7 +72,7 @@ def measure(
     # A merge or an increment needs the right to read the old value, so its size is no secret.
     held = None if kind.replaces else database.value(write.key) or b""
     plan.sizes[write.key] = max(sent_size(sent), len(held or b""))
-    # The values of a trusted command come from its plugin, and `max_bytes` does not apply.
+    # A plugin's trusted command has no VisitorPolicy; `max_bytes` does not apply to its values.
     if isinstance(author.policy, VisitorPolicy):
         meter.add(rule, sent, "write", held)
 
@@ -86,7 +86,7 @@ def apply_rule(
     value: bytes | None,
     now: float,
 ) -> bytes | None:
-    """Check a value against the rule of its key, and return it with the node fields added.
+    """Check a value against its key's rule; return it with owner, creation time and counts.
 
     :param now: wall time in seconds since 1970.
     :raise CommandError: if the value violates the rule.

@@ -218,8 +218,9 @@ class Writes:
         if write.key.startswith(b"$"):
             raise CommandError(b"keys that begin with $ are not replayed")
         if database.strategy != b"newer":
-            # Expect the version before the write. For version 0 that would be -1, which means "any
-            # version", so force a conflict if the key exists now.
+            # Make the write conditional on the version that the key had before it. For version 0
+            # that would be -1, which means "any version", so force a conflict if the key exists
+            # now.
             write.version = version - 1 if version > 0 or entry is None else CONFLICTING
         elif stamp <= (database.removed_stamp if entry is None else entry[STAMP]):
             # Only the time of the database's latest removal is kept, so use it for a missing key.

@@ -11,8 +11,9 @@ the quota and the rate limits are checked for the whole request, and only then a
 applied, in one batch with the counts that they affect. Nothing may fail after the first change,
 because memory is never rolled back.
 
-In a linked database each write gets its dot (replica id and counter) here. Only restores,
-replication and links bypass this module: they apply entries that were already decided.
+In a database that is linked to other sites, each write gets its unique id (replica id and log
+index) here. Only restores, replication and links bypass this module: they apply entries that were
+already decided.
 """
 
 from __future__ import annotations
@@ -280,7 +281,8 @@ class Writer:
             return Error(ErrorKind.CONFLICT, _NO_ARBITER)
         before, shown = b"" if old is None else old[VALUE] or b"", current
         above = max(0, current + 1)
-        # Siblings from a link are open conflicts too, but they do not put the key in resolution.
+        # Concurrent values from linked sites are in `conflicts` too, but they leave the key's
+        # version as it is, so test the version first.
         if current == IN_RESOLUTION and (pending := database.conflicts.get(key)):
             before, shown = pending[-1], write.version + len(pending)
             above = version_of(database.find(pending[-1]))
@@ -305,7 +307,7 @@ class Writer:
             self.recount(database, key)
 
     def recount(self, database: Database, key: bytes) -> None:
-        """Update the count fields of a key if they are outdated, keeping the key's lifetime.
+        """Update the fields of a value that count other keys, keeping the key's TTL and owner.
 
         :raise CommandError: if the node is not accepting writes.
         """
