@@ -28,7 +28,8 @@ delay. On an unreliable network a long sync needs many connections, and every de
 """
 QUICK_ATTEMPTS: Final = 100
 """How many times to retry with the minimum delay when the other site accepts the login but not the
-link. Behind workers or a load balancer, a connection reaches the primary only by chance."""
+link. If it runs several processes, or is behind a load balancer, a connection reaches its primary
+only by chance."""
 MAX_MESSAGE: Final = 1 << 20
 """The maximum size of a message from the other site, in bytes. A valid frame is much smaller."""
 MAX_UNANSWERED: Final = 8 * MAX_IN_FLIGHT
@@ -165,7 +166,8 @@ class Dialer:
         self._successes = self.status.successes
         longest = MAX_AFTER_REFUSAL if reason.is_refusal else MAX_DELAY
         self._failures += 1
-        # Only the primary of a set accepts a link, so try all URLs before increasing the delay.
+        # Only the primary of the other site accepts a link, so try all its URLs before increasing
+        # the delay.
         cycles, tried = divmod(self._failures, len(self._urls))
         delay = FIRST_DELAY if tried else min(longest, FIRST_DELAY * 2 ** min(cycles, 16))
         if is_miss and self._misses < QUICK_ATTEMPTS:

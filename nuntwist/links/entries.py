@@ -34,7 +34,8 @@ class Kind(IntEnum):
     TOTAL = 1
     """The sum of the increments made under one replica id, as in a PN-counter."""
     REMOVAL = 2
-    """The tombstone of a counter or of a key that the rules look up. Other keys need none."""
+    """The tombstone of a counter, or of a key that an access rule tests with ``exists`` or ``not
+    exists``. Other keys need none."""
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):
@@ -99,8 +100,8 @@ def covers(vector: Mapping[str, int], entry: Entry) -> bool:
 
 
 def ranked(entries: Entries) -> list[Entry]:
-    """Return the entry of the winning value, followed by its siblings. Duplicate values are
-    omitted."""
+    """Return the entry of the winning value, followed by its siblings: the concurrent values that
+    lost. Duplicate values are omitted."""
     values = sorted((one for one in entries if one.kind is Kind.VALUE), key=_rank, reverse=True)
     distinct: dict[bytes | None, Entry] = {}
     for one in values:
@@ -159,7 +160,7 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     # If this replica's total was cancelled completely, start a new run from zero. Otherwise the old
     # amount would be counted again at a site that has already deleted the tombstone.
     run, total = (own.run, own.total) if own in _uncancelled(held) and own else (write.index, 0)
-    # The renewal with the highest stamp decides the deadline of an entry. Exceed all existing
+    # If several increments set a deadline, the one with the highest stamp wins. Exceed all existing
     # stamps, so that this increment does not lose to a site with a fast clock.
     stamp = min(_HIGHEST, max([write.stamp, *(one.stamp + 1 for one in held)]))
     total = _wrapped(total + by)
@@ -247,8 +248,8 @@ def _is_renewed(entry: Entry, total: Entry) -> bool:
 
 
 def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
-    """For each replica id and run, return the index and the amount of the latest cancelled
-    total."""
+    """For each counter total, identified by its replica id and first increment, return the log
+    index of its last cancelled increment and the sum that was cancelled."""
     cuts: dict[tuple[str, int], tuple[int, int]] = {}
     for one in entries:
         for replica_id, run, index, total in one.cuts:

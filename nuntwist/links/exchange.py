@@ -53,7 +53,8 @@ from nuntwist.watches.order_cache import OrderCache
 from nuntwist.watches.resume import ChangeHistory
 
 PIECE_BYTES: Final = 32 << 10
-"""The maximum size of a piece. Even at 16 kbit/s, a piece arrives within ``SILENCE_SECONDS``."""
+"""The maximum size of a piece, the part of a chunk that one frame carries. Even at 16 kbit/s, a
+piece arrives within ``SILENCE_SECONDS``."""
 MAX_IN_FLIGHT: Final = 16
 """The maximum number of unacknowledged pieces."""
 PAUSE_SECONDS: Final = 0.005
@@ -65,11 +66,12 @@ SILENCE_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 0.1
 """The interval at which a merge is retried while the log refuses writes."""
 STRIDE: Final = 1_000
-"""An empty sync is logged only if it advances the position by this many indexes. Logging every one
-would make two sites trigger each other forever. Logging none would leave the stored position so old
-that the sender's log no longer contains it."""
+"""The receiver stores how far it has merged the sender's log. After a sync without keys, it does so
+only if that position has advanced by this many log entries. Storing is itself a write, so doing it
+every time would make two sites trigger each other forever. Never doing it would leave the position
+so old that the sender's log no longer contains it."""
 MAX_SITES: Final = 1_000
-"""The maximum number of other sites for which one database stores a position."""
+"""The maximum number of sites that one database may be linked with."""
 UNRELATED: Final = (
     "the two databases hold unrelated data; to replace one of them, link an empty database"
 )
@@ -94,7 +96,8 @@ class Parts:
 
 
 def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
-    """Return the lineage id that two sites share from now on. Both sites compute the same result.
+    """Return the lineage id that two sites share from now on; it marks their databases as copies of
+    the same data. Both sites compute the same result.
 
     :raise LinkEnded: if the sites have the same site id, or hold unrelated data.
     """
@@ -139,7 +142,8 @@ class Exchange:
         self._their_start: Start | None = None
         self._piece_bytes = PIECE_BYTES
         self._lineage_id = ""
-        # The last log index before the batch whose change woke the idle sender.
+        # When a write wakes the idle sender: the log index just before the batch that contains the
+        # write. The next sync need not read the log up to there.
         self._quiet_until = 0
         # The version vector of the other site, from its start message or its latest chunk.
         self._known: VersionVector = {}
@@ -350,8 +354,9 @@ class Exchange:
     async def _merge(self, chunk: Chunk) -> None:
         site, self._known = self.site, chunk.vector
         await self._sleep()
-        # In a full listing, a missing key may have been removed. A sender with an empty version
-        # vector cannot have removed any key, so the check is skipped for it.
+        # If the chunk lists all keys of a range, a key that it lacks may have been removed. A
+        # sender with an empty version vector cannot have removed any key, so the check is skipped
+        # for it.
         if chunk.listed is not None and chunk.vector:
             await self._merge_unlisted(chunk, *chunk.listed)
         await self._until_writable()
@@ -364,7 +369,8 @@ class Exchange:
             self._copied = (after if last == before else before, self._journal.index)
 
     def _store_progress(self, chunk: Chunk) -> None:
-        """Store the sender's new position or bookmark, in the same batch as the merged chunk."""
+        """Store how far the sender's log has been merged, or where its unfinished sync resumes.
+        This is written atomically with the merged chunk."""
         name = self.status.site
         old = self.site.peer(name)
         if chunk.finish is not None:

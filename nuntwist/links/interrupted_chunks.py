@@ -25,7 +25,8 @@ class SentChunk(NamedTuple):
 
 
 class InterruptedChunks:
-    """The incomplete chunks of one link. Only chunks of several pieces get an id and are kept.
+    """The incomplete chunks of one link. Only chunks that span several frames get an id and are
+    kept.
 
     :ivar sent: the chunks that the other site has not acknowledged yet, by id.
     :ivar incoming: the id of the chunk whose first bytes are in ``received``; empty for none.

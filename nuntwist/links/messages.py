@@ -96,7 +96,7 @@ class Position(Struct, frozen=True, array_like=True):
 
 
 class Cursor(Struct, frozen=True, array_like=True):
-    """The progress of one pass of a sync.
+    """The progress of a sync through one group of keys, called a pass.
 
     :ivar until: the position up to which the pass sends changes.
     :ivar index: the log index up to which changes were sent; 0 if the pass lists all its keys.
@@ -113,7 +113,8 @@ class Bookmark(Struct, array_like=True):
     """The point at which an interrupted sync resumes. The receiver stores it without interpreting
     it, and returns it in the next handshake.
 
-    :ivar passes: the digest of the sync's passes. There is one cursor per pass.
+    :ivar passes: a hash of how the sync divides the keys into groups (passes). There is one cursor
+        per pass.
     :ivar vector: the sender's version vector at the start of the sync.
     """
 
@@ -140,7 +141,8 @@ class Start(Struct, rename=_WIRE_NAMES):
 class Row(Struct, array_like=True, gc=False):
     """The state of one key.
 
-    :ivar context_number: the 1-based index of the key's context in ``Chunk.contexts``; 0 for none.
+    :ivar context_number: the 1-based index of the key's own version vector in ``Chunk.contexts``; 0
+        if it has none.
     """
 
     key: bytes
@@ -149,7 +151,8 @@ class Row(Struct, array_like=True, gc=False):
 
 
 class Finish(Struct, rename=_WIRE_NAMES):
-    """Marks the end of a sync. It holds the sender's position and version vector from its start."""
+    """Marks the end of a sync. It holds the log position and the version vector that the sender had
+    when the sync began."""
 
     position: Position
     vector: dict[HexId, Count]
@@ -227,8 +230,8 @@ def _check_chunk(chunk: Chunk) -> None:
     vectors = [chunk.vector, *chunk.contexts, chunk.finish.vector if chunk.finish else {}]
     vectors += [chunk.bookmark.vector] if chunk.bookmark else []
     entries = [entry for row in chunk.rows for entry in row.entries]
-    # The receiver joins every context with the chunk's version vector, so the size of that vector
-    # is counted once per context.
+    # The receiver merges every per-key version vector with the chunk's, so the size of the chunk's
+    # vector is counted once for each of them.
     size = sum(map(len, vectors)) + len(chunk.contexts) * len(chunk.vector)
     if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MAX_ENTRIES:
         raise ValueError(f"a chunk may have at most {MAX_ENTRIES} entries")

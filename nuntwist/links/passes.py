@@ -28,7 +28,7 @@ from nuntwist.database.ranges import EVERYTHING, Ranges, range_of, union
 
 
 class Pass(NamedTuple):
-    """The keys of one pass.
+    """A group of keys that a sync sends before it continues with the next group.
 
     :ivar ranges: key ranges that contain all keys of the pass, and possibly others.
     :ivar takes: returns whether a key belongs to the pass.

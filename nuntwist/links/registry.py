@@ -41,8 +41,8 @@ class Sites:
         self._sites = {}
         self._began = self._journal.index
         # An empty log without an epoch means that the node was loaded from snapshots alone, which
-        # are not consistent at any single index. The version vector may then cover writes that are
-        # missing, and a sync would delete those writes at all other sites.
+        # were not all taken at the same log index. The version vector may then cover writes that
+        # are missing, and a sync would delete those writes at all other sites.
         oplog = self._journal.oplog
         self._is_torn = oplog.last == LogPosition(NO_EPOCH, oplog.base)
 
@@ -66,8 +66,9 @@ class Sites:
                 name=database.name.decode(),
             )
             return None
-        # Record the previous replica id as known only up to the end of the surviving log. Any later
-        # writes under that id were lost here, and must be accepted when other sites send them back.
+        # Enter this site's previous replica id into the version vector, but only up to the end of
+        # this node's log. Any later writes under that id were lost in the failover or crash, and
+        # must be accepted when other sites send them back.
         for replica_id in [one for one in links.own.values() if one not in links.vector]:
             site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % self._began)
         self._sites[database] = site

@@ -39,7 +39,8 @@ from nuntwist.sessions.session import Session
 
 REVIEW_SECONDS: Final = 1.0
 STORED_LAG_SECONDS: Final = 1.0
-"""A connected link stores its lag only above this value, so a healthy link adds no log entries."""
+"""While a link is connected, its lag is written to the database only if it exceeds this value, so
+that a healthy link adds no log entries."""
 HORIZON_CHECK_SECONDS: Final = 3_600.0
 """The interval between searches for tombstones that are old enough to be deleted."""
 AT_ONCE: Final = 200
@@ -222,8 +223,9 @@ class Links:
     def _remove_link_state(self, database: Database) -> Iterator[None]:
         """Remove the hidden link keys of a database that was unlinked. Yields after each key."""
         for key in tuple(database.conflicts):
-            # Withdraw the siblings that were offered to arbiters. Skip a key that is locked for
-            # arbitration, because its conflict keys come from local writes.
+            # Remove the conflict keys through which arbiters (clients that resolve conflicts) see
+            # concurrent values of other sites. Skip a key that is locked for arbitration, because
+            # its conflict keys come from writes at this site.
             if version_of(database.find(key)) != IN_RESOLUTION:
                 for offer in tuple(database.conflicts.get(key, ())):
                     self.state.change(database, REMOVE, offer)
@@ -262,7 +264,7 @@ class Links:
         return None, Hello(sites.new_id(), sites.new_id(), is_empty(database), limit)
 
     def forget_caller(self, site: Site, name: str) -> None:
-        """Delete the stored position of another site, and close its incoming connection, if any.
+        """Forget how far another site's log was merged, and close its incoming connection, if any.
 
         :raise CommandError: if the node refuses writes.
         """

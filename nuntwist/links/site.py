@@ -73,11 +73,13 @@ _MAX_EPHEMERAL: Final = 1_000
 """The maximum number of keys that :func:`is_empty` examines. A larger database is treated as
 non-empty even if all its keys are ephemeral."""
 _ITEM_BYTES: Final = 40
-"""The estimated encoded size of an entry without its value, a cut, or a version vector element."""
+"""The estimated encoded size of each of these: an entry apart from its value, a cancelled counter
+total, and an element of a version vector."""
 
 
 class Record(Struct, array_like=True, gc=False):
-    """The entries of a key, and the number of its stored context (0 for none)."""
+    """The CRDT state of a key: its entries, and the number under which its context is stored (0 for
+    none). A context is a version vector that applies to this key in addition to the site's."""
 
     entries: Sequence[Entry] = ()
     context_number: int = 0
@@ -137,7 +139,8 @@ class Site:
 
     :param replica_id: a newly generated id, for the writes of this epoch.
     :ivar on_change: one-shot listeners, called at the next change that other sites must receive.
-    :ivar has_stale_contexts: whether the version vector may have made some contexts redundant.
+    :ivar has_stale_contexts: whether the site's version vector may have caught up with some per-key
+        version vectors (contexts), which can then be deleted.
     """
 
     def __init__(
@@ -154,7 +157,7 @@ class Site:
 
     @property
     def passes(self) -> Passes:
-        """The passes of a sync, according to the current access rules of the database."""
+        """The groups in which a sync sends the keys. They follow from the current access rules."""
         if (present := rules_of(self.database)) is not self._passes.rules:
             self._passes = Passes(present)
         return self._passes
@@ -197,8 +200,8 @@ class Site:
     # -- local writes ----------------------------------------------------------------------------
 
     def claim(self, first: int) -> None:
-        """Store that keys without a record, written at or after the log index ``first``, have the
-        current replica id."""
+        """Attribute the writes at or after the log index ``first`` to the current replica id. Most
+        keys then need no stored :class:`Record`, because their log index identifies the writer."""
         self._last_write = self.store(OWN_PREFIX + self.replica_id.encode(), b"%d" % first)[INDEX]
 
     def before_write(self, key: bytes, needs_record: bool) -> Record | None:
@@ -244,8 +247,8 @@ class Site:
             write = Entry(self.replica_id, entry[INDEX], stamp, value, expires, kind)
             if by is None or value is None:
                 entries = crdt.after_write(held.entries, write)
-                # Keep a tombstone for a looked-up key, so that even a site that never held the key
-                # forwards the removal ahead of later values.
+                # Keep a tombstone if access rules depend on whether this key exists, so that even a
+                # site that never held the key forwards the removal ahead of later values.
                 if not entries and self.passes.is_looked_up(entry[KEY]):
                     entries = [write]
             else:
@@ -256,8 +259,8 @@ class Site:
             is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
             self._store_record(entry[KEY], entries, context_number, is_plain)
         if entry[KEY] in self.database.conflicts and not is_answer:
-            # Update the offers to arbiters. A set or a removal replaces all siblings, whereas an
-            # increment keeps them.
+            # Update the conflict keys that show the siblings to arbiters. A set or a removal
+            # replaces all siblings, whereas an increment keeps them.
             _offer_to_arbiters(self._state, self.database, entry[KEY], crdt.ranked(entries)[1:])
         self._last_write = entry[INDEX]
         if self.on_change:
@@ -328,8 +331,8 @@ class Site:
 
     def store_deadline(self, key: bytes, entries: Entries) -> None:
         """Store when the next sibling or counter total of a key expires, if that has changed."""
-        # The lifetime of a key expires only when the last part of its visible value does. Any other
-        # deadline needs a hidden key of its own.
+        # The key's ordinary expiry time covers only the last part of its visible value to expire.
+        # Any other deadline needs a hidden key of its own.
         due = crdt.next_deadline(entries) if len(entries) > 1 else 0
         is_covered = not due or due == (crdt.shown(entries) or crdt.Shown(b"", 0)).expires
         if (stored := None if is_covered else b"%d" % due) != self.database.value(DUE_PREFIX + key):
@@ -435,8 +438,8 @@ class Site:
         return all(crdt.dots_of(kept) == crdt.dots_of(row.entries) for row, _, kept in changes)
 
     def _store_context(self, context: VersionVector) -> int:
-        """Store a context and return its number. Consecutive equal contexts are stored only
-        once."""
+        """Store a per-key version vector, and return the number by which records refer to it.
+        Consecutive equal vectors are stored only once."""
         if context and self.links.contexts.get(self._last_context) != context:
             self._last_context = self._journal.index + 1
             self.store(CONTEXT_PREFIX + b"%d" % self._last_context, json.encode(context))
@@ -484,8 +487,8 @@ class Site:
     # -- cleanup ---------------------------------------------------------------------------------
 
     def drop_contexts(self) -> Iterator[None]:
-        """Delete the contexts that the version vector now covers, and the records that contain only
-        a reference to such a context. Yields after each context or record."""
+        """Delete the per-key version vectors (contexts) that the site's vector now covers, and the
+        records that contain only a reference to one. Yields after each context or record."""
         contexts = self.links.contexts
         for number in tuple(contexts):
             if number in contexts and not crdt.beyond(contexts[number], self.vector()):

@@ -108,7 +108,8 @@ class LinkStatus:
         self.last_contact = self._clock.wall()
 
     def time(self) -> bytes:
-        """Return the wall time for an ``ack``."""
+        """Return the wall time as the payload of an ``ack``, so that the other site can detect
+        clock skew."""
         return max(0, round(self._clock.wall() * 1e3)).to_bytes(TIME_BYTES)
 
     def compare_clocks(self, time: bytes) -> None:

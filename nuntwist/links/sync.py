@@ -37,7 +37,7 @@ CHUNK_BLOCKS: Final = 64
 """After this many blocks of the log, a chunk is sent even if it has no keys. Its bookmark limits
 how much of the log must be read again after a disconnect."""
 MAX_REMEMBERED: Final = 100_000
-"""The maximum size of the set of sent keys that a pass keeps to avoid sending a key twice."""
+"""The maximum number of sent keys that a sync remembers to avoid sending a key twice."""
 RULES_CHANGED: Final = "the rules now look up other keys, so the sync restarts"
 
 
@@ -61,7 +61,8 @@ class SyncCallbacks:
 
 
 class _ChangedKeys:
-    """Selects the replicated keys from the log. A change of a record counts as one of its key."""
+    """Selects the replicated keys from the log. A change of the hidden key that holds a key's CRDT
+    state counts as a change of that key."""
 
     exact: Final[dict[bytes, None]] = {}
     prefixes: Final = (b"",)

@@ -1,9 +1,10 @@
 """Deletes tombstones when they are older than ``HORIZON_SECONDS``, or when there are too many.
 
-The tombstones of looked-up keys need a limit, because the quota does not count them and a visitor
-may be allowed to create and remove such keys. A tombstone is needed only until the sites that never
-held the key have forwarded its removal, so the oldest ones are deleted first. The tombstones of
-counters are never deleted early, because cancelled increments could then reappear.
+A *looked-up key* is one that an access rule tests with ``exists`` or ``not exists``. Their
+tombstones need a limit, because the quota does not count them and an anonymous client may be
+allowed to create and remove such keys. A tombstone is needed only until the sites that never held
+the key have forwarded its removal, so the oldest ones are deleted first. The tombstones of counters
+are never deleted early, because cancelled increments could then reappear.
 """
 
 from __future__ import annotations

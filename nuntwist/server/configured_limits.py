@@ -70,7 +70,7 @@ def _raise_file_limit(wanted: int) -> int:
 
 
 def node_limits(config: NodeConfig) -> Limits:
-    """The limits of the pipeline and the state machine."""
+    """The size limits and quotas that apply to commands, watches and databases."""
     return Limits(
         line=config.max_line,
         # Leave room for a few of the longest values, so that a watcher may lag a little.

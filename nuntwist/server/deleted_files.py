@@ -30,8 +30,8 @@ CHECK_SECONDS: Final = 2.0
 writes that a restart would not find.
 """
 SNAPSHOTS_EVERY: Final = 30
-"""After this many checks the files of all snapshots are checked too. There may be thousands, so
-that is done less often.
+"""The snapshot files are checked only once in this many checks of the log, because there may be
+thousands of them.
 """
 SHOWN: Final = 3
 """How many missing files an error names."""
@@ -41,9 +41,9 @@ SHOWN: Final = 3
 class DeletedFiles:
     """Checks the data directory of a running node.
 
-    :param storage: keeps its snapshots.
+    :param storage: the snapshot store.
     :param files: the data directory.
-    :param directory: its path, for messages.
+    :param directory: the path of the data directory, for messages.
     """
 
     oplog: FileOplog

@@ -87,9 +87,11 @@ class Node:
     :param fetch: downloads the documents of OpenID providers.
     :param dial: opens the connections of links to other sites.
     :raise StartError: if a plugin is declared wrongly.
-    :ivar replica_set: the set it is in; :mod:`nuntwist.server.replicas` sets it after the recovery.
+    :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
+        after recovery.
     :ivar workers: returns the status of the worker processes; the service sets it if any exist.
-    :ivar arbitration: sends conflicts to arbiters.
+    :ivar arbitration: sends write conflicts to the clients that have offered to resolve them
+        (arbiters).
     """
 
     _logger = Logger()
@@ -114,7 +116,7 @@ class Node:
         check_plugins(plugins)
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
         self.clock, self.plugins, self._is_new = clock, plugins, is_new
-        # The state, and the pipeline that runs each call.
+        # The databases, and the pipeline that runs, logs and answers client commands.
         limits = self.limits = limits or Limits()
         counters = self.counters = Counters()
         catalogue = self.catalogue = Catalogue(limits.quota)
@@ -196,8 +198,9 @@ class Node:
             catalogue,
             journal,
             Transfers("backup", clock),
-            # A merging restore writes keys without updating the counts that rules maintain, and may
-            # be abandoned midway, so recount when it ends.
+            # Access rules can keep a count of other keys in a JSON field. A restore into an
+            # existing database does not update these counts, and may be abandoned midway, so
+            # recount whenever a restore ends.
             Transfers("restore", clock, self.rules.recount_all),
             partial(Restore, state, journal, scheduler, batches.commit, catalogue, take_if_due),
         )
@@ -286,7 +289,8 @@ class Node:
     def recover(self, files: Files) -> int:
         """Load the snapshots, then replay the log after them.
 
-        :param files: the data directory, which may have the snapshot of a full sync.
+        :param files: the data directory. It may hold a complete copy of the data that a primary has
+            sent (a full sync), which is then loaded instead of the snapshots.
         :return: the number of replayed log entries.
         :raise CorruptData: a file is damaged.
         :raise StartError: the node cannot start for another reason.

@@ -31,7 +31,7 @@ def notify(state: bytes, environment: Mapping[str, str]) -> None:
     address = "\0" + name[1:] if name.startswith("@") else name
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-            # The node must not block here.
+            # Do not block the reactor if systemd is not reading the socket.
             manager.setblocking(False)
             manager.sendto(state, address)
     except OSError as error:

@@ -1,8 +1,9 @@
 """Announces that a node is ready, in the server log and to systemd, once it serves clients.
 
-A node alone is ready when it listens. A node of a set is ready when it has first caught up, which
-may need nodes that are not started yet. So the service manager is kept waiting for a limited time
-only; otherwise a script that starts one node after the other would never reach the second.
+A standalone node is ready when it listens. A member of a replica set is ready when it has first
+caught up, which may need nodes that are not started yet. So the service manager is kept waiting for
+a limited time only; otherwise a script that starts one node after the other would never reach the
+second.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from nuntwist.base.clock import IClock
 from nuntwist.server.notify import READY
 
 CHECK_SECONDS: Final = 0.05
-"""How often a node that starts checks whether it has joined its set."""
+"""How often a starting node checks whether it has joined its replica set."""
 JOIN_SECONDS: Final = 30.0
 """After this time the service manager is told that the node is ready, even if it has not joined."""
 
@@ -26,7 +27,7 @@ JOIN_SECONDS: Final = 30.0
 class ReadyNotice:
     """Polls until a node serves clients, and then announces it.
 
-    :param not_serving: as :meth:`nuntwist.commit.replica_set.ReplicaSet.not_serving`.
+    :param not_serving: returns why the node cannot serve clients yet; None once it can.
     :param notify: sends a state to the service manager.
     :param logger: the logger of the node's service.
     """

@@ -1,4 +1,4 @@
-"""Makes a recovered node a member of its set. A node alone is a set of one, built the same way."""
+"""Joins a recovered node to its replica set. A standalone node is a replica set of one."""
 
 from __future__ import annotations
 
@@ -37,24 +37,25 @@ from nuntwist.storage.files import Files, InThread
 CONNECT_SECONDS = 2
 """The timeout of a connection attempt."""
 WORKER_TIMEOUT_MS = 10_000
-"""The election timeout between a node alone and its workers. It is long, because no other node
-could take over from a busy main process."""
+"""The election timeout between a standalone node and its worker processes, which replicate from it.
+It is long, because no other node could take over from a busy main process."""
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 """On Linux, this file contains an id that changes with each boot."""
 
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """The environment of a member, which simulations replace.
+    """The randomness, network and threads that replication uses. Simulations replace them.
 
     :ivar chance: random numbers for nonces, delays and ids.
     :ivar endpoint: returns the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
-    :ivar key: derives the peer key from the secret of the set, which takes 50 ms and 16 MiB.
+    :ivar key: derives the key that authenticates nodes to each other from the cluster secret. This
+        takes 50 ms and 16 MiB.
     :ivar in_thread: runs a function in a thread that writes files.
     :ivar check_every: seconds between two comparisons of the members' state checksums.
-    :ivar log_n: the scrypt cost of the hash of the set's secret that is stored in an engine. The
-        cost is not stored with the hash, so all real nodes must use the same value.
+    :ivar log_n: the scrypt cost of the hash of the cluster secret that is stored in NATS or
+        PostgreSQL. The cost is not stored with the hash, so all real nodes must use the same value.
     """
 
     chance: random.Random
@@ -92,7 +93,7 @@ def replica_of(node: Node) -> Replica:
 
 
 def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
-    """Build the installer of full syncs for a node and its data directory."""
+    """Build the component that replaces all data of a node with a copy from the primary."""
     pipeline, journal, batches = node.pipeline, node.journal, node.pipeline.batches
     swap = StateSwap(
         node.catalogue,
@@ -110,23 +111,24 @@ def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
 
 
 def parts_of(node: Node, files: Files, in_thread: InThread) -> Parts:
-    """The parts of a node that its set uses."""
+    """Collect the components of a node that replication uses."""
     installer = installer_of(node, files, in_thread)
     return Parts(node.pipeline, replica_of(node), installer, node.arbitration)
 
 
 class Replicas(ABC):
-    """The life cycle of a node in its set, with its connections to the others.
+    """The life cycle of a node in its replica set, with its connections to the other nodes.
 
     :param node: the node, which has recovered its state.
     :param files: the data directory.
     :param concern: the default write concern.
     :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
-    :ivar accept_worker: the same for the workers of a node alone; None for any other node.
+    :ivar accept_worker: the same for the worker processes of a standalone node; None for any other
+        node.
     :ivar worker_key: the random key with which those workers authenticate; empty for any other
         node.
-    :ivar expelled: fires with a sentence for the operator if the node must stop, because it does
-        not belong to the set that it has found.
+    :ivar expelled: fires with an error message for the operator if the node must stop, because it
+        does not belong to the replica set that it has found.
     """
 
     _logger = Logger()
@@ -141,7 +143,8 @@ class Replicas(ABC):
     ) -> None:
         journal = node.pipeline.journal
         journal.majority = concern.majority
-        # The state of a full sync may not be committed, and must not be visible then.
+        # A copy of the primary's data (a full sync) may contain uncommitted writes. With the write
+        # concern "majority", hide them until they are committed.
         journal.reset(journal.index, journal.committed)
         node.pipeline.batches.concerns.default = concern
         self._node, self._identity, self._world = node, identity, world
@@ -167,18 +170,19 @@ class Replicas(ABC):
             2 * options.timing.suspicion,
             LoginThrottle(self._node.limits.failed_logins, clock),
         )
-        # A node alone refuses peers: a set that lists it by mistake would replace its data.
+        # A standalone node refuses peers: a replica set that lists it by mistake would replace its
+        # data.
         self.accept_peer = None if options.is_alone else self._manager.accept
         self.accept_worker = self._manager.accept if options.has_workers else None
         self.worker_key = options.key if options.has_workers else b""
 
     @property
     def has_left(self) -> bool:
-        """Whether an error has made this process leave its set permanently."""
+        """Whether an error has made this process leave its replica set permanently."""
         return self.member.peers.failed is not None
 
     def start(self) -> None:
-        """Take part in the set. Call this before the node listens.
+        """Start taking part in elections and replication. Call this before the node listens.
 
         :raise StartError: if its epoch cannot be written.
         """
@@ -193,7 +197,7 @@ class Replicas(ABC):
         """Let another node become primary; fires with None when this node may stop."""
 
     def stop(self) -> Deferred[None]:
-        """Stop taking part; fires with None when the connections to other nodes are closed."""
+        """Stop replicating; fires with None when the connections to other nodes are closed."""
         self.member.stop()
         return self._manager.stop()
 
@@ -216,9 +220,11 @@ class Replicas(ABC):
 
 
 class BullyReplicas(Replicas):
-    """A node of a set that elects its primary, and keeps its log on the disks of its members.
+    """A node of a replica set that needs no external service: the members elect the primary among
+    themselves, and keep the log on their own disks.
 
-    :raise StartError: if the data directory belongs to a set on a shared log.
+    :raise StartError: if the data directory belongs to a replica set whose log is in NATS or
+        PostgreSQL.
     """
 
     member: Member
@@ -242,7 +248,8 @@ class BullyReplicas(Replicas):
         members = self._parts.replica.members
         is_alone = not (config.replicate_addresses or identity.hard_state.formed or members)
         if is_alone:
-            # It is its own majority, so a durable write need not wait for the commit index.
+            # A standalone node is its own majority, so a durable write need not wait for the commit
+            # index.
             node.journal.majority = False
         identity.record_role(config.role == "reader")
         identity.record_start(world.boot, config.durability == "disk", is_alone)
@@ -280,10 +287,11 @@ class BullyReplicas(Replicas):
 
 
 class SharedLogReplicas(Replicas):
-    """A node of a set whose log is stored in an engine (NATS or PostgreSQL).
+    """A node of a replica set whose log is stored in NATS or PostgreSQL.
 
-    :param engine: already open; the caller closes it after :meth:`stop`.
-    :raise StartError: if the data directory belongs to a node alone or to a Bully set.
+    :param engine: the open connection to NATS or PostgreSQL; the caller closes it after
+        :meth:`stop`.
+    :raise StartError: if the data directory has data that was written without NATS or PostgreSQL.
     """
 
     member: SharedLogMember
@@ -319,11 +327,12 @@ class SharedLogReplicas(Replicas):
         )
         node.replica_set = SharedLogStatus(member)
         self.expelled = member.expelled
-        # Here each process has a unique id, so ``run`` need not distinguish processes.
+        # In this kind of replica set a node gets a new id at each start, so ``run`` need not
+        # distinguish its processes.
         self._make_connections(run=1)
 
     def connect(self) -> None:
-        """Do nothing: the node learns the address of the primary from the engine."""
+        """Do nothing: the node reads the address of the primary from NATS or PostgreSQL."""
 
     def hand_over(self) -> Deferred[None]:
         member = self.member

@@ -83,7 +83,7 @@ from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
 
 THREADS = 2
-"""Threads for each kind of work: hashing, writing snapshots, flushing the log."""
+"""The size of each thread pool. Hashing, writing snapshots and flushing the log have one each."""
 TICK_SECONDS = 1.0
 """The interval of ``oplog.tick``, which does the log's periodic work, such as flushing."""
 GRACE_SECONDS = 5.0
@@ -111,7 +111,7 @@ class NodeService(Service):
     _replicas: Replicas
     _workers: Workers | None = None
     _inherited: Iterator[int] = iter(())
-    """In a worker, the descriptors of its listening sockets."""
+    """In a worker process, the descriptors of the listening sockets that it has inherited."""
 
     def __init__(
         self, config: NodeConfig, reactor: Any = None, *, plugins: Iterable[object] = ()
@@ -210,8 +210,8 @@ class NodeService(Service):
         config = self.config
         address = config.node_address or "127.0.0.1:3014"
         if config.role == "reader" and not config.external_address:
-            # Readers on different machines may have the same address, so append a unique id. That
-            # is safe, because no node connects to a reader.
+            # Non-voting replicas on different machines may have the same address, so append a
+            # unique id. That is safe, because no node connects to such a replica.
             return f"{address}/{self._identity.node_id >> 32:08x}"
         return address
 
@@ -268,8 +268,8 @@ class NodeService(Service):
         if not databases and not self._oplog.last.index:
             self._logger.info("there are no databases in {where} yet", where=self.config.dbs_dir)
             return
-        # Count keys only. Inspecting each entry would be slow, and no tombstones exist after a
-        # start.
+        # Count the keys without checking for tombstones. That would be slow, and none exist after a
+        # start. Keys that begin with $$ are internal.
         keys = sum(key[:2] != b"$$" for one in databases for shard in one.shards for key in shard)
         self._logger.info(
             "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
@@ -386,7 +386,8 @@ class NodeService(Service):
             is_member = config.role == "member" and not config.oplog_url
             theirs = reader_config(config, node.info.address if is_member else None)
         else:
-            # Workers get a private port, so that the TCP port of a node alone still refuses peers.
+            # Worker processes connect to a private port, so that the public TCP port of a
+            # standalone node still refuses other nodes.
             factory: Any = Factory()
             factory.noisy, factory.buildProtocol = False, lambda _: accept()
             port = self._reactor.listenTCP(0, factory, interface="127.0.0.1")
@@ -407,7 +408,7 @@ class NodeService(Service):
         FreshSessions(node.pipeline, node.info)
 
     def startService(self) -> None:
-        """Start the node; it listens on return. A member of a set may still be catching up.
+        """Start the node; it listens on return, but may still be catching up with its primary.
 
         :raise StartError: if the node cannot start. Nothing is left open then.
         """
@@ -457,8 +458,8 @@ class NodeService(Service):
         """Do nothing, because only the owner of the process may notify systemd."""
 
     def _expelled(self, sentence: str) -> Deferred[None]:
-        """Stop, because the set in the engine uses a different secret. This cannot be checked
-        during the start, because reading the engine needs a running reactor."""
+        """Stop, because the replica set in NATS or PostgreSQL uses a different cluster secret. This
+        cannot be checked during the start, because reading from there needs a running reactor."""
         self._logger.critical("{sentence}", sentence=sentence)
         return self.stopService()
 

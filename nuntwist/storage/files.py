@@ -96,10 +96,12 @@ class DiskHandle(io.FileIO):
         return os.fstat(self.fileno()).st_size
 
     def reserve(self, was_full: bool) -> int | None:
-        """Preallocate the reserve past the end of the file, so that no other file can take that
-        space. ``truncate`` frees it. Without ``fallocate``, only check that the space is free.
+        """Preallocate up to ``RESERVE`` bytes past the end of the file, so that no other file can
+        take that space. ``truncate`` frees it. Without ``fallocate``, only check that the space is
+        free.
 
-        :param was_full: require twice the reserve, so that the disk is not full again immediately.
+        :param was_full: require twice that much free space, so that the disk is not full again
+            immediately.
         :return: after how many more bytes to call this again; None if the disk is full.
         """
         disk, file = os.fstatvfs(self.fileno()), os.fstat(self.fileno())
@@ -438,8 +440,8 @@ class MemoryFiles:
         ``errno``.
     :ivar room: bytes until the disk is full; None for no limit.
     :ivar at_most: the most bytes that one write accepts; None for no limit.
-    :ivar there: the result of ``is_there``.
-    :ivar made: the result of ``born``.
+    :ivar there: False simulates that the directory was deleted or replaced.
+    :ivar made: the creation time that is reported for every file.
     :ivar steps: the number of modifying calls so far.
     :ivar stop_at: the number of modifying calls that succeed before a simulated crash; None for no
         crash. An interrupted write is half done, and any other call has no effect.

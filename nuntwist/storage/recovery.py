@@ -60,7 +60,7 @@ class Recovery:
     :param oplog: must be open, and so must ``storage``.
     :param is_new: whether this node has never had data, so that it may start from snapshots alone.
     :ivar applied: the index of the last log entry that the recovered state contains.
-    :ivar last_stamp: the highest stamp found.
+    :ivar last_stamp: the highest timestamp of a write in the log or the snapshots.
     """
 
     _logger = Logger()
@@ -96,8 +96,8 @@ class Recovery:
             is_linked = any(one.links for one in self._catalogue.by_id.values())
             if is_linked or reached.index > self._catalogue.admin.saved_index:
                 # The snapshots were taken at different indexes, and the log between them is
-                # missing. Use no epoch, so that neither the log of another node nor a link can
-                # continue from this state.
+                # missing. Use no epoch, so that neither another replica nor a linked site can take
+                # this state for a point in its history and continue from it.
                 reached = Position(NO_EPOCH, reached.index)
             self._oplog.begin_after(reached)
         replayed = self._replay(max(0, self._catalogue.admin.saved_index))
@@ -109,7 +109,7 @@ class Recovery:
         return replayed
 
     def run_after(self, position: Position) -> int:
-        """Replay the log on top of the state of a full sync, which the catalogue already holds.
+        """Replay the log on top of a complete copy of the primary's data, which is already loaded.
 
         :param position: the position of the last log entry in that state.
         :return: the number of replayed log entries.
@@ -227,8 +227,9 @@ class Recovery:
         return replayed
 
     def _last_drop(self, after: int) -> int:
-        """Return the index of the last drop after ``after`` whose snapshot is already gone, or 0. A
-        snapshot is removed only once its drop is committed, so the log is committed up to there."""
+        """Return the index of the last log entry after ``after`` that drops a database whose
+        snapshot is already gone, or 0. A snapshot is removed only once the drop is committed, so
+        the log is committed up to there."""
         missing = self._listed.keys() - self._catalogue.by_id.keys()
         if not missing:
             return 0

@@ -213,7 +213,7 @@ class FrameConnection(Connection):
 
 
 class PageConnection(FrameConnection):
-    """A client of the JSON dialect.
+    """A client that speaks JSON-RPC over WebSocket, as a web page does.
 
     :ivar told: the notifications received since the last call of :meth:`changes`.
     """
@@ -286,7 +286,7 @@ def memory_storage() -> DiskStorage:
 
 
 class MemoryNode:
-    """A node in memory; see the module.
+    """A real node with its log and snapshots in memory, simulated time, and no sockets.
 
     :param oplog: the log; by default one in memory.
     :param storage: the storage of snapshots; by default one in memory.
@@ -294,7 +294,8 @@ class MemoryNode:
     :param clock: a clock shared with other nodes; by default the node has its own.
     :param in_set: whether the node waits for the test to add it to a replica set; otherwise it runs
         alone.
-    :param files: the data directory for full syncs; by default an empty one.
+    :param files: where the node stores a copy of the data that a primary sends; by default an empty
+        directory.
     :param policy: limits and timeouts for clients, other than the defaults.
     :param plugins: objects that provide the interfaces of plugins.
     :param seed: the seed of the node's random numbers.
@@ -370,7 +371,8 @@ class MemoryNode:
         self.site.frames = self.frames
 
     def settle(self) -> None:
-        """Run the reactor's turns until nothing is due."""
+        """Run all delayed calls that are due, including those that they schedule without a
+        delay."""
         self.clock.advance(0)
 
     def timers(self) -> list[Timer]:
@@ -393,7 +395,7 @@ class MemoryNode:
         return FrameConnection(self)
 
     def page(self, database: str = "", token: str = "tok", **names: str) -> PageConnection:
-        """Connect in the JSON dialect, and log in to a database.
+        """Connect with JSON-RPC over WebSocket, and log in to a database.
 
         :param names: further parameters of the login.
         """

@@ -16,7 +16,7 @@ def _end_with_main_process() -> None:
 
 
 def main() -> None:
-    """Read the plan from standard input, and run the worker."""
+    """Read the worker's pickled configuration from standard input, and run the worker."""
     # A terminal sends these to all processes of the node, and the main process acts on them.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)

@@ -1,9 +1,9 @@
-"""Lets a new session see every write that any process of the node had answered when it began.
+"""Lets a new session see every write that any process of the node acknowledged before it opened.
 
-The session's input waits until this process has every log entry that the primary may have answered
-(:mod:`nuntwist.cluster.read_index`). In a Bully set that is the primary's whole log, because a
-write may be answered before a majority has it. Sessions that open while the primary is being asked
-share the next request.
+The session's input waits until this process has every log entry that the primary may have
+acknowledged (:mod:`nuntwist.cluster.read_index`). Unless the log is in NATS or PostgreSQL, that is
+the primary's whole log, because a write may be acknowledged before a majority has it. Sessions that
+open while the primary is being asked share the next request.
 """
 
 from __future__ import annotations

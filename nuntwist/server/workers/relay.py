@@ -1,7 +1,7 @@
 """Relays admin commands about the node itself from a worker to the main process.
 
-A backup or a restore takes many requests, each of which may reach another process. And the status,
-the snapshots and the set that an operator means are those of the main process.
+A backup or a restore takes many requests, each of which may reach a different process. And an
+operator who asks about status, snapshots or the replica set means those of the main process.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def relay_operations(registry: Registry, channel: Channel) -> None:
 
 
 class _RelayedSession(LocalSession):
-    """A session for one call.
+    """An in-process session that runs one relayed operation.
 
-    :ivar outcome: fires with its result or its Error.
+    :ivar outcome: fires with the result of the operation, or with its Error.
     """
 
     outcome: Deferred[Any]

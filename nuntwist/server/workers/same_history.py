@@ -1,8 +1,9 @@
 """Lets a worker serve only while it has the same history as its main process.
 
-A worker finds its set by itself, like any reader. If the engine was emptied or restored from a
-backup, or the other members have formed a new set, the worker may follow a log that differs from
-that of the main process. One port would then serve two different histories.
+A worker finds its replica set by itself, like any non-voting replica. If NATS or PostgreSQL was
+emptied or restored from a backup, or the other members have formed a new replica set, the worker
+may follow a log that differs from that of the main process. One port would then serve two different
+histories.
 
 So a worker compares its committed log with that of the main process. An epoch has random bits, so
 two logs with the same epoch at one index are equal up to that index. The worker accepts clients
@@ -26,16 +27,16 @@ from nuntwist.errors import CommandError
 from nuntwist.server.node import Node
 
 START_SECONDS: Final = 0.05
-"""The time between two comparisons while a worker starts."""
+"""How often a starting worker compares its log with that of the main process."""
 SERVING_SECONDS: Final = 0.25
-"""The time between two comparisons while it serves."""
+"""How often a worker compares the two logs once it serves clients."""
 _logger = Logger()
 
 
 class LogSummary(NamedTuple):
     """A summary of one process's committed log. An epoch is None if its index is not in the log.
 
-    :ivar set_id: 0 if the process is in no set, or runs alone.
+    :ivar set_id: the id of the replica set; 0 if the process has not joined one, or is standalone.
     :ivar committed: the index of the last committed entry; ``epoch`` is the epoch of that entry.
     :ivar asked_epoch: the epoch at the index that the other process has asked about.
     """
@@ -88,8 +89,8 @@ class SameHistory:
         """Compare until the worker has to end."""
         await self._wait_for_main()
         set_id = summarize(self.node).set_id
-        # Check right after a full sync: it may come from another set, whose data must not be served
-        # even until the next comparison.
+        # Check as soon as a primary has replaced all data here: the copy may come from another
+        # replica set, whose data must not be served even until the next comparison.
         self.node.journal.reset_listeners.append(lambda: self._check_set(set_id))
         self.admit()
         while not (await self._compare())[1]:
@@ -119,7 +120,8 @@ class SameHistory:
         has_warned = False
         while True:
             main, is_other = await self._compare()
-            # Keep the same goal until it is reached, because a busy main process is always ahead.
+            # Wait for a fixed commit index of the main process. A busy main process is always
+            # ahead, so its latest index might never be reached.
             goal = goal or main
             here = summarize(self.node, goal.committed)
             if here.committed >= goal.committed:

@@ -42,9 +42,10 @@ STOP_SECONDS: Final = 10.0
 METRICS_SECONDS: Final = 2.0
 """How long a request for metrics waits for a worker."""
 SILENT_SECONDS: Final = 10.0
-"""How long a worker may leave a check unanswered, before it is killed and started again."""
+"""How long a worker may leave a health check unanswered, before it is killed and restarted."""
 START_SECONDS: Final = 60.0
-"""The timeout of the first check, which includes the worker's imports and its engine connection."""
+"""The timeout of a worker's first health check. It includes the time to import modules and to
+connect to NATS or PostgreSQL."""
 
 _logger = Logger()
 
@@ -53,9 +54,9 @@ _logger = Logger()
 class Plan:
     """The parameters that a worker receives at its start.
 
-    :ivar address: the worker's name in the set.
-    :ivar key: authenticates the worker to a main process that is in no set; empty to use the secret
-        of the set.
+    :ivar address: the name under which the replica set knows the worker.
+    :ivar key: authenticates the worker to the main process of a standalone node; empty to use the
+        cluster secret.
     """
 
     config: NodeConfig
@@ -181,7 +182,8 @@ class WorkerProcess(ProcessProtocol):
         self._signal("KILL")
 
     def _ready(self) -> None:
-        # Clear the obstacle, because the last check may have found the worker still catching up.
+        # Clear the stored reason why writes fail in the worker: the last health check may have
+        # found it still catching up.
         self._takes_clients, self._obstacle = self._is_running, None
         _logger.info(
             "worker {worker} takes clients, as process {pid}",
@@ -249,10 +251,11 @@ class Workers:
     """The workers of a node.
 
     :param count: the number of workers, not counting the main process.
-    :param plan: the plan for all workers, with the data directory and the address of the node.
+    :param plan: the start parameters of the workers. Each worker's data directory and address are
+        derived from the node's, which are given here.
     :param sockets: the descriptors of the listening sockets that they share.
-    :param run_operation: ``relay.run_relayed``, bound to the node.
-    :param summarize: ``same_history.summarize``, bound to the node.
+    :param run_operation: runs an admin command that a worker has relayed.
+    :param summarize: describes the committed log of the main process, for a worker to compare.
     :param own_metrics: returns the metrics of the main process.
     """
 

@@ -29,14 +29,14 @@ from nuntwist.server.workers.supervisor import CHANNEL, Plan
 from nuntwist.server.workers.watchdog import Watchdog
 
 SILENT_SECONDS: Final = 3.0
-"""After this time without a check, the main process counts as paused or hung. A write that waits
-for the main process fails a second later, within the timeout of a write."""
+"""If no health check arrives for this long, the worker treats the main process as paused or hung. A
+write that waits for the main process fails a second later, within the timeout of a write."""
 MAIN_SILENT: Final = "the main process does not answer"
 
 
 class WorkerService(NodeService):
-    """A reader that inherits its sockets from the main process, and skips the tasks that must run
-    only once for each node."""
+    """A non-voting replica that inherits its sockets from the main process, and skips the tasks
+    that must run only once for each node."""
 
     def __init__(self, plan: Plan, reactor: Any) -> None:
         super().__init__(plan.config, reactor)
@@ -83,9 +83,11 @@ class WorkerService(NodeService):
         exit_with_failure()
 
     def _checked(self) -> str | None:
-        """Answer a check of the main process with the reason why writes fail here, if any."""
+        """Answer a health check from the main process with the reason why writes fail here, if
+        any."""
         if self._replicas.has_left:
-            # The main process keeps the data, and a new worker starts from an empty directory.
+            # Exiting loses nothing: the main process has the data, and starts a new worker with an
+            # empty directory.
             self._logger.error("this worker has left its set, so it exits")
             exit_with_failure()
         if self._channel.is_silent and self.running:
@@ -106,8 +108,8 @@ class WorkerService(NodeService):
         )
         self._channel.is_silent = self._monitoring.is_main_silent = True
         self._channel.give_up(outcome_unknown(MAIN_SILENT.encode()))
-        # Writes stall only if the node is alone. In a set, the primary is another node, or an
-        # election replaces the silent main process.
+        # Writes stall only on a standalone node. In a replica set, the primary is another node, or
+        # an election replaces the silent main process.
         is_alone = bool(self._plan.key)
         self.node.replica_set.impose(Obstacle(MAIN_SILENT, is_stalled=is_alone))
 

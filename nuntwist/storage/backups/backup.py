@@ -26,7 +26,7 @@ PIECE = 256 << 10
 
 
 class Backup:
-    """A backup in progress. Create it only when the journal has no unlogged batch.
+    """A backup in progress. Create it only when every applied write has been appended to the log.
 
     :param catalogue: all databases of the node.
     :param for_member: whether to include the internal keys of this replica set, for a full sync.
@@ -59,7 +59,7 @@ class Backup:
         self.entries = sum(database.key_count() for database in databases)
 
     def ready(self) -> Deferred[None]:
-        """Wait until the writes in the backup are visible, or until the log stops committing.
+        """Wait until clients may read all writes in the backup, or until the log stops committing.
 
         A backup matters most when the majority is lost, so a stall must not block it. It then
         contains writes that may never be committed.
@@ -80,7 +80,7 @@ class Backup:
         return piece
 
     def close(self) -> None:
-        """Release the views."""
+        """End the backup, and release its point-in-time views of the databases."""
         self._blocks = iter(())
         for _, view in self._views:
             view.close()

@@ -36,7 +36,7 @@ class WrongEntry(NuntwistError):
 def check(key: bytes, value: bytes, version: int) -> None:
     """Check that a client could have set an entry.
 
-    :param version: 0 or more, or IN_RESOLUTION.
+    :param version: 0 or more, or IN_RESOLUTION for a key that is locked by an unresolved conflict.
     :raise WrongEntry: if no client could have set it.
     """
     if not key:
@@ -93,8 +93,9 @@ def check_entry(entry: LogEntry) -> None:
 
 
 def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
-    """Rewrite the message of an open conflict for the database into which it is restored. The
-    message contains the database name, which an arbiter repeats in its answer.
+    """Rewrite the stored message of an unresolved write conflict for the database into which it is
+    restored. The message contains the database name, which the client that resolves the conflict
+    repeats in its answer.
 
     :param name: the name of the new database.
     :return: None if the message is malformed or is about another key, so it cannot be resolved.
@@ -115,7 +116,8 @@ def printable(text: bytes, longest: int = SHOWN) -> bytes:
 
 
 def is_local(key: bytes) -> bool:
-    """Whether a key of ``$admin`` belongs to the node or set that the archive comes from."""
+    """Whether a key of ``$admin`` is meaningful only on the node or replica set that wrote the
+    archive, and must not be restored."""
     return key in (TOKEN_KEY, CONNECTIONS_KEY) or key.startswith(
         (*SERVER_PREFIXES, CONFLICT_PREFIX)
     )

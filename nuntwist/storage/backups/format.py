@@ -29,10 +29,11 @@ MAX_BLOCK: Final = 1 << 27
 """A block that claims to be longer than this is damaged."""
 
 BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
-"""The limits of a block that is written; one large value may exceed them."""
+"""A block is closed at this many entries or bytes; one large value may exceed the byte limit."""
 
 _SHARED_STAMPS: Final = 1 << 16
-"""The maximum number of stamps that a reader interns, which keeps its table under 3 MB."""
+"""The maximum number of timestamps for which a reader shares one int object between entries. This
+keeps its lookup table under 3 MB."""
 
 HEAD_BLOCK, DATABASE_BLOCK, ENTRY_BLOCK, END_BLOCK = 1, 2, 3, 4
 
@@ -53,7 +54,7 @@ class DatabaseHead:
     """A database in an archive.
 
     :ivar name: UTF-8.
-    :ivar strategy: ``none``, ``newer`` or ``arbiter``.
+    :ivar strategy: how write conflicts are resolved: ``none``, ``newer`` or ``arbiter``.
     """
 
     name: bytes

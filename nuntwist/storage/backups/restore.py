@@ -68,9 +68,10 @@ from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
 NEW, FORCE, MERGE = b"new", b"force", b"merge"
 MODES = (NEW, FORCE, MERGE)
 AT_ONCE = 100
-"""The number of key lifetimes that are restored in one reactor turn."""
+"""The number of keys whose expiry time or owner is restored before clients are served again."""
 ADMIN_BYTES = 32 << 20
-"""The limit for all keys of ``$admin`` together, because they are written in one record."""
+"""The size limit for all keys of ``$admin`` together, because they are restored atomically in one
+log record."""
 
 
 def _refuse_linked(database: Database) -> None:
@@ -223,8 +224,8 @@ class Restore:
         return staged
 
     def _mark_restored(self, database: Database) -> None:
-        """Mark a database as restored. A backup lacks the saved answers of its writes, so a
-        retried write cannot be recognized as a duplicate.
+        """Mark a database as restored. A backup lacks the responses that are saved to deduplicate
+        retries, so the server must know that it can no longer recognize a retried write.
         """
         if database.number != ADMIN_ID:
             self._state.change(database, SET, RESTORED, b"")
@@ -300,8 +301,8 @@ class Restore:
         """
         with self._step():
             self._reader.finish()
-            # Restore lifetimes only after all keys. Otherwise a lifetime that has already expired
-            # would be processed before its key exists, and the key would never expire.
+            # Restore expiry times only after all keys. Otherwise one that has already passed would
+            # be processed before its key exists, and the key would never expire.
             if self._lifetimes:
                 await self._scheduler.work(self._set_lifetimes())
             self._check_conflicts()
@@ -329,7 +330,7 @@ class Restore:
                 yield None
 
     def _set_lifetime(self, database: Database, key: bytes, stored: bytes | None) -> None:
-        """Give a restored key the lifetime that it has in the archive."""
+        """Give a restored key the lifetime (expiry time and owner) that it has in the archive."""
         lifetime, entry = Lifetime.decode(stored), database.find(key)
         if lifetime is None or entry is None:
             return
@@ -373,7 +374,7 @@ class Restore:
                 self._state.change(catalogue.admin, SET, key, entry[VALUE], max(entry[VERSION], 0))
 
     def close(self) -> None:
-        """Drop the staged databases, unless they were committed."""
+        """Drop the hidden databases that this restore was filling, unless it was committed."""
         if self._over:
             return
         self._over = True

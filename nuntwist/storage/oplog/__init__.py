@@ -1,4 +1,4 @@
-"""The operation log of a node: every change that was decided, in one total order.
+"""The operation log of a node: every accepted change, in one total order.
 
 Terms. A *log entry* is one change (:mod:`nuntwist.base.log_entry`). Entries have consecutive
 indexes starting at 1. A *record* is one encoded batch of entries, and is atomic in a crash. A
@@ -9,18 +9,17 @@ its first entry.
 Life cycle of a log (:class:`~nuntwist.storage.oplog.log.FileOplog`):
 
 1. ``open`` verifies every record. An incomplete record at the very end (a *torn tail*) is
-truncated,
-   because its writes were never acknowledged. With any other damage or gap, the node does not
-start.
+   truncated, because its writes were never acknowledged. With any other damage or gap, the node
+   does not start.
 2. ``append`` writes a batch as one record. ``append_records`` writes the records of another node,
    byte for byte.
 3. A full segment is flushed to the disk in a thread, and the next one is created.
 4. When snapshots cover the oldest segments and the log is over its limit, ``forget`` removes them.
-5. ``cut`` truncates the log of a node that has entries which the rest of its set does not have.
+5. ``cut`` truncates the log of a node that has entries which the other replicas do not have.
    The removed entries are saved in a file.
 
 To survive a full disk, the log preallocates space, and sets ``refusal`` when it cannot. New writes
-are then refused before they are decided.
+are then refused before they are applied.
 
 The rest of the node uses the log through the interface :class:`nuntwist.interfaces.IOplog`.
 

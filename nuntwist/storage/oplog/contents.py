@@ -24,7 +24,8 @@ class LogContents:
         # Each epoch with its first index. Only restarts and elections add to this list.
         self._epochs: list[tuple[Epoch, int]] = []
         self._epoch = NO_EPOCH
-        # The last index that was appended, and the last one that the operating system has.
+        # The last index that was appended, and the last one that was written to a file. Records in
+        # between wait in memory for a flush to end.
         self._last = self._written = 0
         # The last index in the segments that a thread is removing; 0 if it is removing none.
         self._dropping = 0

@@ -25,7 +25,7 @@ class SegmentReport(Segment):
     """A segment whose records were all decoded, up to the first damaged one.
 
     :ivar file_size: the size of the file in bytes, including any damaged part.
-    :ivar stamps: the stamps of the first and the last log entry; 0 if there is none.
+    :ivar stamps: the timestamps of the first and the last log entry; 0 if there is none.
     :ivar damage: the first error found; None if the segment is intact.
     """
 
@@ -44,7 +44,7 @@ class SegmentReport(Segment):
 
 
 class Logged(NamedTuple):
-    """A log entry with the epoch and the node that decided it."""
+    """A log entry, with the epoch and the node id of the primary that created it."""
 
     epoch: Epoch
     node: int

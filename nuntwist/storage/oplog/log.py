@@ -1,11 +1,12 @@
 """The log of a node on disk: a sequence of segment files, of which the last is appended to.
 
-A write that was decided can no longer be refused, so ``append`` must not fail. The *reserve* makes
-that possible: disk blocks that are preallocated past the end of the last segment. When the disk is
-too full to extend the reserve, the log sets ``refusal`` so that no new writes are decided, and puts
-the pending ones into the reserve. It accepts writes again when twice the reserve is free. If a
-write or a flush fails anyway, ``fatal`` terminates the process: after a failed flush the kernel may
-have discarded data, and only a restart reveals what is on the disk.
+A write is applied in memory before it is logged, and can then no longer be refused, so ``append``
+must not fail. The *reserve* makes that possible: disk blocks that are preallocated past the end of
+the last segment. When the disk is too full to extend the reserve, the log sets ``refusal`` so that
+no new writes are accepted, and puts the pending ones into the reserve. It accepts writes again when
+twice the reserve is free. If a write or a flush fails anyway, ``fatal`` terminates the process:
+after a failed flush the kernel may have discarded data, and only a restart reveals what is on the
+disk.
 
 Data that was written to the operating system survives a crash of the process; data that was flushed
 also survives a power loss. The *durability* setting selects which of these ``durable`` reports:
@@ -14,12 +15,8 @@ also survives a power loss. The *durability* setting selects which of these ``du
 - ``interval``: written, and flushed every second by :meth:`FileOplog.tick`.
 - ``disk``: flushed. One flush covers all batches before it (group commit).
 
-- ``os``: written. Flushes run beside the writes.
-- ``interval``: written, and flushed every second by :meth:`FileOplog.tick`.
-- ``disk``: flushed. One flush covers all batches before it (group commit).
-
 Flushes run in a thread, one at a time. A write during a flush would block the node, so with
-``interval`` and ``disk`` batches wait in memory until the flush ends::
+``interval`` and ``disk`` batches wait in memory until the flush ends.
 
 At startup all checksums are verified. An incomplete record at the very end is truncated and
 reported; any other damage or gap prevents the start. A segment is full at a tenth of the log's size
@@ -291,7 +288,7 @@ class FileOplog(LogContents):
     # -- refusing new writes -----------------------------------------------------------------
 
     def _reserve(self) -> None:
-        """Extend the preallocated reserve, which also detects whether the disk is full."""
+        """Preallocate more disk space for the log, which also detects whether the disk is full."""
         handle, was_full = self._segments[-1].handle, self._is_full
         assert handle is not None
         try:
@@ -387,7 +384,7 @@ class FileOplog(LogContents):
             for done in (*syncs, *self._syncs):
                 done.callback(None)
             return
-        # Do not start a segment on a full disk, because no reserve could be allocated for it.
+        # Do not start a segment on a full disk, because no space could be preallocated for it.
         if self._segments[-1].size >= self._segment_bytes and not self._is_full:
             self._finish_segment()
         self._write_waiting()
@@ -435,7 +432,7 @@ class FileOplog(LogContents):
             full.close()
 
     def _add_segment(self) -> None:
-        """Create the next segment, and move the reserve to it.
+        """Create the next segment, and move the preallocated disk space to it.
 
         :raise StorageUnavailable: if it could not be created. The file is removed then: later
             entries go to the old segment, so the next start would report it as corruption.

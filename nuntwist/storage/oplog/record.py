@@ -74,7 +74,7 @@ class Head(NamedTuple):
 
     @property
     def epoch(self) -> Epoch:
-        """The epoch in which the log entries were decided."""
+        """The epoch of the primary that created the log entries."""
         return Epoch(self.epoch_number, self.epoch_origin)
 
     @property
@@ -90,7 +90,7 @@ Record = tuple[Head, bytes, int]
 def encode(epoch: Epoch, node: int, entries: Sequence[LogEntry], committed: int = 0) -> bytes:
     """Encode a record.
 
-    :param node: the id of the primary that decided the entries.
+    :param node: the id of the primary that created the entries.
     :param entries: one or more log entries with consecutive indexes.
     :param committed: the commit index.
     """

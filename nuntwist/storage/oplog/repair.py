@@ -89,7 +89,7 @@ class Plan:
 def plan(files: Files, held: Held = NOTHING) -> Plan:
     """Plan the repair; nothing is changed.
 
-    :param held: what the snapshots hold.
+    :param held: the range of the log that the snapshots contain.
     :raise OSError: if a file cannot be read.
     """
     reports = list(segment_reports(files))

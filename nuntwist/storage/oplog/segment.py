@@ -163,7 +163,7 @@ class Segment:
         return begin, end
 
     def last_stamp(self) -> int:
-        """The highest stamp, which is in the last record; 0 if there is none."""
+        """The highest timestamp of a log entry, which is in the last record; 0 if there is none."""
         for head, body, offset in self._records_after(self.last - 1):
             return max(entry[STAMP] for entry in decode(head, body, self.name, offset))
         return 0
@@ -298,7 +298,7 @@ def rewrite_unflushed(files: Files, name: str) -> None:
 
 
 def read_base(files: Files) -> Position:
-    """Read the position that the log begins after; START if there is no such file.
+    """Read the position that the log begins after from ``oplog.base``; START if it is missing.
 
     :raise CorruptData: if the file is damaged.
     :raise OSError: if it cannot be read.

@@ -11,8 +11,8 @@ every database that existed at M therefore has a snapshot, and recovery needs no
 It also lists those databases, so that recovery notices a missing snapshot, and ignores the snapshot
 of a database that was dropped before M.
 
-A snapshot cannot be rolled back, so it becomes final only when a majority of the set has all its
-writes. If that takes longer than ``Limits.snapshot_commit``, the snapshot is abandoned; the
+A snapshot cannot be rolled back, so it becomes final only when a majority of the replicas has all
+its writes. If that takes longer than ``Limits.snapshot_commit``, the snapshot is abandoned; the
 previous snapshot and the log still hold all data.
 """
 
@@ -39,10 +39,10 @@ from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 
 _T = TypeVar("_T")
 SLICE = 1_000
-"""The number of keys that are read and encoded in one reactor turn."""
+"""The number of keys that are read and encoded before the snapshot yields to the reactor."""
 SLICE_BYTES = 2 << 20
-"""After this many bytes of values, the turn ends early, so that large values do not delay
-clients."""
+"""A snapshot also yields to the reactor after this many bytes of values, so that large values do
+not delay clients."""
 BLOCK = 500
 """The number of keys of a partition that are written as one block, unless their values are
 large."""
@@ -111,7 +111,7 @@ class Snapshotter:
         def finish(outcome: Failure | None) -> None:
             if not answer.called:
                 (succeed(None) if outcome is None else fail(outcome)).chainDeferred(answer)
-                # Cancelling removes the waiter from the journal.
+                # Cancel the wait for a stall, or it would stay registered with the journal.
                 stalled.cancel()
 
         stalled.addCallbacks(lambda _: finish(Failure(CommandError(UNCOMMITTED))), lambda _: None)
@@ -141,7 +141,8 @@ class Snapshotter:
         committed.addCallbacks(lambda _: self._storage.drop(number), lambda _: None)
 
     def stop_waiting(self) -> None:
-        """Abandon snapshots that wait for a commit, because the node stops or has left its set."""
+        """Abandon snapshots that wait for their writes to be committed, because the node stops or
+        has left its replica set."""
         self._commit_timeout = 0.0
         self._expire()
 
@@ -230,7 +231,7 @@ class Snapshotter:
         counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
 
     async def _next_turn(self) -> None:
-        """Wait for the next reactor turn, so that no command is half done, and log the batch."""
+        """Yield to the reactor, so that no command is half done, then log the pending writes."""
         await self._scheduler.work(iter(()))
         self._commit()
 

@@ -29,8 +29,8 @@ def address_of(node: int) -> str:
 
 
 class Node:
-    """A fake ``Voter``, which is also its own ``peers``, with only the attributes that elections
-    use."""
+    """A simulated node. It provides the attributes of ``Voter`` and of ``Voter.peers`` that
+    elections use."""
 
     def __init__(self, room: Room, me: int) -> None:
         self.room, self.me = room, me
@@ -151,8 +151,8 @@ class Room:
         return int(found)
 
     def confirm(self, me: int) -> list[object]:
-        """Call ``confirm`` on a node. Return a list that receives True or False when that
-        completes."""
+        """Ask a node to confirm that it is still primary. Return a list that receives True or False
+        when it has the answer."""
         told: list[object] = []
         done: Deferred[None] = self.nodes[me].election.confirm()
         done.addCallbacks(lambda _: told.append(True), lambda _: told.append(False))
@@ -160,7 +160,7 @@ class Room:
 
 
 class One:
-    """Tests of an election in a set with one member."""
+    """Tests of an election in a replica set with one member."""
 
     named: ClassVar[int] = 1
 

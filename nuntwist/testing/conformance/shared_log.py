@@ -1,4 +1,4 @@
-"""The test suite of engines for a shared log.
+"""The test suite of engines: services such as NATS or PostgreSQL that store a replica set's log.
 
 The tests run on the real reactor, so they need pytest-twisted.
 """
@@ -27,7 +27,8 @@ PATIENCE = 60
 """The timeout of a test, in seconds."""
 
 Connect = Callable[..., Engine]
-"""Opens another connection to the set of a test; given a suffix, to another set."""
+"""Opens another connection to the logs of the test's replica set; given a suffix, to those of
+another replica set."""
 
 _Test = TypeVar("_Test", bound=Callable[..., Awaitable[None]])
 
@@ -62,13 +63,13 @@ async def read_all(log: ISharedLog, after: int = 0) -> list[tuple[int, bytes]]:
 class SharedLogConformance:
     """Tests of any engine. A subclass sets ``reactor`` and implements ``open``.
 
-    Each test uses sets with new names, so all tests may share one server.
+    Each test uses new replica set names, so all tests may share one server.
     """
 
     reactor: Any
 
     def open(self, set_name: str) -> Engine:
-        """Open a new connection to a set, as ``ISharedLogKind.open`` does."""
+        """Open a new connection to the logs of a replica set, as ``ISharedLogKind.open`` does."""
         raise NotImplementedError
 
     @pytest.fixture

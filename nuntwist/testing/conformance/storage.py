@@ -28,12 +28,12 @@ def split(count: int, number: int = 7, index: int = 5) -> SnapshotHeader:
 def entry(
     number: int, key: bytes, value: bytes = b"v", version: int = 0, index: int = 1
 ) -> LogEntry:
-    """Return a SET entry of the database with the id ``number``."""
+    """Return a log entry that sets a key in the database with the id ``number``."""
     return (value, version, index, 1_000 + index, SET, number, key)
 
 
 def entries(number: int, count: int, value: bytes = b"v") -> list[LogEntry]:
-    """Return ``count`` SET entries of the database with the id ``number``."""
+    """Return ``count`` log entries that set keys in the database with the id ``number``."""
     return [entry(number, b"key-%d" % i, value, i - 2, i + 1) for i in range(count)]
 
 

@@ -56,7 +56,7 @@ MANIFEST: Final = "manifest"
 KNOWN: Final = "s3.known"
 CONNECT_SECONDS: Final = 5
 READ_SECONDS: Final = 20
-"""A request fails when the server is silent for this long."""
+"""A request fails when the S3 server is silent for this long."""
 DELETED_AT_ONCE: Final = 1_000
 """The maximum number of objects in one DeleteObjects request."""
 
@@ -363,7 +363,8 @@ class BucketCopy:
 
         self._in_threads(put, sorted(parts - there))
         self._save_known({*self._known, _hash(data)})
-        # If the response is lost, the manifest is unknown, and the next upload must read it again.
+        # If the response is lost, it is unknown which manifest the bucket holds, so the next upload
+        # must read it again.
         self._there = None
         condition = {"IfNoneMatch": "*"} if self._tag is None else {"IfMatch": self._tag}
         self._tag = target.put(MANIFEST, BytesIO(data), **condition)
