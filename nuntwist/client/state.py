@@ -327,7 +327,8 @@ class State:
             if then is not None and then.error is None and self._is_connected:
                 self._ask([then], outcome.position)
         elif not some or (isinstance(outcome, TEMPORARY) and not isinstance(outcome, RateLimited)):
-            # Try another node, unless this one only rate-limits the sorting for new live queries.
+            # Try another node after a temporary error. A rate limit is the exception: the node is
+            # healthy, and only refuses to build the sort index of a new live query now.
             self._leave(str(outcome))
         elif len(some) == 1:
             self.end(some[0], outcome)

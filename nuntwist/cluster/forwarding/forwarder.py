@@ -65,8 +65,8 @@ RESTORE_THERE: Final = (
 OPEN_REQUESTS: Final = 16
 """How many requests may be unanswered at the same time; further commands wait."""
 HEAVY_SESSIONS: Final = 32
-"""The maximum number of sessions in a request for clients that have used much processor time. Calls
-that the primary has no time to run are sent again."""
+"""Clients that have used much processor time are forwarded in a request of their own, which holds
+the calls of at most this many sessions."""
 HELD_SECONDS: Final = 1.0
 """Seconds after which a command fails while forwarding is suspended, because the primary cannot
 commit."""

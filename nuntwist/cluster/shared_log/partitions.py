@@ -180,7 +180,9 @@ class Heartbeats:
         return True
 
     def gap(self, full_reach: int) -> float:
-        """Return how many seconds the primary must pause so that others can take over; usually 0.
+        """Return the seconds for which the primary must append nothing to the shared log; usually
+        0. A primary on the smaller side of a partition falls silent, so that a node on the larger
+        side takes it for dead and becomes primary.
 
         :param full_reach: how many other nodes a primary hears from when there is no partition.
         """

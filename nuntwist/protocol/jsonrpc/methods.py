@@ -184,7 +184,8 @@ class DisconnectParams(Struct, forbid_unknown_fields=True):
 
 
 class FiguresParams(Struct, forbid_unknown_fields=True):
-    """The time of the last sample that the client has, in seconds since 1970."""
+    """Asks for the node's samples of its load that are newer than ``after`` (seconds since
+    1970)."""
 
     after: float = 0.0
 
