@@ -43,7 +43,7 @@ fcntl.fcntl = flush_fully
 from twisted.internet import selectreactor
 selectreactor.install()
 
-from nuntwist import files
+from nuntwist.storage import files
 from nuntwist.server import replicas
 files._FALLOCATE = files._STATX = None
 replicas.BOOT_ID = "/no/proc"
@@ -116,7 +116,7 @@ def test_on_windows_the_client_works_and_an_embedded_node_says_what_it_needs() -
 ABANDONS_A_NODE = """
 import sys, time
 from pathlib import Path
-from tests.support import reaper
+from tests.support.processes import reaper
 from tests.support.processes.harness import Process
 
 reaper.start()
