@@ -162,15 +162,18 @@ class SitesRun:
             # The line that announces a failure of a Deferred says nothing of its cause.
             self._errors = [one for one in self._errors if not one.startswith("Unhandled error")]
             self._errors.append(failure.getTraceback())
-        elif self._is_wait_for_election(formatEvent(dict(event))):
+        elif self._is_caused_by_faults(formatEvent(dict(event))):
             return
         elif level >= LogLevel.error or "malformed" in formatEvent(dict(event)):
             self._errors.append(formatEvent(dict(event)))
 
-    def _is_wait_for_election(self, line: str) -> bool:
-        """Whether a line reports a set without a primary, at a time when faults can explain it."""
-        is_excused = self._clock.seconds() < self._faults_end + ELECTION_SECONDS
-        return is_excused and line.startswith(("no primary, so", "no majority, so"))
+    def _is_caused_by_faults(self, line: str) -> bool:
+        """Whether a logged error is the intended reaction to the current faults: the set has no
+        primary, or a full sync must be repeated because it has met an ``oplog-clean``."""
+        if self._clock.seconds() >= self._faults_end + ELECTION_SECONDS:
+            return False
+        has_no_primary = line.startswith(("no primary, so", "no majority, so"))
+        return has_no_primary or line.endswith("the log is being shortened")
 
     def _all(self) -> None:
         self._link()
