@@ -106,7 +106,7 @@ def set_name(text: str) -> str:
 def seconds(text: str) -> float:
     """Read a number of seconds above 0."""
     try:
-        number = float(text)
+        number = float(text) if len(text) <= 40 else math.nan
     except ValueError:
         number = math.nan
     if not (math.isfinite(number) and number > 0):
