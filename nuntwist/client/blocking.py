@@ -247,9 +247,16 @@ def _switched(hidden: _Loops, previous: Any, event: str, greenlets: tuple[object
         previous(event, greenlets)
 
 
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 def _exchange_loop(hidden: _Loops, greenlet: object) -> None:
     loop, task = hidden[greenlet]
-    hidden[greenlet] = asyncio._get_running_loop(), _exchange_task(None)
+    hidden[greenlet] = _running_loop(), _exchange_task(None)
     asyncio._set_running_loop(loop)
     _exchange_task(task)
 
@@ -257,7 +264,7 @@ def _exchange_loop(hidden: _Loops, greenlet: object) -> None:
 def _exchange_task(task: object) -> object:
     """Set the current task, and return the previous one. Before Python 3.14 this is not needed,
     because the current task belongs to the loop and not to the system thread."""
-    if sys.version_info >= (3, 14) and (loop := asyncio._get_running_loop()):
+    if sys.version_info >= (3, 14) and (loop := _running_loop()):
         return asyncio.tasks._swap_current_task(loop, task)
     return None
 

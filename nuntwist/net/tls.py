@@ -63,6 +63,8 @@ NOT_TRUSTED: Final = (
 _CLIENT_ERRORS: Final = {
     "http request": "HTTP without TLS: use https:// or wss://",
     **dict.fromkeys(("wrong version number", "unexpected message"), NO_TLS_SPOKEN),
+    # Older releases of OpenSSL report a line of text in this way.
+    "packet length too long": NO_TLS_SPOKEN,
     **dict.fromkeys(("unsupported protocol", "version too low", "no shared cipher"), OLD_TLS),
     **dict.fromkeys(
         ("alert unknown ca", "alert certificate", "alert bad certificate"), NOT_TRUSTED

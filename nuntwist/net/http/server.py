@@ -59,6 +59,15 @@ def count_client(request: Request, behind: str | None) -> bool:
     return True
 
 
+def admits_admin(request: Request) -> bool:
+    """Whether a request may log in with the admin's password."""
+    channel: Any = request.channel
+    policy: ConnectionPolicy = channel.site.policy
+    return policy.admits_admin(
+        channel.transport, headers=request.requestHeaders.getRawHeaders, version=request.clientproto
+    )
+
+
 class HttpRequest(Request):
     """A request whose body may not be longer than the site allows."""
 
@@ -114,13 +123,16 @@ class HttpConnection(HTTPChannel):
 
     site: HttpSite
     transport: Any
-    _networkProducer: Any
     is_closing = False
     session: Session | None = None
     """The session of the classic commands that are running."""
     _account: Account | None = None
     """The scheduler's record of the CPU time used by the client that sent the current request."""
     _has_begun = _is_queued = False
+    _is_answering = False
+    """Whether a complete request has been received, and the next one must wait."""
+    _is_output_full = False
+    """Whether the transport has asked for a pause, because its send buffer is full."""
     _input = b""
     """Input that has not been passed to Twisted's parser yet."""
     _head = b""
@@ -162,7 +174,7 @@ class HttpConnection(HTTPChannel):
         self._has_begun = True
         self._input += data
         if self._is_queued:
-            self._networkProducer.pauseProducing()
+            self.transport.pauseProducing()
         self._parse()
 
     def _hand_over(self) -> None:
@@ -170,16 +182,16 @@ class HttpConnection(HTTPChannel):
         data, self._input, transport = self._input, b"", self.transport
         if data and not self.is_closing:
             self._policy.forget(self)
-            self._networkProducer.resumeProducing()
-            self._networkProducer.unregisterProducer()
+            self.transport.resumeProducing()
+            self.transport.unregisterProducer()
             switch_protocol(transport, self.site.frames.buildProtocol(None), data)
 
     def _parse(self) -> None:
         """Parse the input now if the scheduler allows it; otherwise stop reading until it does."""
         if self._is_queued or not self._input or self.is_closing:
             return
-        if self._handlingRequest or self._waitingForTransport:
-            self._networkProducer.pauseProducing()
+        if self._is_answering or self._is_output_full:
+            self.transport.pauseProducing()
             return
         scheduler = self.site.pipeline.scheduler
         if self._account is None or not (self.requests or self._buffer):
@@ -189,26 +201,26 @@ class HttpConnection(HTTPChannel):
         scheduler.open_turn()
         if not scheduler.run_now(account, self._feed):
             self._is_queued = True
-            self._networkProducer.pauseProducing()
+            self.transport.pauseProducing()
             scheduler.submit(account, self._feed_in_turn)
 
     def _feed(self) -> None:
         scheduler = self.site.pipeline.scheduler
         while self._input and not self.is_closing:
-            if self._handlingRequest or self._waitingForTransport:
-                self._networkProducer.pauseProducing()
+            if self._is_answering or self._is_output_full:
+                self.transport.pauseProducing()
                 return
             piece, self._input = self._input[:PIECE], self._input[PIECE:]
             super().dataReceived(piece)
             if self._input and scheduler.turn_is_over():
-                self._networkProducer.pauseProducing()
+                self.transport.pauseProducing()
                 self.callLater(0.0, self._resume)
                 return
 
     def _feed_in_turn(self) -> None:
         self._is_queued = False
-        if self._input and not (self._handlingRequest or self._waitingForTransport):
-            self._networkProducer.resumeProducing()
+        if self._input and not (self._is_answering or self._is_output_full):
+            self.transport.resumeProducing()
             try:
                 self._feed()
             except Exception:
@@ -216,20 +228,22 @@ class HttpConnection(HTTPChannel):
                 raise
 
     def _resume(self) -> None:
-        is_waiting = self._handlingRequest or self._waitingForTransport or self._is_queued
+        is_waiting = self._is_answering or self._is_output_full or self._is_queued
         if self._input and not is_waiting:
-            self._networkProducer.resumeProducing()
+            self.transport.resumeProducing()
             self._parse()
 
     def pauseProducing(self) -> None:
         """The send buffer is full: count it towards the limit of unread output."""
-        if not self._waitingForTransport:
+        if not self._is_output_full:
             self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
+        self._is_output_full = True
         super().pauseProducing()
 
     def resumeProducing(self) -> None:
         """The send buffer has drained: resume parsing requests."""
         self._policy.output_memory.set_size(self, 0)
+        self._is_output_full = False
         super().resumeProducing()
         self.callLater(0.0, self._resume)
 
@@ -280,7 +294,7 @@ class HttpConnection(HTTPChannel):
         self._policy.forget(self)
         request = self.requests[-1] if self.requests else None
         self.transport.write(plain_response(status, text, request))
-        self._networkProducer.unregisterProducer()
+        self.transport.unregisterProducer()
         self._policy.closing.close(self.transport)
 
     def allHeadersReceived(self) -> None:
@@ -294,6 +308,7 @@ class HttpConnection(HTTPChannel):
         # The body stays in memory until the request is answered, which can take long if a login is
         # queued.
         self._policy.input_memory.set_size(self, self.requests[-1].body_size)
+        self._is_answering = True
         super().allContentReceived()
 
     def requestDone(self, request: Request) -> None:
@@ -303,6 +318,8 @@ class HttpConnection(HTTPChannel):
         self._dataBuffer, self._buffer, self.session = [], b"", None
         self._policy.input_memory.set_size(self, 0)
         self._policy.commands.start(self)
+        if self.persistent:
+            self._is_answering = False
         super().requestDone(request)
         if self._input:
             self.callLater(0.0, self._resume)

@@ -1,0 +1,113 @@
+"""docs/dependencies.md lists the private names of libraries that the package uses."""
+
+from __future__ import annotations
+
+import inspect
+import pkgutil
+import re
+import tomllib
+from importlib import import_module
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+
+import pytest
+from twisted.web.http import HTTPChannel
+
+import nuntwist
+
+ROOT = Path(__file__).parents[2]
+PRIVATE = r"_[A-Za-z]\w*"
+DOCUMENTED = {"_asdict", "_exit", "_fields", "_make", "_replace"}
+"""The names of named tuples and of ``os`` that are public despite their underscore."""
+ACCESS = re.compile(
+    rf"\.(?<!\bself\.)(?<!\bcls\.)(?<!super\(\)\.)({PRIVATE})|attr\([^,\n]+, \"({PRIVATE})\""
+)
+IMPORT = re.compile(r"^ *(?:from (?!nuntwist)[\w.]+ )?import (?:\([^)]*\)|.*)", re.MULTILINE)
+
+
+def accessed_names(source: str) -> set[str]:
+    """Return the private names that a module imports or uses on other objects than ``self``."""
+    names = {attribute or string for attribute, string in ACCESS.findall(source)}
+    names.update(re.findall(rf"\b{PRIVATE}", " ".join(IMPORT.findall(source))))
+    return {name for name in names if f"def {name}(" not in source}
+
+
+def names_in_code(code: CodeType) -> set[str]:
+    nested = [names_in_code(value) for value in code.co_consts if isinstance(value, CodeType)]
+    return set(code.co_names).union(*nested)
+
+
+def names_in_class(kind: type) -> set[str]:
+    names = set(vars(kind))
+    for member in vars(kind).values():
+        function = member.fget if isinstance(member, property) else member
+        if isinstance(function, FunctionType):
+            names |= names_in_code(function.__code__) - function.__globals__.keys()
+    return {name for name in names if re.fullmatch(PRIVATE, name)}
+
+
+def inherited_names(kind: type) -> set[str]:
+    """Return the private names that a class or its mixins share with the classes of a library.
+
+    This also finds an attribute that has the name of a library's attribute by accident.
+    """
+    ours: set[str] = set()
+    theirs: set[str] = set()
+    for base in kind.__mro__:
+        package = base.__module__.partition(".")[0]
+        if base is kind or package == "nuntwist":
+            ours |= names_in_class(base)
+        elif package not in ("abc", "builtins", "collections", "enum", "typing"):
+            # The metaclasses of those modules add private names to each subclass.
+            theirs |= names_in_class(base)
+    # ABCMeta adds this name to each class.
+    return (ours & theirs) - {"_abc_impl"}
+
+
+def used_names(module: ModuleType) -> set[str]:
+    names = accessed_names(Path(inspect.getfile(module)).read_text())
+    for value in vars(module).values():
+        if isinstance(value, type) and value.__module__ == module.__name__:
+            names |= inherited_names(value)
+    return names - DOCUMENTED
+
+
+def listed_rows() -> list[tuple[str, str]]:
+    """Return the package and the names of each row of the table."""
+    section = (ROOT / "docs/dependencies.md").read_text().split("## Private names")[1]
+    return re.findall(r"^\| (\w+) \| (`_.*?) \|", section, re.MULTILINE)
+
+
+def test_exactly_the_private_names_in_use_are_listed() -> None:
+    used: set[str] = set()
+    for module in pkgutil.walk_packages(nuntwist.__path__, "nuntwist."):
+        if not module.name.endswith(".__main__"):
+            used |= used_names(import_module(module.name))
+    assert used == {name for _, names in listed_rows() for name in re.findall(PRIVATE, names)}
+
+
+def test_each_package_with_private_names_has_an_upper_bound() -> None:
+    required = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    bounded = {re.split(r"\W", requirement)[0] for requirement in required if "<" in requirement}
+    assert {package.lower() for package, _ in listed_rows()} - bounded == {"python"}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "self.reactor._hidden.poll()",
+        'getattr(transport, "_hidden", 0)',
+        "from twisted.internet._hidden import Port",
+        "from twisted.web.http import (\n    Request,\n    _hidden,\n)",
+    ],
+)
+def test_an_access_is_found(source: str) -> None:
+    assert accessed_names(source) == {"_hidden"}
+
+
+def test_an_override_and_an_inherited_attribute_are_found() -> None:
+    class Channel(HTTPChannel):
+        def _send100Continue(self) -> None:
+            self._own = self._handlingRequest
+
+    assert inherited_names(Channel) == {"_send100Continue", "_handlingRequest"}
