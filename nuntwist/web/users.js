@@ -20,11 +20,13 @@ export const kindOf = ({ getToken, token, user, database }) => {
 };
 
 /** Use `localStorage`, unless there is none, as in Node.js, or the browser forbids it.
- * @template T @param {(storage: Storage) => T} use */
-const locally = (use) => {
+ * @template T @param {(storage: Storage) => T} action */
+const locally = (action) => {
   try {
-    return use(localStorage);
-  } catch {}
+    return action(localStorage);
+  } catch {
+    // The callers work without the storage.
+  }
 };
 
 /** The users of one database. Without `localStorage`, only the anonymous token is remembered, for

@@ -75,5 +75,6 @@ function useMarkAsRead(room: string) {
   useEffect(() => {
     if (isVisible && seen !== undefined && newest > seen) db.merge(key, { seen: newest }).catch(console.warn);
     // `seen` is no dependency, so that a refused write is not repeated at once.
+    // oxlint-disable-next-line react/exhaustive-deps
   }, [key, newest, isVisible, seen === undefined]);
 }

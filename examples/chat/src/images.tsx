@@ -48,6 +48,8 @@ export function Picture({ message }: { message: string }) {
   const isOnline = useOnline();
   useEffect(() => {
     if (isOnline && !url) urlOf(fileOf(message)).then(setUrl, () => setUrl(null));
+    // `url` is no dependency, so that an image that fails to load is not requested endlessly.
+    // oxlint-disable-next-line react/exhaustive-deps
   }, [message, isOnline]);
   if (url) return <img className="picture" src={url} alt="Attachment" onError={() => setUrl(null)} />;
   return <small className="picture">{url === undefined && isOnline ? "Loading…" : "This image is not available."}</small>;

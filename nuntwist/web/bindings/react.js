@@ -140,6 +140,7 @@ export function useWatch(db, pattern, options) {
   // An inline object is new in each render, so the options are compared by their content.
   const content = JSON.stringify(textsOf(query));
   // Make a new store when the arguments change, so that the old watch's data is never returned.
+  // oxlint-disable-next-line react/exhaustive-deps
   const store = useMemo(() => watchStore(db, pattern, query, history), [db, pattern, content]);
   const result = useSyncExternalStore(store.subscribe, store.read, store.readOnServer);
   // The id differs for each database and user, whose data must not be kept for another one.
@@ -147,6 +148,8 @@ export function useWatch(db, pattern, options) {
   useEffect(() => {
     if (result.loading || (result.error && result.error === store.instability)) return;
     Object.assign(history, { unseen: 0, shown: { session, result } });
+    // A change of `session` alone must not record the old result as that of the new user.
+    // oxlint-disable-next-line react/exhaustive-deps
   }, [result]);
   const { shown } = history;
   const isKept = keepPreviousData && result.loading && shown && shown.session === session;

@@ -34,7 +34,9 @@ export function follow(db, callback, notify) {
     let wrapped = wrap(db[callback]);
     Object.defineProperty(db, callback, {
       get: () => wrapped,
-      set: (own) => (wrapped = wrap(own)),
+      set: (own) => {
+        wrapped = wrap(own);
+      },
     });
   }
   listeners.add(notify);

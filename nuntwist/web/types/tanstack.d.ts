@@ -1,4 +1,4 @@
-// This file is written by hand, because `npm run types` runs without the peer dependencies.
+// This file is written by hand. `npm run types` does not cover the bindings.
 
 import type { CollectionConfig } from "@tanstack/db";
 import type { Database, Query } from "./nuntwist.js";

@@ -16,7 +16,8 @@ globalThis.WebSocket = class extends WebSocket {
     socket = this;
   }
   send(text) {
-    this.held && !this.passes?.test(text) ? this.held.push(text) : super.send(text);
+    if (this.held && !this.passes?.test(text)) this.held.push(text);
+    else super.send(text);
   }
   step() {
     super.send(this.held.shift());

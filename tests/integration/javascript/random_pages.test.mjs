@@ -123,7 +123,10 @@ for (let seed = 1; seed <= (process.env.NUNTWIST_SEEDS ?? 2); seed++) {
     const writes = [];
     for (let step = 0; step < 300; step++) {
       if (!pick(2)) writes.push(writers[pick(3)].write(pick));
-      for (const socket of sockets) pick(80) ? socket.deliver(pick(4)) : socket.cut();
+      for (const socket of sockets) {
+        if (pick(80)) socket.deliver(pick(4));
+        else socket.cut();
+      }
       await sleep(1);
     }
     Socket.isSlow = false;

@@ -21,15 +21,10 @@ from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.documents import ROOT, blocks
+from tests.support.npm import BUILT, add_nuntwist, link_packages, run
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
-
-TEST_PACKAGES = ["@tanstack/db@0.15.1", "@tanstack/react-db@0.5.11", "happy-dom@21.0.4"]
-"""What the tests need in addition to the dependencies of the example."""
-
-REACT_18 = ["react@18.3.1", "react-dom@18.3.1"]
-"""The oldest major version that the hooks support. The example has the newest one."""
 
 ROOMS = """
 auth.anonymous = "600/hour"
@@ -118,19 +113,6 @@ Page = Any
 Open = Callable[[str], Page]
 
 
-def run(directory: Path, *command: str, **variables: str) -> str:
-    done = subprocess.run(
-        command,
-        cwd=directory,
-        env=os.environ | variables,
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
 def url_of(node: Process) -> str:
     host, port = node.address("HTTP")
     return f"http://{host}:{port}"
@@ -139,30 +121,29 @@ def url_of(node: Process) -> str:
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The example, built with the packed package in place of the directory that it names."""
-    if shutil.which("npm") is None:
-        pytest.skip("npm is not installed")
     project = tmp_path_factory.mktemp("package") / "tic-tac-toe"
-    built = shutil.ignore_patterns("node_modules", "dist")
-    shutil.copytree(ROOT / "examples" / "tic-tac-toe", project, ignore=built)
-    packed = run(project, "npm", "pack", str(ROOT / "nuntwist" / "web")).split()[-1]
+    shutil.copytree(ROOT / "examples" / "tic-tac-toe", project, ignore=BUILT)
+    link_packages(project)
+    packed = add_nuntwist(project)
     assert f"npm install ./{packed}" in (ROOT / "docs/guide/react.md").read_text()
-    manifest = json.loads((project / "package.json").read_text())
-    manifest["dependencies"]["nuntwist"] = f"file:{packed}"
-    (project / "package.json").write_text(json.dumps(manifest))
-    run(project, "npm", "install", "--no-audit", "--no-fund", "--prefer-offline", *TEST_PACKAGES)
     run(project, "npm", "run", "build")
     return project
 
 
 @pytest.fixture(scope="module", params=["18", "19"])
 def react(request: pytest.FixtureRequest, project: Path) -> Path:
-    """A directory, named after a major version of React, whose scripts import that version."""
+    """A directory, named after a major version of React, whose scripts import that version.
+
+    18 is the oldest version that the hooks support. The example has the newest one.
+    """
     directory = project / str(request.param)
     directory.mkdir()
     if request.param == "18":
         (directory / "package.json").write_text('{"type": "module"}')
-        packages = [*REACT_18, *map(str, project.glob("nuntwist-*.tgz"))]
-        run(directory, "npm", "install", "--no-audit", "--no-fund", "--prefer-offline", *packages)
+        # These are copies, because a link would import the React that is next to its target.
+        for name in ("react-18", "react-dom-18", "nuntwist"):
+            copy = directory / "node_modules" / name.removesuffix("-18")
+            shutil.copytree(project / "node_modules" / name, copy)
     return directory
 
 

@@ -22,6 +22,7 @@ from tests.support.documents import blocks
 from tests.support.inputs.board import BOARD, BOARD_RULES, README, ROOT
 from tests.support.inputs.recipes import RECIPES, RULES_GUIDE
 from tests.support.memory_nodes.signed_tokens import SECRET, signed
+from tests.support.npm import BUILT
 from tests.support.processes.harness import Process, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.processes.replica_set import Nodes
@@ -36,7 +37,7 @@ def node(browser: Any, tmp_path: Path) -> Iterator[Process]:
     names = ("NUN_WS_ADDR", "NUN_HTTP_ADDR", "NUN_TCP_ADDR")
     ports = [f"127.0.0.1:{port}" for port in free_ports(3)]
     public = tmp_path / "public"
-    shutil.copytree(ROOT / "examples", public)
+    shutil.copytree(ROOT / "examples", public, ignore=BUILT)
     (public / "readme.html").write_text(BOARD)
     variables = {**dict(zip(names, ports, strict=True)), "NUN_PUBLIC_DIR": str(public)}
     with Process(tmp_path / "node", variables=variables) as node:

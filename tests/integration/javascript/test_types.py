@@ -1,19 +1,17 @@
-"""The types of the module for pages, by the TypeScript compiler from npm."""
+"""The static checks of the JavaScript: types, lint and format."""
 
 from __future__ import annotations
 
 import json
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 import nuntwist
 from nuntwist.net.http.nuntwist_js import module_response
+from tests.support.documents import ROOT
+from tests.support.npm import WEB, add_nuntwist, install, link_packages, run
 
-WEB = Path(nuntwist.__file__).parent / "web"
-NPM = shutil.which("npm")
 PAGE = """
 import { connect, NuntwistError, REMOVE, type Status } from "nuntwist";
 
@@ -73,46 +71,25 @@ connect({ token: "a" });
 """
 
 
-def run(command: list[str], directory: Path) -> str:
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
 def test_the_module_has_the_types_that_it_declares(tmp_path: Path) -> None:
-    """If this fails after a change of the module: ``npm run types`` in ``nuntwist/web``."""
-    if NPM is None:
-        pytest.skip("npm is not installed")
+    """If this fails after a change of the module: ``npm run types``."""
     package = json.loads((WEB / "package.json").read_text())
     assert package["version"] == nuntwist.__version__
-    compiler = package["scripts"]["types"].partition(" nuntwist.js ")[0].split()
-    if subprocess.run([*compiler, "--version"], capture_output=True, timeout=300).returncode:
-        pytest.skip("npm cannot install the TypeScript compiler")
-    # The compiler checks no JavaScript below node_modules, so the package is linked there.
-    installed = tmp_path / "package"
-    installed.mkdir()
-    (tmp_path / "node_modules").mkdir()
-    (tmp_path / "node_modules" / "nuntwist").symlink_to(installed)
-    for path in [WEB / "package.json", *WEB.glob("*.js")]:
-        shutil.copy(path, installed)
-    run([NPM, "run", "check-console"], WEB)
-    run([NPM, "run", "types"], installed)
-    for path in (installed / "types").iterdir():
+    link_packages(tmp_path)
+    add_nuntwist(tmp_path)
+    run(ROOT, "npm", "run", "types", "--", "--outDir", str(tmp_path / "types"))
+    for path in (tmp_path / "types").iterdir():
         assert path.read_text() == (WEB / "types" / path.name).read_text()
     (tmp_path / "page.mts").write_text(PAGE)
     # The declarations that a node serves are one file, which has to stand alone.
     (tmp_path / "served.d.mts").write_bytes(module_response(b"/nuntwist.d.ts")[0])
     (tmp_path / "other.mts").write_text(PAGE.replace('"nuntwist"', '"./served.mjs"'))
     options = ["--strict", "--noEmit", "--module", "nodenext"]
-    run([*compiler, *options, "page.mts", "other.mts"], tmp_path)
+    run(tmp_path, "node_modules/.bin/tsc", *options, "page.mts", "other.mts")
 
 
-def test_the_module_is_formatted() -> None:
-    """If this fails: ``npm run format`` in ``nuntwist/web``."""
-    if NPM is None:
-        pytest.skip("npm is not installed")
-    script = json.loads((WEB / "package.json").read_text())["scripts"]["check-format"]
-    formatter = script.partition(" --check ")[0].split()
-    if subprocess.run([*formatter, "--version"], capture_output=True, timeout=300).returncode:
-        pytest.skip("npm cannot install the formatter")
-    run([NPM, "run", "check-format"], WEB)
+@pytest.mark.parametrize("script", ["lint", "check-format", "check-console"])
+def test_a_check_finds_nothing(script: str) -> None:
+    """If the format is wrong: ``npm run format``."""
+    install(ROOT)
+    run(ROOT, "npm", "run", script)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import signal
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -18,12 +16,12 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import serving
 from tests.support.documents import ROOT, blocks
+from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/shared-text.md"
-PACKAGES = ["yjs@13.6.33", "y-protocols@1.0.7", "lib0@0.2.120", "typescript@7.1.2", "vite@8.4.6"]
 TRUSTED, UNTRUSTED = blocks(GUIDE, "toml")
 RULES = {
     "trusted": TRUSTED,
@@ -41,19 +39,6 @@ Object.assign(window, note, { text: note.doc.getText("text") });
 """
 
 
-def run(directory: Path, *command: str, **variables: str) -> str:
-    done = subprocess.run(
-        command,
-        cwd=directory,
-        env=os.environ | variables,
-        capture_output=True,
-        text=True,
-        timeout=300,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
 def url_of(node: Process) -> str:
     host, port = node.address("HTTP")
     return f"http://{host}:{port}"
@@ -61,13 +46,10 @@ def url_of(node: Process) -> str:
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if shutil.which("npm") is None:
-        pytest.skip("npm is not installed")
     project = tmp_path_factory.mktemp("yjs")
     (project / "package.json").write_text('{"type": "module"}')
-    packed = run(project, "npm", "pack", str(ROOT / "nuntwist" / "web")).split()[-1]
-    options = ["--no-audit", "--no-fund", "--prefer-offline"]
-    run(project, "npm", "install", *options, f"./{packed}", *PACKAGES)
+    link_packages(project)
+    add_nuntwist(project)
     return project
 
 

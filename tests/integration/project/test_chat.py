@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -22,6 +21,7 @@ from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import Network, serving
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import jwk, token
+from tests.support.npm import BUILT, WEB, install, run
 from tests.support.processes.harness import Process, wait_until
 from tests.support.processes.wire import create_with_rules
 
@@ -34,18 +34,12 @@ Open = Callable[[str], Page]
 @pytest.fixture(scope="module")
 def public(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the gallery and the built chat, in the places that they have in the demo."""
-    if shutil.which("npm") is None:
-        pytest.skip("npm is not installed")
     public = tmp_path_factory.mktemp("chat") / "examples"
-    shutil.copytree(EXAMPLES, public, ignore=shutil.ignore_patterns("node_modules", "dist"))
-    manifest = json.loads((public / "chat/package.json").read_text())
-    manifest["dependencies"]["nuntwist"] = f"file:{ROOT / 'nuntwist/web'}"
-    (public / "chat/package.json").write_text(json.dumps(manifest))
-    for command in ("npm install --no-audit --no-fund --prefer-offline", "npm run build"):
-        done = subprocess.run(
-            command.split(), cwd=public / "chat", capture_output=True, text=True, timeout=300
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
+    shutil.copytree(EXAMPLES, public, ignore=BUILT)
+    # The lock file names the package by its relative path.
+    shutil.copytree(WEB, public.parent / "nuntwist/web")
+    install(public / "chat")
+    run(public / "chat", "npm", "run", "build")
     return public
 
 

@@ -25,9 +25,9 @@ from websockets.sync.client import connect
 from nuntwist.access.tokens.openid import FetchError
 from nuntwist.net.http.fetch import MAX_DOCUMENT, fetch
 from tests.support.memory_nodes.rules import QA
+from tests.support.npm import link_packages
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
 
-OIDC_PROVIDER = "oidc-provider@9.16.1"
 OK, MOVED = b"HTTP/1.1 200 OK\r\n", b"HTTP/1.1 302 Found\r\nLocation: %b\r\n\r\n"
 ZIPPED = OK + b"Content-Encoding: gzip\r\n\r\n"
 # Each path has the start of its answer, and what is repeated after that without end.
@@ -154,10 +154,7 @@ async def test_certificates_are_verified(
 @pytest.fixture
 def provider(tmp_path: Path) -> Iterator[dict[str, str]]:
     """The issuer of a running provider, and the token of a user who has signed in there."""
-    if shutil.which("npm") is None:
-        pytest.skip("npm is not installed")
-    install = ["npm", "install", "--prefix=.", "--no-audit", "--no-fund", "--prefer-offline"]
-    subprocess.run([*install, OIDC_PROVIDER], cwd=tmp_path, check=True, timeout=120)
+    link_packages(tmp_path)
     script = shutil.copy(Path(__file__).with_name("oidc_provider.mjs"), tmp_path)
     with subprocess.Popen(["node", script], stdout=subprocess.PIPE, text=True) as process:
         try:

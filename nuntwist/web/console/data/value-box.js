@@ -50,6 +50,7 @@ export class ValueBox {
   set(json) {
     const string = json[0] === '"' ? JSON.parse(json) : undefined;
     // A text area would change a carriage return, and would hide other control characters.
+    // oxlint-disable-next-line no-control-regex
     const isString = string !== undefined && !/[\0-\t\v-\x1f\x7f]/.test(string);
     this.#type.value = isString ? "String" : "JSON";
     this.#area.value = isString ? string : json.length > MAX_COLOURED ? json : indented(json);

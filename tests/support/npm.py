@@ -1,0 +1,70 @@
+"""The packages from npm that tests use, in the versions of ``package-lock.json``.
+
+They are installed once, into ``node_modules`` at the root of the repository, and all tests and
+later runs share them. Tests must not change anything there.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.documents import ROOT
+
+WEB = ROOT / "nuntwist" / "web"
+BUILT = shutil.ignore_patterns("node_modules", "dist")
+"""What a copy of the examples leaves out."""
+
+
+def run(directory: Path, *command: str, **variables: str) -> str:
+    """Run a command with more environment variables, and return its output. It must succeed."""
+    done = subprocess.run(
+        command,
+        cwd=directory,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def install(project: Path) -> Path:
+    """Install what the lock file of a project names, if needed, and return its ``node_modules``.
+
+    The test is skipped where there is no npm.
+    """
+    if shutil.which("npm") is None:
+        pytest.skip("npm is not installed")
+    modules = project / "node_modules"
+    stamp = modules / ".installed"
+    with (project / "package.json").open("rb") as manifest:
+        # Several processes of pytest may get here at the same time.
+        fcntl.flock(manifest, fcntl.LOCK_EX)
+        wanted = manifest.read() + (project / "package-lock.json").read_bytes()
+        if not stamp.exists() or stamp.read_bytes() != wanted:
+            run(project, "npm", "ci", "--include=dev", "--no-audit", "--no-fund")
+            stamp.write_bytes(wanted)
+    return modules
+
+
+def link_packages(project: Path) -> None:
+    """Give a directory a ``node_modules`` with links to the shared packages and their programs."""
+    shared = install(ROOT)
+    (project / "node_modules").mkdir()
+    for path in [shared / ".bin", *shared.glob("[!.]*")]:
+        (project / "node_modules" / path.name).symlink_to(path)
+
+
+def add_nuntwist(project: Path) -> str:
+    """Pack the npm package, unpack it into a project, and return the name of the archive."""
+    archive = run(project, "npm", "pack", str(WEB)).split()[-1]
+    run(project, "tar", "-xzf", archive)
+    (project / "package").rename(project / "node_modules" / "nuntwist")
+    return archive

@@ -1,0 +1,62 @@
+"""The lock files of npm fix every version, and work with any registry and on any platform."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nuntwist import __version__
+from tests.support.documents import ROOT
+
+EXAMPLES = sorted(path.parent for path in ROOT.glob("examples/*/package.json"))
+OWN_PACKAGE = "node_modules/nuntwist"
+projects = pytest.mark.parametrize(
+    "project", [ROOT, *EXAMPLES], ids=lambda project: str(project.relative_to(ROOT))
+)
+
+
+def locked(project: Path) -> dict[str, Any]:
+    """Return the packages of a lock file by their paths. The empty path is the project itself."""
+    return json.loads((project / "package-lock.json").read_text())["packages"]
+
+
+@projects
+def test_a_lock_file_has_checksums_and_no_download_addresses(project: Path) -> None:
+    for path, package in locked(project).items():
+        if path == OWN_PACKAGE:
+            assert package["resolved"] == "file:../../nuntwist/web"
+        elif path:
+            assert "resolved" not in package, path
+            assert "integrity" in package, path
+
+
+@projects
+def test_a_lock_file_agrees_with_its_manifest(project: Path) -> None:
+    manifest = json.loads((project / "package.json").read_text())
+    for group in ("dependencies", "devDependencies"):
+        assert locked(project)[""].get(group) == manifest.get(group)
+
+
+@projects
+def test_a_lock_file_has_the_programs_for_all_platforms(project: Path) -> None:
+    """They are optional dependencies, which npm silently leaves out if it cannot fetch them."""
+    packages = locked(project)
+    names = {path.rpartition("node_modules/")[2] for path in packages}
+    for path, package in packages.items():
+        assert set(package.get("optionalDependencies", ())) - names == set(), path
+
+
+def test_the_examples_lock_this_release() -> None:
+    """If this fails: ``npm install ../../nuntwist/web`` in each example."""
+    assert {locked(example)[OWN_PACKAGE]["version"] for example in EXAMPLES} == {__version__}
+
+
+def test_the_game_is_tested_with_the_versions_that_it_locks() -> None:
+    """The tests build it with the packages of the root, which saves an installation."""
+    tested = locked(ROOT)
+    for path, package in locked(ROOT / "examples/tic-tac-toe").items():
+        if path not in ("", OWN_PACKAGE):
+            assert package["version"] == tested[path]["version"], path
