@@ -14,6 +14,9 @@
 
 A .tac file cannot see the options of twistd, so ``make_tac_service`` reads them from the command
 line.
+
+``twist nundb`` runs the same plugin. ``twist`` has no pid file, has other options for logging, and
+does not call ``privilegedStartService``.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from functools import partial
 from typing import Any, ClassVar, TextIO
 
 from twisted.application.service import IService, MultiService
-from twisted.logger import ILogObserver, Logger
+from twisted.logger import ILogObserver, Logger, LogLevel
 from twisted.python import usage
 from twisted.python.components import Componentized
 from twisted.python.logfile import LogFile
@@ -92,7 +95,7 @@ class Options(usage.Options):
     def postOptions(self) -> None:
         """In the foreground, write no pid file by default."""
         twistd = self.parent
-        if twistd and twistd["pidfile"] == PID_FILE and (twistd["nodaemon"] or twistd["debug"]):
+        if twistd and twistd.get("pidfile") == PID_FILE and (twistd["nodaemon"] or twistd["debug"]):
             twistd["pidfile"] = ""
 
     def opt_version(self) -> None:
@@ -107,9 +110,11 @@ class TwistdNode(MultiService):
     :param config: says how to log.
     :param output: where the server log is written, from :func:`log_stream`. A file is rotated on
         SIGUSR1, as twistd does with its own.
+    :ivar observer: writes to ``output``, if there is one.
     """
 
     _logger = Logger()
+    _is_open = False
 
     def __init__(self, node: IService, config: NodeConfig, output: Any) -> None:
         super().__init__()
@@ -119,18 +124,19 @@ class TwistdNode(MultiService):
         if output is not None:
             put = output.write if self._file else partial(write_unbuffered, output.fileno())
             self._writer = LineWriter(put, renderer(config))
-            self._observer = make_observer(config, self._writer.write)
+            self.observer = make_observer(config, self._writer.write)
 
     def setServiceParent(self, parent: Any) -> None:
         """Join the application, and set its ``ILogObserver``."""
         if self._writer is not None and isinstance(parent, Componentized):
-            parent.setComponent(ILogObserver, self._observer)
+            parent.setComponent(ILogObserver, self.observer)
             # The last lines are logged after the reactor has stopped, or when a start fails.
             atexit.register(self._writer.close)
         super().setServiceParent(parent)
 
     def privilegedStartService(self) -> None:
         """Start the writer of the server log, recover the node, and listen."""
+        self._is_open = True
         if self._writer is not None:
             self._writer.start()
         with self._failing_clearly():
@@ -138,6 +144,8 @@ class TwistdNode(MultiService):
 
     def startService(self) -> None:
         """Start the timers of the node."""
+        if not self._is_open:
+            self.privilegedStartService()
         if self._file is not None and self._writer is not None:
             call, rotate = self._writer.call, self._file.rotate
             signal.signal(signal.SIGUSR1, lambda *_: call(rotate))
@@ -156,11 +164,31 @@ class TwistdNode(MultiService):
 
 
 def makeService(options: Options) -> IService:
-    """Build the node for ``twistd nundb``, which expects this name.
+    """Build the node for ``twistd nundb`` and ``twist nundb``, which expect this name.
 
     :raise SystemExit: if a setting is wrong; the text is the sentence for the operator.
     """
-    return _make(dict(options), options.parent or {})
+    runner: Any = options.parent or {}
+    if "logFile" in runner:
+        return _make_for_twist(dict(options), runner)
+    return _make(dict(options), runner)
+
+
+def _make_for_twist(options: dict[str, str | None], twist: usage.Options) -> IService:
+    """Build the node, and make ``twist`` write the server log through the node's observer, which
+    hides secrets and never blocks."""
+    # The parsed options do not tell a default of twist from a value that the operator has given.
+    given: list[tuple[str, str]] = []
+    with contextlib.suppress(getopt.error):
+        given, _ = getopt.getopt(sys.argv[1:], twist.shortOpt, twist.longOpt)
+    for name in ("log-level", "log-format"):
+        options[name] = options[name] or dict(given).get(f"--{name}")
+    node, config = _make_program(options)
+    service = TwistdNode(node, config, twist["logFile"])
+    twist["fileLogObserverFactory"] = lambda _: service.observer
+    # The observer filters by level itself.
+    twist["logLevel"] = LogLevel.debug
+    return service
 
 
 def make_tac_service(arguments: Sequence[str]) -> IService:
@@ -173,6 +201,11 @@ def make_tac_service(arguments: Sequence[str]) -> IService:
 
 
 def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService:
+    node, config = _make_program(options)
+    return TwistdNode(node, config, log_stream(twistd))
+
+
+def _make_program(options: Mapping[str, str | None]) -> tuple[IService, NodeConfig]:
     try:
         require_unix("A node")
         config = make_config(options, os.environ)
@@ -182,7 +215,7 @@ def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService
         node = NodeProgram(config)
     except StartError as error:
         raise SystemExit(str(error)) from None
-    return TwistdNode(node, config, log_stream(twistd))
+    return node, config
 
 
 def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | None:
