@@ -23,10 +23,7 @@ texts are UTF-8 bytes.
 
 from __future__ import annotations
 
-import gc
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -150,49 +147,3 @@ class StampClock:
         """Advance to a stamp that was read from the log or sent by another node."""
         if stamp > self.last:
             self.last = stamp
-
-
-# -- the cyclic garbage collector ------------------------------------------------------------------
-#
-# The collector visits every entry of every dictionary that it tracks. With a million keys that
-# takes 100 ms, during which the node does nothing else, and it happens again and again. The data
-# has no reference cycles, so the dictionaries that hold it are moved to the permanent generation
-# (gc.freeze) once, while they are empty. Frozen objects are still freed when nothing refers to
-# them. But reference cycles among frozen objects are never collected, so the objects of a closed
-# connection must not form a cycle.
-
-
-def permanent_dicts(count: int) -> list[dict[Any, Any]]:
-    """Make empty dictionaries that the garbage collector never visits."""
-    dicts: list[dict[Any, Any]] = [{} for _ in range(count)]
-    # Only a tracked dictionary can be moved, and Python tracks one when it holds a tracked value.
-    for one in dicts:
-        one[None] = [one]
-    freeze_heap()
-    for one in dicts:
-        one.clear()
-    return dicts
-
-
-def freeze_heap() -> None:
-    """Collect young garbage, and move everything else to the permanent generation."""
-    gc.collect(1)
-    gc.freeze()
-
-
-@contextmanager
-def permanent_objects() -> Iterator[None]:
-    """Move what a block creates to the permanent generation, without visiting it before."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
-
-
-def tune_heap() -> None:
-    """Configure the garbage collector for a node that has loaded its data."""
-    # Young generations are collected less often, because every write makes a tuple.
-    gc.set_threshold(20_000, 20, 50)
-    freeze_heap()

@@ -17,8 +17,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias
 
+from nuntwist.base.heap import permanent_dicts
 from nuntwist.base.limits import Usage
-from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry, permanent_dicts
+from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.link_state import DIAL_PREFIX, LINK_PREFIX, LinkState

@@ -19,7 +19,8 @@ from typing import Any, Final, Protocol
 
 from sortedcontainers import SortedList
 
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry, freeze_heap
+from nuntwist.base.heap import freeze_heap
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.ranges import NEXT, Ranges
 
 BATCH: Final = 500

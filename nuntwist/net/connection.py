@@ -100,8 +100,10 @@ class ClientConnection:
     """The size in bytes of the incomplete command, and of the complete ones that have not run yet.
     """
 
-    def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Session:
-        session = self.session = Session(self, encoding, peer)
+    def _open_session(
+        self, pipeline: Pipeline, encoding: Encoding, peer: str, *, may_be_admin: bool
+    ) -> Session:
+        session = self.session = Session(self, encoding, peer, may_be_admin=may_be_admin)
         session.write = self.transport.write
         if isinstance(self.transport, FastTransport):
             self.transport.attach_sender(session)

@@ -24,7 +24,8 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
-from nuntwist.net.proxy import TrustedProxies, headers_in
+from nuntwist.net.origins import names_this_machine
+from nuntwist.net.proxy import FORWARDING, TrustedProxies, headers_in
 from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
 from nuntwist.net.tls import failed_tls
 from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
@@ -55,7 +56,7 @@ EVENTS: Final = {
     "idle_closed": "WebSocket connections closed as they did not answer a ping in time",
     "cut_off": f"closed connections aborted as the client read nothing for {CLOSING_SECONDS:g} s",
     "proxies_refused": "connections refused on a port for proxies (haproxy:)",
-    "pages_refused": "web pages refused because of their origin (NUN_ALLOWED_ORIGINS)",
+    "pages_refused": "web pages refused because of their origin or host",
     "nodes_refused": "connections of nodes refused because of their certificate (NUN_PEER_CA)",
     "failed_downloads": "files of the public directory that could not be sent (NUN_PUBLIC_DIR)",
     "failed_handshakes": "failed TLS handshakes",
@@ -232,6 +233,7 @@ class PolicySettings:
     :ivar proxies: addresses and networks of trusted proxies.
     :ivar input_total: the limit in bytes of the input buffers of all connections together. The same
         limit applies separately to their output buffers.
+    :ivar has_credentials: False if the admin has the well-known password by default.
     """
 
     connections: int = 0
@@ -242,6 +244,7 @@ class PolicySettings:
     rate: int = 0
     proxies: tuple[str, ...] = ()
     input_total: int = 128 << 20
+    has_credentials: bool = True
 
 
 class ConnectionPolicy:
@@ -297,6 +300,31 @@ class ConnectionPolicy:
                 host=host or "a unix socket",
             )
         return self.trusted.client_behind(host, forwarded)
+
+    def admits_admin(
+        self,
+        transport: Any,
+        headers: Callable[[bytes], Sequence[bytes] | None] = lambda name: None,
+        version: bytes = b"",
+    ) -> bool:
+        """Whether a client may log in with the admin's password.
+
+        A node without credentials listens on this machine only, but a proxy can open it to others.
+        So it refuses its well-known password at any sign of a proxy. The PROXY protocol needs no
+        check here, because such a node does not start with a ``haproxy:`` listener.
+
+        :param headers: returns the values of a header of the HTTP request, by its lower-case name.
+        :param version: the HTTP version of the request.
+        """
+        if self.settings.has_credentials:
+            return True
+        return not (
+            self.trusted.includes(getattr(transport.getPeer(), "host", None))
+            or any(headers(name) for name in FORWARDING)
+            or not all(names_this_machine(host) for host in headers(b"host") or ())
+            # By default nginx uses HTTP/1.0, replaces Host, and adds no forwarding header.
+            or version == b"HTTP/1.0"
+        )
 
     def peer_in(self, transport: Any, request: bytes) -> str:
         """Return the client address whose share of CPU time pays for parsing an HTTP request.

@@ -24,9 +24,12 @@ NULL: Final = "null"
 """The origin of pages from a file, and of sandboxed frames."""
 FOREIGN_HOST: Final = (
     "a node without credentials answers only as localhost or by its IP address; set NUN_USER and"
-    " NUN_PWD, or add the name to NUN_ALLOWED_ORIGINS"
+    " NUN_PWD"
 )
-"""Why a request is refused for its ``Host`` header."""
+"""Why a request is refused for its ``Host`` header. It does not suggest NUN_ALLOWED_ORIGINS,
+because the request may come through a proxy, and a node behind a proxy needs credentials."""
+FOREIGN_ORIGIN: Final = "this origin is not in NUN_ALLOWED_ORIGINS"
+"""Why a request is refused for its ``Origin`` header."""
 _FILE: Final = "file://"
 """What some browsers send in place of ``null`` for pages from a file."""
 _PORTS: Final = {"https": 443, "http": 80}
@@ -42,6 +45,12 @@ def _host_name(text: str) -> str:
 def _is_fixed(name: str) -> bool:
     """Whether a name always means the same machine, regardless of DNS."""
     return name == "localhost" or parse_address(name) is not None
+
+
+def names_this_machine(host: bytes) -> bool:
+    """Whether a ``Host`` header has a name or address that no other machine can connect to."""
+    name = _host_name(host.strip(b" \t").decode("latin-1"))
+    return is_loopback(name) or name in ("0.0.0.0", "::")
 
 
 def full_origin(origin: str) -> str:

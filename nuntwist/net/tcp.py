@@ -94,7 +94,9 @@ class TcpProtocol(ClientConnection, Protocol):
         self._begin()
 
     def _begin(self) -> None:
-        self._open_session(self._pipeline, LINES, peer_name(self.transport))
+        peer = peer_name(self.transport)
+        may_be_admin = self._policy.admits_admin(self.transport)
+        self._open_session(self._pipeline, LINES, peer, may_be_admin=may_be_admin)
         self.factory.clients[self] = None
         self.write(GREETING)
         host = getattr(self.transport.getPeer(), "host", None)

@@ -13,7 +13,7 @@ is complete; a large one is passed to Autobahn as it arrives.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, partial
 from itertools import takewhile
 from typing import Any, Final
 
@@ -30,7 +30,7 @@ from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import HEAD_TOO_LARGE, plain_response
-from nuntwist.net.origins import FOREIGN_HOST, Origins, sent_origin
+from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import has_unread_input, set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
@@ -179,7 +179,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             policy.report("pages_refused", f"{peer}, for the host {asked!s:.100}", FOREIGN_HOST)
             raise ConnectionDeny(400, FOREIGN_HOST)
         if not admit(self._origin, asked, has_tls):
-            policy.report("pages_refused", f"{peer}, of the origin {self._origin!s:.100}")
+            policy.report(
+                "pages_refused", f"{peer}, of the origin {self._origin!s:.100}", FOREIGN_ORIGIN
+            )
             raise ConnectionDeny(400, "pages of this origin may not connect")
         if not policy.connections.add_client(behind):
             raise ConnectionDeny(429, "too many connections")
@@ -194,7 +196,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         self._policy.pings.start(self)
         self.factory.clients[self] = None
         peer = self._forwarded or peer_name(self.transport)
-        self._open_session(self.factory.pipeline, FRAMES, peer)
+        headers = partial(headers_in, self.http_request_data)
+        may_be_admin = self._policy.admits_admin(self.transport, headers)
+        self._open_session(self.factory.pipeline, FRAMES, peer, may_be_admin=may_be_admin)
         if self._is_json:
             self._speak_json(deflated_frame if self._may_deflate else frame)
 

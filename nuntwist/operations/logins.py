@@ -44,6 +44,10 @@ from nuntwist.sessions.session import Session
 INVALID_TOKEN = Error(ErrorKind.UNAUTHORIZED, b"Invalid token")
 TOO_MANY_FAILURES = b"too many failed logins from this address: try again later"
 ADMINS_CONNECTION = b"the admin has logged in on this connection: open another one"
+LOCAL_ADMIN_ONLY = (
+    b"a node without credentials does not accept its well-known password through a proxy or under"
+    b" another host name; set NUN_USER and NUN_PWD"
+)
 _logger = Logger()
 
 
@@ -76,6 +80,7 @@ class Logins:
     limits: Limits
     counters: Counters
     _logged_at: float = -math.inf
+    _password_logged_at: float = -math.inf
     _cause_log: causes.CauseLog = field(default_factory=causes.CauseLog)
 
     @operation(Needs.NOTHING, waits=True, reads=False)
@@ -171,7 +176,7 @@ class Logins:
     ) -> Deferred[None]:
         """Log in with the admin's user name. A user of the database may have the same name."""
         is_starting = self.journal.staleness is Staleness.STARTING
-        if not self._is_password(password):
+        if not self._accepts_password(session, password):
             # The right password is answered at once, so even a slow answer tells an attacker that
             # this guess was wrong. Count the failure now, because the token check below may be
             # refused.
@@ -179,6 +184,8 @@ class Logins:
             if is_starting:
                 raise CommandError(NOT_CAUGHT_UP)
             if named(self.catalogue, name).user_token(user) is None:
+                if self._is_password(password):
+                    raise CommandError(LOCAL_ADMIN_ONLY, ErrorKind.UNAUTHORIZED)
                 raise CommandError(INVALID_TOKEN)
             return self._use(session, name, user, password)
         if is_starting and name not in self.catalogue.by_name:
@@ -190,12 +197,27 @@ class Logins:
 
     def _auth(self, session: Session, user: bytes, password: bytes) -> Authenticated:
         right_user = hmac.compare_digest(user, self.info.user)
-        right_password = self._is_password(password)
+        right_password = self._accepts_password(session, password)
         if right_user and right_password:
             self.access.make_admin(session)
         else:
             self._count_failure(session)
         return Authenticated(right_user and right_password, session.admin)
+
+    def _accepts_password(self, session: Session, given: bytes) -> bool:
+        """Whether a text is the admin password, and the session may use it. A session that may not
+        is logged, at most once a minute."""
+        if not self._is_password(given):
+            return False
+        now = self.scheduler.seconds()
+        if not session.may_be_admin and now >= self._password_logged_at + TELL_SECONDS:
+            self._password_logged_at = now
+            _logger.warn(
+                "refused the admin's login from {peer}: {reason}",
+                peer=session.peer,
+                reason=LOCAL_ADMIN_ONLY.decode(),
+            )
+        return session.may_be_admin
 
     def _is_password(self, given: bytes) -> bool:
         """Whether a text is the admin password. Some clients send spaces around it; these are
@@ -209,7 +231,7 @@ class Logins:
         # $admin has no users. Its token is the password, which may contain spaces.
         is_admins = database is self.catalogue.admin
         password = second + b" " + third if third else second
-        if (is_admins or session.admin) and self._is_password(password):
+        if (is_admins or session.admin) and self._accepts_password(session, password):
             self.access.select(session, database, Principal())
             return succeed(None)
         if is_admins:

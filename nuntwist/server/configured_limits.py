@@ -24,14 +24,17 @@ DARWIN_OPEN_MAX = 10_240
 _logger = Logger()
 
 
-def allowed_connections(config: NodeConfig, reactor: Any) -> int:
-    """The configured limit of connections, or fewer if the process cannot serve so many."""
+def allowed_connections(config: NodeConfig, reactor: Any, *, may_raise: bool) -> int:
+    """The configured limit of connections, or fewer if the process cannot serve so many.
+
+    :param may_raise: whether the process's soft limit of open files may be raised.
+    """
     most = config.max_connections
     # A snapshot opens a file for each partition.
     own = max(OPEN_FILES, OPEN_FILES // 2 + config.s3_number_of_partitions)
     wanted = most + own
     watchable = min(wanted, SELECT_FILES) if isinstance(reactor, SelectReactor) else wanted
-    allowed = _raise_file_limit(watchable)
+    allowed = _allowed_files(watchable, may_raise)
     if allowed == wanted:
         return most
     fitting = max(1, allowed - own)
@@ -54,11 +57,13 @@ def allowed_connections(config: NodeConfig, reactor: Any) -> int:
     return fitting
 
 
-def _raise_file_limit(wanted: int) -> int:
-    """Raise the soft limit of open files; return how many of ``wanted`` the process may open."""
+def _allowed_files(wanted: int, may_raise: bool) -> int:
+    """Return how many of ``wanted`` files the process may open, after any raise of its limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted
+    if not may_raise:
+        return soft
     allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     # macOS reports an unlimited hard limit, but refuses values above a kernel limit.
     for attempt in (allowed, min(allowed, DARWIN_OPEN_MAX)):
@@ -95,5 +100,6 @@ def policy_settings(config: NodeConfig, connections: int) -> PolicySettings:
         ping=PING_SECONDS,
         rate=config.command_rate,
         proxies=config.trusted_proxies,
+        has_credentials=config.credentials_configured,
         input_total=config.client_memory // 2,
     )

@@ -7,7 +7,6 @@ import signal
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import tune_heap
 from nuntwist.server import notify
 from nuntwist.server.service import NodeService, exit_with_failure
 
@@ -16,12 +15,8 @@ class NodeProgram(NodeService):
     """A node that is the whole program: it also handles signals, notifies systemd, and tunes the
     garbage collector."""
 
+    _owns_process = True
     _stopping = False
-
-    def privilegedStartService(self) -> None:
-        """Start the node, then tune the garbage collector."""
-        super().privilegedStartService()
-        tune_heap()
 
     def stopService(self) -> Deferred[None]:
         """Notify systemd, then stop the node."""

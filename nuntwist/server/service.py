@@ -34,7 +34,8 @@ from zope.interface import implementer
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.addresses import listening_name
-from nuntwist.base.log_entry import NO_EPOCH, Epoch, permanent_objects
+from nuntwist.base.heap import freeze_heap, permanent_objects, tune_heap
+from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.client.connection import Connection, Settings
 from nuntwist.client.twisted import new_connection
@@ -98,7 +99,8 @@ class NodeService(Service):
 
     Nothing is opened before the service is started. Give it a parent with ``setServiceParent``, or
     call :meth:`startService` and :meth:`stopService` yourself. It installs no signal handlers and
-    no log observer for its messages, and does not notify systemd.
+    no log observer for its messages, and does not notify systemd. It leaves the garbage collector,
+    the reactor and the limit of open files as they are.
 
     :param config: the configuration. Each node needs its own data directory and addresses.
     :param reactor: the reactor to run on; None for the global one.
@@ -108,6 +110,8 @@ class NodeService(Service):
     """
 
     _logger = Logger()
+    _owns_process = False
+    """Whether the node may tune the garbage collector, the reactor and the limit of open files."""
     node: Node
     _closing: contextlib.ExitStack
     _replicas: Replicas
@@ -123,7 +127,7 @@ class NodeService(Service):
         self.config, self._plugins = config, tuple(plugins)
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
-        self._fast_loop = fast_loop(reactor, self._clock)
+        self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
         self._is_open = self._started = False
 
     def database(self, name: str) -> LocalDatabase:
@@ -146,6 +150,8 @@ class NodeService(Service):
                 "Workers cannot be given plugins as objects: install the plugins and name them in"
                 " the setting plugins, or leave workers at 1."
             )
+        if self._owns_process:
+            tune_heap()
         with contextlib.ExitStack() as self._closing:
             self._clock.start()
             self._closing.callback(self._clock.stop)
@@ -159,6 +165,7 @@ class NodeService(Service):
             # The start has succeeded, so everything stays open until the stop.
             self._closing = self._closing.pop_all()
         self._is_open = True
+        freeze_heap()
         super().privilegedStartService()
 
     def _warn_of_settings(self, warnings: Iterable[str]) -> None:
@@ -332,7 +339,8 @@ class NodeService(Service):
         pipeline, config = self.node.pipeline, self.config
         certificates = self._certificates = Certificates(self._clock, config.peer_ca)
         certificates.check_authority()
-        settings = policy_settings(config, allowed_connections(config, self._reactor))
+        connections = allowed_connections(config, self._reactor, may_raise=self._owns_process)
+        settings = policy_settings(config, connections)
         policy = self._policy = ConnectionPolicy(self.node.counters, self._clock, settings)
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._closing.callback(listeners.close)

@@ -90,7 +90,6 @@ def _guided(name: str, seconds: float, seed: int) -> None:
 
     with atheris.instrument_imports(include=["nuntwist"]):
         from tests.fuzz.table import TARGETS
-    _let_all_be_collected()
     target = TARGETS[name]
     seeds = seeds_of(name)
 
@@ -120,18 +119,10 @@ def _guided(name: str, seconds: float, seed: int) -> None:
     atheris.Fuzz()
 
 
-def _let_all_be_collected() -> None:
-    """A node that starts keeps all that lives from the collector; here thousands start."""
-    from nuntwist.base import log_entry
-
-    log_entry.freeze_heap = lambda: None
-
-
 def blind(name: str, seconds: float, seed: int) -> int:
     """Fuzz without atheris."""
     from tests.fuzz.table import TARGETS
 
-    _let_all_be_collected()
     target, seeds = TARGETS[name], seeds_of(name)
     chance = random.Random(seed or None)
     until, tries = time.monotonic() + seconds, 0

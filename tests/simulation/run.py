@@ -26,7 +26,7 @@ from typing import Any
 
 from twisted.logger import globalLogBeginner, globalLogPublisher
 
-from nuntwist.base.log_entry import tune_heap
+from nuntwist.base.heap import tune_heap
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.errors import LogFailed
 from nuntwist.testing import PASSWORD, USER

@@ -14,6 +14,7 @@ from twisted.web.server import Request
 
 from nuntwist.net.connection import LINE_BYTES, RateLimiter
 from nuntwist.net.http.responses import answer, cors_headers
+from nuntwist.net.http.server import admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, first_messages
 from nuntwist.protocol.framing import TOO_LONG, parts_of, split_commands
@@ -34,7 +35,8 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         self._size = 0
         self._done = self._is_running = False
-        self._session = channel.session = Session(self, MARKED, peer)
+        self._session = Session(self, MARKED, peer, may_be_admin=admits_admin(request))
+        channel.session = self._session
         self._channel, self._held = channel, 0
         self._limiter: RateLimiter = channel.limiter
         self._receive = self._limiter.receiver(pipeline)

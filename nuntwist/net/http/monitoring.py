@@ -42,7 +42,7 @@ from nuntwist.base.metrics import BOUNDS, EVENTS
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.net.http.responses import PLAIN_TEXT, answer
-from nuntwist.net.proxy import TrustedProxies
+from nuntwist.net.proxy import FORWARDING, TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.protocol.calls.results import LinksReport, SetView
@@ -50,11 +50,6 @@ from nuntwist.protocol.calls.results import LinksReport, SetView
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
 """The content type of the text format that every release of Prometheus reads."""
 ROUTES: Final = frozenset((b"/metrics", b"/healthz", b"/readyz"))
-FORWARDING: Final = (
-    *(b"x-forwarded-for", b"forwarded", b"x-real-ip", b"via"),
-    *(b"x-forwarded-host", b"x-forwarded-proto"),
-)
-"""Headers that only proxies add."""
 ELSEWHERE: Final = (
     b"/metrics is for this machine only: set NUN_METRICS_ADDR to another address, and ask there\n"
 )

@@ -26,6 +26,7 @@ from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import encoded, is_current, respond
+from nuntwist.net.http.server import admits_admin
 from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.pipeline import Pipeline
@@ -86,7 +87,7 @@ class HttpExchange(LocalSession):
     """
 
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
-        super().__init__(pipeline, peer, _as_event)
+        super().__init__(pipeline, peer, _as_event, may_be_admin=admits_admin(request))
         pipeline.scheduler.meter(self.session)
         channel: Any = request.channel
         self.request = request

@@ -27,7 +27,7 @@ from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.http.server import count_client
-from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
+from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
 from nuntwist.pipeline.pipeline import Pipeline
 
 REST_HEADERS: Final = (
@@ -134,12 +134,10 @@ class HttpResource(Resource):
             for name, value in (*cors_headers(request, ()), *REST_HEADERS):
                 request.setHeader(name, value)
         if not admit(origin, asked, request.isSecure()):
-            policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
+            policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}", FOREIGN_ORIGIN)
             if not is_rest:
                 return _refuse(request, 403, b"pages of this origin may not send commands\n")
-            Problem.of(ErrorKind.FORBIDDEN, "this origin is not in NUN_ALLOWED_ORIGINS").send(
-                request
-            )
+            Problem.of(ErrorKind.FORBIDDEN, FOREIGN_ORIGIN).send(request)
             return NOT_DONE_YET
         if is_rest:
             if request.method == b"OPTIONS":

@@ -15,7 +15,6 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger, globalLogBeginner
 from twisted.python.failure import Failure
 
-from nuntwist.base.log_entry import tune_heap
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
@@ -37,6 +36,8 @@ MAIN_SILENT: Final = "the main process does not answer"
 class WorkerService(NodeService):
     """A non-voting replica that inherits its sockets from the main process, and skips the tasks
     that must run only once for each node."""
+
+    _owns_process = True
 
     def __init__(self, plan: Plan, reactor: Any) -> None:
         super().__init__(plan.config, reactor)
@@ -136,7 +137,6 @@ def run_worker(plan: Plan, reactor: Any) -> None:
     except StartError as error:
         Logger().critical("{sentence}", sentence=str(error))
         raise SystemExit(1) from None
-    tune_heap()
 
     def stop(number: int, frame: object) -> None:
         # A service manager and the main process may both send the signal.

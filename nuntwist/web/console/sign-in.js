@@ -25,6 +25,12 @@ async function logIn(user, password) {
     return session;
   } catch (/** @type {any} */ error) {
     admin.close();
+    if (error.kind === "unauthorized" && password === "nun-pwd") {
+      throw new Error(
+        "The name or the password is wrong. The default password does not work through a proxy: " +
+          "set NUN_USER and NUN_PWD",
+      );
+    }
     if (error.kind === "unauthorized") throw new Error("The name or the password is wrong");
     if (error.kind !== "closed") throw error;
     throw new Error(

@@ -241,6 +241,9 @@ class Program:
         from nuntwist.config import make_config
         from nuntwist.server.service import NodeService
 
+        # The connections are to run on the fast loop, as they do under twistd.
+        NodeService._owns_process = True
+
         self.reactor = reactor
         here = Path.cwd()
         authority = Authority(here / "ca")

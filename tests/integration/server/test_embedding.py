@@ -26,7 +26,7 @@ from nuntwist import NodeConfig, NodeService
 def process():
     handlers = [signal.getsignal(n) for n in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)]
     observers = [o for o in globalLogPublisher._observers if type(o).__name__ != "AuditFile"]
-    return handlers, gc.get_threshold(), observers
+    return handlers, gc.get_threshold(), gc.get_freeze_count(), observers
 
 async def ask(reactor, port, commands, expected):
     post = lambda: urlopen(f"http://127.0.0.1:{port}/", b"auth nun nun-pwd;" + commands).read()
@@ -115,6 +115,53 @@ async def main(reactor):
 task.react(main)
 """
 
+PROCESS_STATE = """
+import gc, resource, weakref
+from twisted.internet import task
+from nuntwist import NodeConfig, NodeService
+from nuntwist.testing import MemoryNode
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+
+def state(reactor):
+    collector = gc.isenabled(), gc.get_threshold(), gc.get_freeze_count()
+    return collector, resource.getrlimit(resource.RLIMIT_NOFILE), reactor.doIteration
+
+async def main(reactor):
+    await task.deferLater(reactor, 0)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (500, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    gc.disable()
+    before = state(reactor)
+    cycle = Cycle()
+    reference = weakref.ref(cycle)
+    listeners = {"tcp_endpoints": (), "websocket_endpoints": (), "http_endpoints": ["127.0.0.1:0"]}
+    node = NodeService(NodeConfig(dbs_dir="dbs", **listeners))
+    node.startService()
+    try:
+        MemoryNode().admin("create-db d t")
+        assert state(reactor) == before
+        del cycle
+        gc.collect()
+        assert reference() is None
+    finally:
+        await node.stopService()
+
+    # A node that owns the process changes all three.
+    from nuntwist.server.program import NodeProgram
+    node = NodeProgram(node.config)
+    node.startService()
+    after = state(reactor)
+    await node.stopService()
+    assert gc.get_freeze_count() > before[0][2]
+    assert after[1] != before[1]
+    assert (after[2] != before[2]) == (type(reactor).__name__ == "EPollReactor")
+    print("done")
+
+task.react(main)
+"""
+
 
 def run(program: str, directory: Path, **variables: str) -> None:
     """Run a program with six free ports as its arguments, and check that it reaches its end."""
@@ -139,6 +186,10 @@ def test_a_set_of_three_runs_in_one_process_and_leaves_it_alone(tmp_path: Path) 
     audits = [set((tmp_path / f"audit-{n}").read_text().splitlines()) for n in range(3)]
     assert all(audits)
     assert len(set.union(*audits)) == sum(map(len, audits))
+
+
+def test_only_the_owner_of_the_process_tunes_it(tmp_path: Path) -> None:
+    run(PROCESS_STATE, tmp_path)
 
 
 def test_an_autobahn_service_beside_a_node_is_unaffected(tmp_path: Path) -> None:

@@ -210,8 +210,9 @@ def test_of_a_page_that_may_not_nothing_is_run(logged: list[str]) -> None:
     assert posted(node, TWO, body, "https://evil.example") == (403, told)
     assert node.node.counters.connections == before
     assert logged == [
-        "web pages refused because of their origin (NUN_ALLOWED_ORIGINS): 1, the last one from"
-        " 192.168.1.1, of the origin https://evil.example"
+        "web pages refused because of their origin or host: 1, the last one from"
+        " 192.168.1.1, of the origin https://evil.example: this origin is not in"
+        " NUN_ALLOWED_ORIGINS"
     ]
     assert posted(node, TWO, b"use-db d t; get a", None) == (200, b"empty;value <Empty>\n")
     assert posted(node, TWO, body, "https://a.example") == (200, b"empty;empty")
@@ -229,8 +230,9 @@ def test_what_is_no_origin_is_none_of_those_allowed(origin: str) -> None:
 def test_the_log_names_the_page(logged: list[str]) -> None:
     assert status(TWO, "https://evil.example" + "x" * 200) == 400
     assert logged == [
-        "web pages refused because of their origin (NUN_ALLOWED_ORIGINS): 1, the last one from"
-        f" 192.168.1.1:54321, of the origin https://evil.example{'x' * 80}"
+        "web pages refused because of their origin or host: 1, the last one from"
+        f" 192.168.1.1:54321, of the origin https://evil.example{'x' * 80}: this origin is not in"
+        " NUN_ALLOWED_ORIGINS"
     ]
 
 

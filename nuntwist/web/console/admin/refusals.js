@@ -112,7 +112,7 @@ export function refusalsCard(context) {
     ),
   ];
   const origins =
-    "because of their origin or host. The server log names them; see NUN_ALLOWED_ORIGINS.";
+    "because of their origin or host. The server log names them, and says what to set.";
   const nothing = "When a login, a read or a write is refused, it appears here with its reason.";
   const elsewhere = "Each node and each worker lists only the refusals of its own clients.";
   const { element } = panel(signal, REFRESH_MS, load, ({ own, pages, isAlone }) => [

@@ -1,0 +1,63 @@
+"""Hides the data of a node from the cyclic garbage collector, if nuntwist owns the process.
+
+The collector visits every entry of every dictionary that it tracks. With a million keys that takes
+100 ms, during which the node does nothing else, and it happens again and again. The data has no
+reference cycles, so the dictionaries that hold it are moved to the permanent generation
+(``gc.freeze``) once, while they are empty.
+
+``gc.freeze`` moves all objects of the process. Frozen objects are still freed when nothing refers
+to them, but reference cycles among them are never collected. So the objects of a closed connection
+must not form a cycle. A program that embeds a node makes no such promise, and therefore this module
+leaves the collector alone until :func:`tune_heap` is called.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+_may_freeze = False
+
+
+def tune_heap() -> None:
+    """Configure the collector, and allow freezing. Only the owner of the process may call this."""
+    global _may_freeze
+    _may_freeze = True
+    # Young generations are collected less often, because every write makes a tuple.
+    gc.set_threshold(20_000, 20, 50)
+    freeze_heap()
+
+
+def freeze_heap() -> None:
+    """Collect young garbage, and move everything else to the permanent generation."""
+    if _may_freeze:
+        gc.collect(1)
+        gc.freeze()
+
+
+def permanent_dicts(count: int) -> list[dict[Any, Any]]:
+    """Make empty dictionaries in the permanent generation."""
+    dicts: list[dict[Any, Any]] = [{} for _ in range(count)]
+    # Only a tracked dictionary can be moved, and Python tracks one when it holds a tracked value.
+    for dictionary in dicts:
+        dictionary[None] = [dictionary]
+    freeze_heap()
+    for dictionary in dicts:
+        dictionary.clear()
+    return dicts
+
+
+@contextmanager
+def permanent_objects() -> Iterator[None]:
+    """Move what a block creates to the permanent generation, without visiting it before."""
+    if not _may_freeze:
+        yield
+        return
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
