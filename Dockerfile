@@ -3,7 +3,7 @@
 FROM python:3.11-slim AS build
 COPY . /source
 RUN python -m venv --without-pip /opt/nuntwist
-RUN pip --python /opt/nuntwist install --no-cache-dir --prefer-binary "/source[s3,nats,postgres]"
+RUN pip --python /opt/nuntwist install --no-cache-dir --constraint /source/constraints.txt "/source[s3,nats,postgres]"
 # Twisted keeps a list of its plugins beside them, where the user below may not write.
 RUN /opt/nuntwist/bin/twistd --help > /dev/null
 

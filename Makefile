@@ -4,21 +4,24 @@
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
-# The newest release of a package may have no wheel for this machine, as on Intel Macs.
-INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --prefer-binary
+# Without the pins (`make run PINS=`), pip takes the newest releases that have a wheel for this machine.
+PINS ?= constraints.txt
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --prefer-binary \
+	$(addprefix --constraint=,$(PINS))
 ARGS ?=
 REV ?=
 SEEDS ?= 1000
 TARGET ?=
 SECONDS_EACH ?= 60
 
-.PHONY: help run test test-system campaign simulate fuzz demo chat demo-sites bench bench-compare dist docs picture format clean
+.PHONY: help run test test-long test-system pins campaign simulate fuzz demo chat demo-sites bench bench-compare dist docs picture format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
 	@echo "make test           lint, types, unit tests, and each main feature with real processes"
+	@echo "make test-long      all tests in memory: also random cases, simulation, fuzzing, coverage"
 	@echo "make test-system    all other tests with real processes: crashes, partitions, browsers"
-	@echo "make campaign       run all cases of the tests of which make test runs a sample (hours)"
+	@echo "make campaign       run all cases of the tests that otherwise run a sample (hours)"
 	@echo "make simulate       simulate replica sets under faults (SEEDS=100000 for more)"
 	@echo "make fuzz           fuzz every parser (TARGET=archive SECONDS_EACH=3600)"
 	@echo "make demo           a temporary node with a gallery of the examples, and the console"
@@ -29,39 +32,68 @@ help:
 	@echo "make docs           write the tables of commands, methods and settings into docs/reference"
 	@echo "make picture        retake the screenshot in the README (needs chromium)"
 	@echo "make format         format the sources"
+	@echo "make pins           update constraints.txt to the newest releases (installs uv)"
 	@echo "make clean          remove the files that these commands made (not the data in dbs)"
 
 run: $(VENV)/.run-installed
 	$(BIN)/twistd -n --pidfile= nundb $(ARGS)
 
-# Every check runs even if one before it fails; any failure fails the whole. The unit tests share
-# the cores. The integration tests mostly wait for real processes: they are run two files at a time.
-# Coverage is that of the unit tests, since it does not reach into those processes.
-# With ARGS a part of the tests is run: then coverage says nothing, and one half may have no such
-# test (status 5). Modules are compiled once, whatever the environment says.
+# Modules are compiled once, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
-UNIT := -n auto --dist worksteal tests/unit tests/fuzz tests/simulation
-INTEGRATION := -n 2 --dist loadfile tests/integration
-COVERED = $(if $(strip $(ARGS)),--no-cov,--cov)
+PYTEST := $(BIN)/python -m pytest
+# Tests in memory use all cores. Integration tests mostly wait for real processes, and the tests of
+# one file share those processes.
+ALL_CORES := -n auto --dist worksteal
+IN_MEMORY := $(ALL_CORES) tests/unit tests/fuzz tests/simulation
+INTEGRATION := -n 3 --dist loadfile tests/integration
+# Naming the files saves importing all other integration tests.
+SMOKE = $(sort $(shell grep -rlF --include='test_*.py' mark.smoke tests/integration))
+# ARGS may select no test of one part, which pytest reports with status 5.
+SELECTED = $(if $(strip $(ARGS)),$(ARGS) || test $$? = 5)
+# Every part runs even if another one fails, and any failure fails the whole.
+PARTS := --no-print-directory --keep-going
+
+# The type check uses one core, so the smoke tests run beside it.
 test: $(VENV)/.test-installed
 	@status=0; \
-	check() { \
-		echo "== $$*"; $(BIN)/"$$@"; code=$$?; \
-		test $$code = 0 || test $$code = 5 -a -n "$(ARGS)" || status=1; \
-	}; \
-	check ruff check .; \
-	check ruff format --check .; \
-	check mypy --platform linux; \
-	check mypy --platform darwin --cache-dir .mypy_cache/darwin; \
-	check python -m pytest $(UNIT) $(COVERED) $(ARGS); \
-	check python -m pytest $(INTEGRATION) -m smoke $(ARGS); \
+	$(MAKE) $(PARTS) --jobs=2 lint types test-smoke || status=1; \
+	$(MAKE) $(PARTS) test-unit || status=1; \
 	exit $$status
 
+test-long: $(VENV)/.test-installed
+	@$(MAKE) $(PARTS) types-macos coverage test-many-cases
+
 test-system: $(VENV)/.test-installed
-	$(BIN)/python -m pytest $(INTEGRATION) -m "not smoke" $(ARGS)
+	$(PYTEST) $(INTEGRATION) -m "not smoke" $(ARGS)
+
+.PHONY: lint types types-macos test-smoke test-unit coverage test-many-cases
+
+lint: $(VENV)/.test-installed
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+
+types: $(VENV)/.test-installed
+	$(BIN)/mypy --platform linux
+
+types-macos: $(VENV)/.test-installed
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+
+test-smoke: $(VENV)/.test-installed
+	@$(PYTEST) --quiet $(SMOKE) -m smoke $(SELECTED)
+
+test-unit: $(VENV)/.test-installed
+	$(PYTEST) --quiet $(ALL_CORES) tests/unit -m "not many_cases" $(SELECTED)
+
+# A line that only a random case reaches does not count as covered. The coverage of a selection of
+# the tests says nothing, so it is not measured.
+coverage: $(VENV)/.test-installed
+	$(PYTEST) --quiet $(IN_MEMORY) -m "not many_cases" $(or $(SELECTED),--cov)
+
+test-many-cases: $(VENV)/.test-installed
+	$(PYTEST) --quiet $(IN_MEMORY) -m many_cases $(SELECTED)
 
 campaign: $(VENV)/.test-installed
-	NUNTWIST_CAMPAIGN=1 $(BIN)/python -m pytest --no-cov -n auto --dist loadfile $(ARGS)
+	NUNTWIST_CAMPAIGN=1 $(PYTEST) -n auto --dist loadfile $(ARGS)
 
 simulate: $(VENV)/.run-installed
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)
@@ -73,10 +105,8 @@ fuzz: $(VENV)/.fuzz-installed
 demo: $(VENV)/.run-installed
 	$(BIN)/python -m examples.gallery.demo
 
-# npm copies the package nuntwist, and would keep an older copy of the same version.
 chat: $(VENV)/.run-installed
-	rm -rf examples/chat/node_modules/nuntwist
-	cd examples/chat && npm install --no-audit --no-fund --prefer-offline && npm run build
+	cd examples/chat && npm ci --no-audit --no-fund && npm run build
 	$(BIN)/python -m examples.gallery.demo chat
 
 demo-sites: $(VENV)/.run-installed
@@ -99,31 +129,40 @@ docs: $(VENV)/.run-installed
 	$(BIN)/python docs/generate.py
 
 picture: $(VENV)/.test-installed
-	NUNTWIST_PICTURE=docs/images/board.png $(BIN)/python -m pytest --no-cov \
+	NUNTWIST_PICTURE=docs/images/board.png $(PYTEST) \
 		tests/integration/project/test_gallery.py -k picture
 
 format: $(VENV)/.test-installed
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	@if test -d node_modules; then npm run --silent format; \
+	else echo "to format the JavaScript too, run npm ci first"; fi
+
+# `make pins UPGRADE=` follows a change of pyproject.toml, and keeps the other versions.
+UPGRADE ?= --upgrade
+pins: $(VENV)/.python
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check uv
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras $(UPGRADE) \
+		--no-annotate --custom-compile-command "make pins" --output-file constraints.txt pyproject.toml
 
 clean:
-	rm -rf $(VENV) .venv-programs* build dist *.egg-info .coverage .coverage.* htmlcov
+	rm -rf $(VENV) .venv-programs* node_modules build dist *.egg-info .coverage .coverage.* htmlcov
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis benchmarks/out
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # Installed in place (-e), so a changed source needs no new install; a changed
-# pyproject.toml does. The stamp files make the second run quick.
+# pyproject.toml or pin does. The stamp files make the second run quick.
 $(VENV)/.python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or later is needed: make PYTHON=python3.12 ...")'
 	$(PYTHON) -m venv $(VENV)
 	touch $@
 
-$(VENV)/.run-installed: $(VENV)/.python pyproject.toml
+$(VENV)/.run-installed: $(VENV)/.python pyproject.toml $(PINS)
 	$(INSTALL) -e .
 	touch $@
 
 # Only what is imported is compiled, then.
-$(VENV)/.test-installed: $(VENV)/.python pyproject.toml
+$(VENV)/.test-installed: $(VENV)/.python pyproject.toml $(PINS)
 	$(INSTALL) --no-compile -e '.[dev,s3,nats,postgres]'
 	touch $@ $(VENV)/.run-installed
 
@@ -133,6 +172,6 @@ $(VENV)/.fuzz-installed: $(VENV)/.test-installed
 	|| echo "atheris cannot be installed for this Python" >&2
 	touch $@
 
-$(VENV)/.bench-installed: $(VENV)/.python pyproject.toml
+$(VENV)/.bench-installed: $(VENV)/.python pyproject.toml $(PINS)
 	$(INSTALL) -e '.[bench]'
 	touch $@ $(VENV)/.run-installed

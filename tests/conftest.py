@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import importlib
 import os
-import pkgutil
 import socket
 from collections.abc import Generator
 from pathlib import Path
 from typing import NoReturn
 
-import coverage
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 # This must precede the first import of a helper, so that its failed assertions show their values.
 pytest.register_assert_rewrite("tests.support")
@@ -44,56 +43,32 @@ def pytest_configure(config: pytest.Config) -> None:
         config.add_cleanup(reaper.start())
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark everything under tests/integration, and what tries many cases."""
-    for item in items:
-        if _HERE / "integration" in item.path.parents:
-            item.add_marker(pytest.mark.integration)
-        if item.get_closest_marker("hypothesis"):
-            item.add_marker(pytest.mark.many_cases)
-
-
-@contextlib.contextmanager
-def _unmeasured() -> Generator[None]:
-    """Pause the measuring of coverage, which makes all code up to three times as slow.
-
-    (The mark no_cover of pytest-cov is for this, but each process of pytest-xdist measures twice,
-    and what began first goes on then.)
-    """
-    stopped = []
-    while (measuring := coverage.Coverage.current()) is not None:
-        measuring.stop()
-        stopped.append(measuring)
-    try:
-        yield
-    finally:
-        for measured in reversed(stopped):
-            measured.start()
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests under tests/integration, and the property tests."""
+    if item.path.is_relative_to(_HERE / "integration"):
+        item.add_marker(pytest.mark.integration)
+    if is_hypothesis_test(getattr(item, "obj", None)):
+        item.add_marker(pytest.mark.many_cases)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None]:
-    """Measure the loading of the package, but not that of the tests."""
-    if coverage.Coverage.current() is not None:
-        for module in pkgutil.walk_packages([str(_HERE.parent / "nuntwist")], "nuntwist."):
-            if not module.name.endswith("__main__"):
-                importlib.import_module(module.name)
-    with _unmeasured():
-        return (yield)
+    """Keep the garbage collector from scanning modules and collected tests, which all stay alive.
 
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None]:
-    """Measure no coverage where many cases are tried: it would only say that one came by."""
-    with _unmeasured() if item.get_closest_marker("many_cases") else contextlib.nullcontext():
+    The scans would take a third of the time of the collection.
+    """
+    gc.disable()
+    try:
         return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)
 def _no_real_network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Unit tests touch no real socket: one that tries fails."""
-    if not {_HERE / "unit", _HERE / "fuzz", _HERE / "simulation"} & {*request.path.parents}:
+    if request.node.get_closest_marker("integration"):
         return
 
     def refuse(*_: object) -> NoReturn:

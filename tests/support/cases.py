@@ -56,8 +56,8 @@ def bits(at: int) -> Iterable[int]:
 def seeds(count: int) -> list[Any]:
     """Give seeds for the parameter of a test that does things at random.
 
-    Coverage is measured for the first alone: the others reach the same lines, and take three times
-    as long where they are measured.
+    Only the first seed runs in ``make test`` and counts for coverage. The others reach the same
+    lines, and run in ``make test-long``.
     """
     count *= MORE if CAMPAIGN else 1
     return one_measured(range(count))

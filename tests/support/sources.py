@@ -2,4 +2,4 @@
 
 from __future__ import annotations
 
-SOURCES = ("nuntwist", "twisted", "pyproject.toml", "README.md", "LICENSE")
+SOURCES = ("nuntwist", "twisted", "pyproject.toml", "constraints.txt", "README.md", "LICENSE")

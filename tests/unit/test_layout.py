@@ -59,6 +59,6 @@ def test_each_folder_of_unit_tests_is_a_folder_of_the_package() -> None:
 
 
 def test_the_makefile_runs_each_folder_with_tests_once() -> None:
-    lines = re.findall(r"^(?:UNIT|INTEGRATION) := .*", (ROOT / "Makefile").read_text(), re.M)
+    lines = re.findall(r"^(?:IN_MEMORY|INTEGRATION) := .*", (ROOT / "Makefile").read_text(), re.M)
     folders = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
     assert sorted(re.findall(r"tests/(\w+)", " ".join(lines))) == sorted(folders)

@@ -1,12 +1,15 @@
-"""The lock files of npm fix every version, and work with any registry and on any platform."""
+"""The lock files fix every version, and work with any registry and on any platform."""
 
 from __future__ import annotations
 
 import json
+import tomllib
 from pathlib import Path
 from typing import Any
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from nuntwist import __version__
 from tests.support.documents import ROOT
@@ -60,3 +63,22 @@ def test_the_game_is_tested_with_the_versions_that_it_locks() -> None:
     for path, package in locked(ROOT / "examples/tic-tac-toe").items():
         if path not in ("", OWN_PACKAGE):
             assert package["version"] == tested[path]["version"], path
+
+
+def applies(requirement: Requirement) -> bool:
+    return requirement.marker is None or requirement.marker.evaluate()
+
+
+def test_each_python_dependency_is_pinned_within_its_range() -> None:
+    """If this fails: ``make pins UPGRADE=``."""
+    lines = (ROOT / "constraints.txt").read_text().splitlines()
+    pins = [Requirement(line) for line in lines if not line.startswith("#")]
+    versions = {}
+    for pin in filter(applies, pins):
+        (specifier,) = pin.specifier
+        assert specifier.operator == "=="
+        versions[pin.name] = specifier.version
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    for group in (project["dependencies"], *project["optional-dependencies"].values()):
+        for dependency in filter(applies, map(Requirement, group)):
+            assert versions[canonicalize_name(dependency.name)] in dependency.specifier, dependency

@@ -10,6 +10,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
+import pytest
+
 from tests.support.documents import ROOT, blocks
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.harness import (
@@ -33,6 +35,7 @@ def words(output: str) -> list[str]:
     return re.sub(r"\d{4}-\d\d-\d\dT[\d:]{8}Z", "TIME", output).split()
 
 
+@pytest.mark.smoke
 def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
     (setup,), (program,) = blocks(GUIDE, "sh"), blocks(GUIDE, "python")
     ports = dict(zip(("4013", "5013"), map(str, free_ports(2)), strict=True))

@@ -209,6 +209,7 @@ async def test_a_wrong_certificate_is_refused(
     await run(adapter, scenario)
 
 
+@pytest.mark.smoke
 def test_threads_share_a_database(url: str) -> None:
     with client.connect(url, "board", token="tok") as db, ThreadPoolExecutor(9) as pool:
         watch = db.watch("threads/*")

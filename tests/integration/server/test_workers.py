@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import psutil
+import pytest
 
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.command_line import CREDENTIALS, fetch, nun_db, url
@@ -28,6 +29,7 @@ from tests.support.processes.ports import free_ports
 from tests.support.processes.workers import on_worker, paused, state_of, worker_of
 
 
+@pytest.mark.smoke
 def test_a_node_alone_with_a_worker_acts_as_one_node(start: Start, tmp_path: Path) -> None:
     unix = tmp_path / "ws"
     node = start(variables={"NUN_WS_ADDR": f"127.0.0.1:0,unix:{unix}:mode=600"})
