@@ -28,7 +28,10 @@ FOREIGN_HOST: Final = (
 )
 """Why a request is refused for its ``Host`` header. It does not suggest NUN_ALLOWED_ORIGINS,
 because the request may come through a proxy, and a node behind a proxy needs credentials."""
-FOREIGN_ORIGIN: Final = "this origin is not in NUN_ALLOWED_ORIGINS"
+FOREIGN_ORIGIN: Final = (
+    "this origin is not in NUN_ALLOWED_ORIGINS; behind a proxy, set NUN_USER and NUN_PWD before you"
+    " allow it"
+)
 """Why a request is refused for its ``Origin`` header."""
 _FILE: Final = "file://"
 """What some browsers send in place of ``null`` for pages from a file."""
