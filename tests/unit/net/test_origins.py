@@ -212,7 +212,7 @@ def test_of_a_page_that_may_not_nothing_is_run(logged: list[str]) -> None:
     assert logged == [
         "web pages refused because of their origin or host: 1, the last one from"
         " 192.168.1.1, of the origin https://evil.example: this origin is not in"
-        " NUN_ALLOWED_ORIGINS"
+        " NUN_ALLOWED_ORIGINS; behind a proxy, set NUN_USER and NUN_PWD before you allow it"
     ]
     assert posted(node, TWO, b"use-db d t; get a", None) == (200, b"empty;value <Empty>\n")
     assert posted(node, TWO, body, "https://a.example") == (200, b"empty;empty")
@@ -232,7 +232,7 @@ def test_the_log_names_the_page(logged: list[str]) -> None:
     assert logged == [
         "web pages refused because of their origin or host: 1, the last one from"
         f" 192.168.1.1:54321, of the origin https://evil.example{'x' * 80}: this origin is not in"
-        " NUN_ALLOWED_ORIGINS"
+        " NUN_ALLOWED_ORIGINS; behind a proxy, set NUN_USER and NUN_PWD before you allow it"
     ]
 
 
