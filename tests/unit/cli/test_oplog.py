@@ -25,7 +25,7 @@ from nuntwist.base.log_entry import (
     LogEntry,
 )
 from nuntwist.cli import main
-from nuntwist.cli.oplog import json_line, text_line
+from nuntwist.cli.oplog.dump import json_line, text_line
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.storage.files import DiskFiles
 from nuntwist.storage.oplog.inspect import Logged

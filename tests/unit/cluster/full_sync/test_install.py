@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import fail
 
 from nuntwist.base.log_entry import Epoch
-from nuntwist.cli.oplog import _repair
+from nuntwist.cli.oplog.repair import _repair
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.errors import StartError, StorageUnavailable

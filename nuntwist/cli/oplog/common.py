@@ -1,0 +1,82 @@
+"""What the ``oplog`` commands share: the data directory, and how times and epochs are printed."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+import click
+
+from nuntwist.base.log_entry import (
+    Epoch,
+)
+from nuntwist.cli.output import CliError, shown
+from nuntwist.storage.files import DiskFiles, Files
+from nuntwist.storage.oplog.segment import Segment, segments_in
+from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN
+
+ASK_REPAIR: Final = "nun-db oplog repair shows how to repair it."
+_1970 = datetime(1970, 1, 1, tzinfo=UTC)
+
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON")
+
+
+def data_directory() -> str:
+    group = click.get_current_context().parent
+    given = group and group.params["dbs_dir"]
+    return os.path.expanduser(given or os.environ.get("NUN_DBS_DIR") or "dbs")
+
+
+@contextmanager
+def open_directory(name: str | None = None, repairing: bool = False) -> Iterator[DiskFiles]:
+    """Open the data directory for reading.
+
+    :param name: a file to read instead of the log. If it includes a directory, that directory is
+        opened.
+    :param repairing: whether the log may be missing.
+    :raise CliError: if there is no log, or something cannot be read.
+    """
+    directory = os.path.dirname(name or "") or data_directory()
+    if not os.path.isdir(directory):
+        raise CliError(f"There is no directory {directory}; give another with --dbs-dir.")
+    try:
+        files = DiskFiles(directory, create=False)
+        if name is None and not segments_in(files):
+            if not snapshot_files(files):
+                raise CliError(f"There is no operation log in {directory}.")
+            if not repairing:
+                raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")
+        yield files
+    except BrokenPipeError:
+        # Standard output was closed, which is not an error of the data directory.
+        raise
+    except OSError as error:
+        path = os.path.basename(error.filename or "") or directory
+        raise CliError(f"{shown(path)} cannot be read or written: {error.strerror}.") from None
+
+
+def snapshot_files(files: Files) -> tuple[str, ...]:
+    """Return the names of all snapshot files, with the manifests last. A node deletes at startup
+    any partition file that no manifest refers to."""
+    names = files.names()
+    return tuple(n for kind in (WRITTEN, MANIFEST) for n in names if kind.fullmatch(n))
+
+
+def incomplete_text(segment: Segment) -> str:
+    return f"incomplete last record of {segment.torn} bytes (being written, or cut off at a start)"
+
+
+def time_text(stamp: int) -> str:
+    """Format a log entry's hybrid timestamp as UTC with milliseconds; ``-`` if out of range."""
+    try:
+        moment = _1970 + timedelta(milliseconds=stamp >> 16)
+    except OverflowError:
+        return "-"
+    return moment.strftime("%Y-%m-%dT%H:%M:%S.") + f"{moment.microsecond // 1000:03d}Z"
+
+
+def epoch_text(epoch: Epoch) -> str:
+    return f"{epoch.number}.{epoch.origin:016x}"

@@ -1,0 +1,147 @@
+"""``nun-db oplog repair``: repairs a data directory from which the node does not start."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterator, Sequence
+
+import click
+from twisted.internet.defer import execute
+from twisted.python.failure import Failure
+
+from nuntwist.base.log_entry import (
+    ADMIN_ID,
+    INDEX,
+    LogEntry,
+)
+from nuntwist.cli.oplog.common import (
+    data_directory,
+    open_directory,
+    snapshot_files,
+)
+from nuntwist.cli.output import CliError, complain, flush, say
+from nuntwist.cluster.full_sync import state_file
+from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.errors import CorruptData
+from nuntwist.interfaces import SnapshotHeader
+from nuntwist.storage.files import Files
+from nuntwist.storage.oplog.record import Newer
+from nuntwist.storage.oplog.repair import Held, Plan, carry_out, plan
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+
+
+@click.command()
+@click.option("--yes", is_flag=True, help="Carry out the repair instead of printing the plan")
+def repair(yes: bool) -> int:
+    """Repair a log that prevents the node from starting.
+
+    The log may be damaged, missing, or end before its snapshots. A damaged log is truncated where
+    the damage begins; if the snapshots are newer than the rest, a new log starts after them. The
+    truncated part is saved in files with .cut- in their names, but the node loses those writes.
+    Without --yes, only print the plan. Stop the node and copy its data directory first.
+    """
+    with open_directory(repairing=True) as files:
+        if os.geteuid() == 0 != (owner := os.stat(data_directory()).st_uid):
+            # The node would be unable to read files that root has written.
+            raise CliError(f"Run this as the owner of the directory: sudo -u '#{owner}' nun-db …")
+        files.lock()
+        try:
+            return _repair(files, yes)
+        finally:
+            files.unlock()
+
+
+def _held(files: Files) -> Held:
+    """Read all snapshots, to find out up to which log index they reach.
+
+    :raise CorruptData: if one is damaged.
+    :raise StartError: if they cannot be read.
+    """
+    covered, last = 0, 0
+
+    def database(header: SnapshotHeader) -> None:
+        nonlocal covered, last
+        last = max(last, header.index)
+        if header.database_id == ADMIN_ID:
+            covered = header.index
+
+    def entries(log_entries: Sequence[LogEntry]) -> None:
+        nonlocal last
+        last = max(last, *(entry[INDEX] for entry in log_entries))
+
+    storage = DiskStorage(files, execute)
+    storage.open()
+    failures: list[Failure] = []
+    storage.load(database, entries).addErrback(failures.append)
+    if failures:
+        failures[0].raiseException()
+    return Held(covered, last, snapshot_files(files))
+
+
+def _repair(files: Files, yes: bool) -> int:
+    if state_file.NAME in files.names():
+        return complain(
+            "This node was stopped in a full sync; nothing was changed. If it does not start, move"
+            " the data directory away: it then copies all data from its primary."
+        )
+    try:
+        held = _held(files)
+    except CorruptData as damage:
+        todo = plan(files)
+        if todo.cuts or todo.first != 1 or not todo.last:
+            return complain(f"{damage}; restore the data directory from a backup.")
+        # The log is complete from index 1, so the damaged snapshots can be discarded.
+        say(str(damage))
+        held = Held(0, todo.last + 1, snapshot_files(files))
+    todo = plan(files, held)
+    if todo.is_empty:
+        say("The log is not damaged; nothing was changed.")
+        return 0
+    newer = next((cut for cut in todo.cuts if isinstance(cut.damage, Newer)), None)
+    if newer is not None:
+        return complain(f"{newer.damage}; use that release: nothing was changed.")
+    identity = Identity(files, random.SystemRandom()) if FILE_NAME in files.names() else None
+    in_set = identity is not None and identity.hard_state.formed != 0 and todo.lost is not None
+    if yes and identity is not None and in_set:
+        identity.save(incomplete=True)
+    for line in carry_out(files, todo, dry_run=not yes):
+        say(line)
+        flush()
+    for line in _consequences(todo, not held.names, in_set):
+        say(line)
+    if yes:
+        return 0
+    return complain("Nothing was changed: copy the data directory, then add --yes to do it.")
+
+
+def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
+    """Describe the consequences of a repair, and what the operator can do about them.
+
+    :param alone: whether the data directory contains no snapshots.
+    :param in_set: whether the node is a member of a replica set.
+    """
+    if todo.begin_after is None and any(cut.damage is None for cut in todo.cuts):
+        yield "All databases will be read from the log at the next start."
+    if todo.lost is None:
+        yield "No log entry is lost."
+        return
+    first, last = todo.lost
+    if todo.begin_after is not None:
+        yield (
+            f"The node keeps what its snapshots hold. Writes after entry {first - 1} are lost,"
+            " unless a later snapshot of a single database has them."
+        )
+    else:
+        lost = f"from {first} on" if last is None else f"{first} to {last}"
+        yield f"Entries {lost} are lost; the log ends at entry {todo.last}."
+    if alone and todo.first != 1:
+        yield (
+            f"The log begins with entry {todo.first}, and there are no snapshots beside it:"
+            " where there are none in S3 either, restore the whole data directory from a backup."
+        )
+    if in_set:
+        yield (
+            "This node is a member of a replica set: after the repair it has no vote, and its"
+            " acknowledgements do not count, until it has caught up with its primary."
+        )

@@ -1,0 +1,93 @@
+"""``nun-db oplog stat`` and ``verify``: check the files of a data directory."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import click
+
+from nuntwist.cli.oplog.common import (
+    ASK_REPAIR,
+    epoch_text,
+    incomplete_text,
+    json_option,
+    open_directory,
+    time_text,
+)
+from nuntwist.cli.output import complain, flush, say
+from nuntwist.errors import counted
+from nuntwist.storage.oplog.inspect import (
+    SegmentReport,
+    damage_of_base,
+    segment_reports,
+)
+
+
+@click.command()
+@json_option
+def stat(as_json: bool) -> int:
+    """Verify the whole log, as the node does at startup, and list its segments.
+
+    The exit status is 1 if the log is damaged.
+    """
+    reports: list[SegmentReport] = []
+    with open_directory() as files:
+        base = damage_of_base(files)
+        if base is not None and not as_json:
+            say(str(base))
+        for report in segment_reports(files):
+            reports.append(report)
+            if not as_json:
+                say(f"{report.name}: {_in_words(report)}")
+                # Print now, because checking the next segment may take a while.
+                flush()
+    whole = [report for report in reports if report.entry_count]
+    size, count = sum(one.file_size for one in reports), sum(one.entry_count for one in reports)
+    if as_json:
+        total: dict[str, Any] = {
+            "first": whole[0].first if whole else None,
+            "last": whole[-1].last if whole else None,
+            "operations": count,
+            "bytes": size,
+            "segments": [_as_data(report) for report in reports],
+        }
+        say(json.dumps(total, ensure_ascii=False))
+    else:
+        say(f"{counted(len(reports), 'segment')}, {size} bytes, {count} entries")
+    if base is None and all(report.damage is None for report in reports):
+        return 0
+    return complain(f"The log is damaged: {ASK_REPAIR}")
+
+
+def _in_words(report: SegmentReport) -> str:
+    """Describe a segment in one line."""
+    parts = [f"{report.file_size} bytes"]
+    if report.epochs:
+        times = f"{time_text(report.stamps[0])} to {time_text(report.stamps[1])}"
+        parts.insert(0, f"entries {report.first} to {report.last}")
+        parts += [times, f"epoch {epoch_text(report.epochs[-1][0])}"]
+    else:
+        parts.insert(0, "no entries")
+    if report.torn:
+        parts.append(incomplete_text(report))
+    if report.damage is not None:
+        parts.append(f"damaged at byte {report.damage.offset}: {report.damage.reason}")
+    return ", ".join(parts)
+
+
+def _as_data(report: SegmentReport) -> dict[str, Any]:
+    """Describe a segment for ``--json``."""
+    damage = report.damage
+    return {
+        "name": report.name,
+        "first": report.first,
+        "last": report.last,
+        "operations": report.entry_count,
+        "bytes": report.file_size,
+        "epoch": epoch_text(report.epochs[-1][0]) if report.epochs else None,
+        "first_stamp": report.stamps[0],
+        "last_stamp": report.stamps[1],
+        "incomplete_bytes": report.torn,
+        "damage": None if damage is None else {"offset": damage.offset, "reason": damage.reason},
+    }
