@@ -103,6 +103,11 @@ def stamp_milliseconds(stamp: int) -> int:
     return stamp >> _COUNTER_BITS
 
 
+def stamp_at(seconds: float) -> int:
+    """The first :class:`StampClock` timestamp of a wall time, given in seconds since 1970."""
+    return int(seconds * 1000.0) << _COUNTER_BITS
+
+
 class StampClock:
     """A hybrid logical clock. Its stamps are unique on a node and rise even if the wall clock is
     set back.

@@ -78,14 +78,20 @@ def remark(sentence: str) -> None:
             act()
 
 
-def progress(label: str, length: int) -> Any:
+def progress(label: str, length: int, step: int = 1) -> Any:
     """Make a progress bar, which is shown if standard error is a terminal.
 
     :param length: the total number of steps, such as bytes or keys.
+    :param step: the number of steps after which the bar is drawn again.
     """
     hidden = sys.stderr is None or not sys.stderr.isatty()
     return click.progressbar(
-        length=max(length, 1), label=label, show_pos=True, file=sys.stderr, hidden=hidden
+        length=max(length, 1),
+        label=label,
+        show_pos=True,
+        file=sys.stderr,
+        hidden=hidden,
+        update_min_steps=step,
     )
 
 

@@ -15,6 +15,7 @@ _UNUSED: Final = {
     "oplog stat": OF_A_NODE,
     "oplog verify": OF_A_NODE,
     "oplog dump": OF_A_NODE,
+    "oplog recover": OF_A_NODE,
     "oplog repair": OF_A_NODE,
     "oplog replay": ("dbs_dir",),
 }

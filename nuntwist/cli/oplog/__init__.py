@@ -7,7 +7,7 @@ running; ``repair`` locks it.
 
 import click
 
-from nuntwist.cli.oplog import dump, repair, replay, verify
+from nuntwist.cli.oplog import dump, recover, repair, replay, verify
 
 
 @click.group(no_args_is_help=False)
@@ -22,5 +22,6 @@ def oplog(dbs_dir: str | None) -> None:
 oplog.add_command(verify.stat)
 oplog.add_command(verify.stat, "verify")
 oplog.add_command(dump.dump)
+oplog.add_command(recover.recover)
 oplog.add_command(repair.repair)
 oplog.add_command(replay.replay)

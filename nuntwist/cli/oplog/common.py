@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -15,16 +16,37 @@ from nuntwist.base.log_entry import (
 )
 from nuntwist.cli.output import CliError, shown
 from nuntwist.storage.files import DiskFiles, Files
+from nuntwist.storage.oplog.inspect import Moment
 from nuntwist.storage.oplog.segment import Segment, segments_in
 from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN
 
 ASK_REPAIR: Final = "nun-db oplog repair shows how to repair it."
+NUMBER: Final = re.compile("[0-9]{1,20}")
 _1970 = datetime(1970, 1, 1, tzinfo=UTC)
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON")
 
 
+class MomentType(click.ParamType):
+    """A log index, or a time in ISO 8601. A time needs a zone, because the log is printed in UTC
+    while people report local times."""
+
+    name = "time|index"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if NUMBER.fullmatch(value):
+            return Moment(index=int(value))
+        try:
+            time = datetime.fromisoformat(value)
+        except ValueError:
+            self.fail(f"{shown(value)} is neither a log index nor a time like 2026-12-27T10:41:00Z")
+        if time.tzinfo is None:
+            self.fail(f"{shown(value)} has no time zone: end the time with Z for UTC, or as +01:00")
+        return Moment(milliseconds=(time - _1970) // timedelta(milliseconds=1))
+
+
 def data_directory() -> str:
+    """Return the path of the data directory that the running command uses."""
     group = click.get_current_context().parent
     given = group and group.params["dbs_dir"]
     return os.path.expanduser(given or os.environ.get("NUN_DBS_DIR") or "dbs")
@@ -66,6 +88,7 @@ def snapshot_files(files: Files) -> tuple[str, ...]:
 
 
 def incomplete_text(segment: Segment) -> str:
+    """Describe the torn tail of a segment."""
     return f"incomplete last record of {segment.torn} bytes (being written, or cut off at a start)"
 
 
@@ -79,4 +102,5 @@ def time_text(stamp: int) -> str:
 
 
 def epoch_text(epoch: Epoch) -> str:
+    """Format an epoch as its number and its origin."""
     return f"{epoch.number}.{epoch.origin:016x}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -13,9 +14,13 @@ from nuntwist.base.log_entry import (
     CREATE_DATABASE,
     DROP_DATABASE,
     KIND_NAMES,
+    PUBLISH,
+    REMOVE,
     SET,
 )
 from nuntwist.cli.oplog.common import (
+    NUMBER,
+    MomentType,
     data_directory,
     epoch_text,
     incomplete_text,
@@ -23,14 +28,19 @@ from nuntwist.cli.oplog.common import (
     open_directory,
     time_text,
 )
-from nuntwist.cli.output import complain, say
+from nuntwist.cli.output import CliError, complain, say, shown
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.database import is_secret
+from nuntwist.database.ranges import Ranges, matched_by
 from nuntwist.errors import CorruptData
+from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.inspect import (
     Logged,
+    Moment,
     read_entries,
 )
+from nuntwist.storage.oplog.names import ids_by_name
+from nuntwist.storage.oplog.segment import Segment
 
 HIDDEN: Final = b"<hidden>"
 
@@ -38,12 +48,22 @@ HIDDEN: Final = b"<hidden>"
 @click.command()
 @json_option
 @click.option("--from", "first", type=click.IntRange(1), default=1, help="Index of the first entry")
-@click.option(
-    "--db", type=click.IntRange(0), help="Print only the entries of the database with this id"
-)
+@click.option("--db", help="Only the entries of the database with this name, or else this id")
+@click.option("--pattern", help="Only the entries of this key, or of a prefix followed by *")
+@click.option("--since", type=MomentType(), help="The first time or log index to print")
+@click.option("--until", type=MomentType(), help="The last time or log index to print")
 @click.option("--count", type=click.IntRange(0), help="Maximum number of entries to print")
 @click.argument("file", required=False)
-def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str | None) -> int:
+def dump(
+    as_json: bool,
+    first: int,
+    db: str | None,
+    pattern: str | None,
+    since: Moment | None,
+    until: Moment | None,
+    count: int | None,
+    file: str | None,
+) -> int:
     """Print the entries of the log, one per line.
 
     The tab-separated fields are index, time, kind, database id, key, value, version, stamp, epoch
@@ -54,18 +74,69 @@ def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str
     place = os.path.dirname(file or "")
     if place and os.path.realpath(place) != os.path.realpath(data_directory()):
         refuse_unused("with a FILE in another directory", "dbs_dir")
+    if pattern is not None and "*" in pattern[:-1]:
+        raise click.UsageError("--pattern can have * only at its end")
+    if since and until and _is_reversed(since, until):
+        raise click.UsageError("--since is after --until")
     line_of = json_line if as_json else text_line
     with open_directory(file) as files:
-        found = read_entries(files, first, db, os.path.basename(file or ""))
+        name = os.path.basename(file or "")
+        start = max(first, since.index or 1) if since else first
+        found = _selected(
+            read_entries(files, start, name=name),
+            ids=None if db is None else _ids(files, db, name),
+            ranges=None if pattern is None else matched_by(pattern.encode()),
+            since=since,
+            until=until,
+        )
         try:
-            for one in islice(found, count):
-                if isinstance(one, Logged):
-                    say(line_of(one))
-                else:
-                    complain(f"{one.name} ends with an {incomplete_text(one)}.")
+            for logged in islice(found, count):
+                say(line_of(logged))
         except CorruptData as damage:
             return complain(f"{damage}; the entries before it were printed.")
     return 0
+
+
+def _is_reversed(since: Moment, until: Moment) -> bool:
+    if since.index is not None and until.index is not None:
+        return since.index > until.index
+    return since.index is None and until.index is None and since.milliseconds > until.milliseconds
+
+
+def _ids(files: Files, database: str, file: str) -> Collection[int]:
+    """Return the ids that ``--db`` selects. A name gets a new id with each creation or restore."""
+    name = database.encode()
+    if ids := ids_by_name(files, [name], file)[name]:
+        return ids
+    if NUMBER.fullmatch(database):
+        return [int(database)]
+    raise CliError(
+        f"Neither the log nor a snapshot in this directory names a database {shown(database)};"
+        " --db also takes its id, which is the fourth field of a line."
+    )
+
+
+def _selected(
+    found: Iterable[Logged | Segment],
+    ids: Collection[int] | None,
+    ranges: Ranges | None,
+    since: Moment | None,
+    until: Moment | None,
+) -> Iterator[Logged]:
+    """Yield the entries that pass all given filters, and report a torn tail."""
+    for logged in found:
+        if isinstance(logged, Segment):
+            complain(f"{logged.name} ends with an {incomplete_text(logged)}.")
+            continue
+        _, _, index, stamp, kind, database, key = logged.entry
+        if until and until.is_before(index, stamp):
+            # The stamps in a log never decrease, so no later entry can match.
+            return
+        if (since and since.is_after(index, stamp)) or (ids is not None and database not in ids):
+            continue
+        has_key = kind in (SET, REMOVE, PUBLISH)
+        if ranges is None or (has_key and any(low <= key < high for low, high in ranges)):
+            yield logged
 
 
 def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:

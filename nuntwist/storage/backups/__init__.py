@@ -12,7 +12,10 @@ Read the modules in this order:
 - ``entries``: validates the contents of an archive.
 - ``restore``: writes the entries into hidden databases, and then names them all in one log record.
   Either all databases appear, or none.
+- ``credentials``: keeps the token, users, permissions and signing keys of an existing database.
+- ``selection``: picks keys from an archive, and renames a database, for the CLI.
 - ``transfers``: the running backups and restores of a node, and their timeouts.
+- ``point_in_time``: rebuilds an earlier state from a backup and the log, for the CLI.
 - ``sources``: converts JSON lines and the files of a NunDB server into entries, for the CLI.
 - ``firebase``: does the same for an export of Firebase's Realtime Database.
 """

@@ -13,22 +13,24 @@ from datetime import UTC, datetime
 from twisted.internet.defer import Deferred
 
 from nuntwist import __version__
-from nuntwist.base.log_entry import INDEX, KEY, LogEntry, stamp_milliseconds
+from nuntwist.base.log_entry import INDEX, KEY, NO_EPOCH, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS, Database
 from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.database.view import View
-from nuntwist.storage.backups.format import DatabaseHead, Head, archive_of
+from nuntwist.storage.backups.format import DatabaseHead, Head, Source, archive_of
 
 PIECE = 256 << 10
 """The approximate size of a piece in bytes. Producing one takes a few milliseconds."""
 
 
-class Backup:
-    """A backup in progress. Create it only when every applied write has been appended to the log.
+class Archive:
+    """Encodes databases as they are now, while they may continue to change.
 
     :param catalogue: all databases of the node.
+    :param made: the wall time, in seconds since 1970.
+    :param source: the place of this state in the history of the log.
     :param for_member: whether to include the internal keys of this replica set, for a full sync.
     :ivar index: the index of the last log entry that the backup contains.
     :ivar entries: the approximate number of keys.
@@ -37,36 +39,28 @@ class Backup:
     def __init__(
         self,
         catalogue: Catalogue,
-        journal: Journal,
         databases: Sequence[Database],
+        *,
+        index: int,
+        made: float,
+        source: Source | None,
         for_member: bool = False,
     ) -> None:
-        self.index = journal.index
+        self.index = index
         self._for_member = for_member
         self._views = [(database, View(database, self.index)) for database in databases]
-        wall = stamp_milliseconds(journal.stamps.wall()) / 1000.0
         # Build the header now, because names and strategies may change while the backup is read.
-        head = Head(
-            datetime.fromtimestamp(wall, UTC).isoformat(timespec="seconds"),
+        self.head = Head(
+            datetime.fromtimestamp(made, UTC).isoformat(timespec="seconds"),
             self.index,
             f"nuntwist {__version__}",
             tuple(DatabaseHead(database.name, database.strategy) for database in databases),
+            source,
         )
         self._listings = frozenset((d.number, d.name) for d in catalogue.by_id.values())
-        self._journal = journal
-        self._blocks = archive_of(head, [self._entries(*one) for one in self._views])
+        self._blocks = archive_of(self.head, [self._entries(*pair) for pair in self._views])
         self._left = bytearray()
         self.entries = sum(database.key_count() for database in databases)
-
-    def ready(self) -> Deferred[None]:
-        """Wait until clients may read all writes in the backup, or until the log stops committing.
-
-        A backup matters most when the majority is lost, so a stall must not block it. It then
-        contains writes that may never be committed.
-
-        :return: fires with None; fails with StorageUnavailable if a full sync replaces the state.
-        """
-        return self._journal.when_visible_or_stalled(self.index)
 
     def read(self, limit: int = PIECE) -> bytes:
         """Return the next piece. Only the last one is shorter than the limit; it may be empty.
@@ -99,3 +93,40 @@ class Backup:
                 ):
                     yield entry
         view.close()
+
+
+class Backup(Archive):
+    """The archive of a running node. Create it only when every applied write is in the log."""
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        journal: Journal,
+        databases: Sequence[Database],
+        for_member: bool = False,
+    ) -> None:
+        source = Source(
+            epoch=journal.oplog.epoch_at(journal.index) or NO_EPOCH,
+            stamp=journal.stamps.last,
+            ids=tuple(database.number for database in databases),
+        )
+        super().__init__(
+            catalogue,
+            databases,
+            index=journal.index,
+            made=stamp_milliseconds(journal.stamps.wall()) / 1000.0,
+            # A full sync sends the position and the ids in a message of its own.
+            source=None if for_member else source,
+            for_member=for_member,
+        )
+        self._journal = journal
+
+    def ready(self) -> Deferred[None]:
+        """Wait until clients may read all writes in the backup, or until the log stops committing.
+
+        A backup matters most when the majority is lost, so a stall must not block it. It then
+        contains writes that may never be committed.
+
+        :return: fires with None; fails with StorageUnavailable if a full sync replaces the state.
+        """
+        return self._journal.when_visible_or_stalled(self.index)

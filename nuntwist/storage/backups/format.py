@@ -14,13 +14,13 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from io import BytesIO
 from itertools import repeat
-from typing import Final
+from typing import Any, Final
 from zlib import crc32
 
-from nuntwist.base.log_entry import KEY, SET, VALUE, LogEntry
+from nuntwist.base.log_entry import KEY, SET, VALUE, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 
 MAGIC: Final = b"NUNDATA\n"
@@ -62,6 +62,20 @@ class DatabaseHead:
 
 
 @dataclass(frozen=True, slots=True)
+class Source:
+    """What a backup records so that the log can be replayed onto it.
+
+    :ivar epoch: the epoch of the last log entry in the backup; ``NO_EPOCH`` if it is unknown.
+    :ivar stamp: no log entry up to that one has a higher stamp.
+    :ivar ids: the ids of the databases, in the order of the head.
+    """
+
+    epoch: Epoch
+    stamp: int
+    ids: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Head:
     """The head of an archive.
 
@@ -69,12 +83,14 @@ class Head:
     :ivar index: the index of the last log entry in it; 0 if it was not made from a log.
     :ivar release: the program that wrote it.
     :ivar databases: the databases, in order.
+    :ivar source: None except in a backup of a release after 1.1.0.
     """
 
     made: str
     index: int
     release: str
     databases: tuple[DatabaseHead, ...]
+    source: Source | None = None
 
 
 Piece = Head | DatabaseHead | list[LogEntry]
@@ -85,6 +101,13 @@ def _head(kind: int, body: bytes) -> bytes:
     """The head of a block."""
     start = _START.pack(kind, len(body))
     return start + crc32(body, crc32(start)).to_bytes(4, "little")
+
+
+def _source(fields: Any, databases: int) -> Source:
+    ids = tuple(map(int, fields["ids"]))
+    if not len(set(ids)) == len(ids) == databases:
+        raise ValueError("each database needs an id of its own")
+    return Source(epoch=Epoch(*map(int, fields["epoch"])), stamp=int(fields["stamp"]), ids=ids)
 
 
 class Writer:
@@ -108,6 +131,9 @@ class Writer:
             "release": head.release,
             "databases": [[one.name.decode(), one.strategy.decode()] for one in head.databases],
         }
+        if head.source is not None:
+            # Older releases ignore an unknown field, so the format keeps its number.
+            fields["source"] = asdict(head.source)
         return MAGIC + self._block(HEAD_BLOCK, json.dumps(fields, ensure_ascii=False).encode())
 
     def database(self, database: DatabaseHead) -> bytes:
@@ -258,9 +284,10 @@ class Reader:
                 for name, strategy in fields["databases"]
             )
             made, index, release = fields["made"], int(fields["index"]), fields["release"]
+            source = _source(fields["source"], len(databases)) if "source" in fields else None
         except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
             raise self._damaged("its header cannot be read") from None
-        return Head(str(made), index, str(release), databases)
+        return Head(str(made), index, str(release), databases, source)
 
     def _entries(self, body: bytes) -> list[LogEntry]:
         read = BytesIO(body).read

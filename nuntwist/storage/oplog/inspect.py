@@ -12,12 +12,13 @@ skipped.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import NamedTuple
 
-from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, LogEntry
+from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, LogEntry, stamp_milliseconds
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import Files
-from nuntwist.storage.oplog.record import decode
+from nuntwist.storage.oplog.record import HEAD_SIZE, Head, decode
 from nuntwist.storage.oplog.segment import Segment, read_base, segments_in
 
 
@@ -51,6 +52,38 @@ class Logged(NamedTuple):
     entry: LogEntry
 
 
+class Batch(NamedTuple):
+    """A decoded record."""
+
+    head: Head
+    entries: list[LogEntry]
+
+    @property
+    def size(self) -> int:
+        """The size of the record in bytes."""
+        return HEAD_SIZE + self.head.length
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """A point in the log: an index or, if that is None, a time in milliseconds since 1970."""
+
+    index: int | None = None
+    milliseconds: int = 0
+
+    def is_before(self, index: int, stamp: int) -> bool:
+        """Whether this moment is earlier than the log entry with that index and stamp."""
+        if self.index is None:
+            return self.milliseconds < stamp_milliseconds(stamp)
+        return self.index < index
+
+    def is_after(self, index: int, stamp: int) -> bool:
+        """Whether this moment is later than the log entry with that index and stamp."""
+        if self.index is None:
+            return self.milliseconds > stamp_milliseconds(stamp)
+        return self.index > index
+
+
 def segment_reports(files: Files) -> Iterator[SegmentReport]:
     """Check all segments, in the order of their indexes.
 
@@ -82,17 +115,39 @@ def read_entries(
     :raise CorruptData: at the first damaged record, after all earlier entries were yielded.
     :raise OSError: if the log cannot be read, or the node removed a segment meanwhile.
     """
-    segments, before = [Segment(files, 0, name)] if name else segments_in(files), None
-    # Skip the segments that end before the first log entry wanted.
-    skip = max(0, sum(one.first <= start for one in segments) - 1)
-    for segment in segments[skip:]:
+    for found in _read(files, start, name):
+        if isinstance(found, Segment):
+            yield found
+            continue
+        for entry in found.entries:
+            if entry[INDEX] >= start and database in (None, entry[DATABASE]):
+                yield Logged(found.head.epoch, found.head.node, entry)
+
+
+def read_batches(files: Files, start: int = 1, name: str = "") -> Iterator[Batch]:
+    """Yield the complete records that end at or after the index ``start``.
+
+    The arguments and errors are those of :func:`read_entries`.
+    """
+    return (found for found in _read(files, start, name) if isinstance(found, Batch))
+
+
+def segments_from(files: Files, start: int) -> list[Segment]:
+    """Return the segments of the log without those that end before the index ``start``."""
+    segments = segments_in(files)
+    return segments[max(0, sum(segment.first <= start for segment in segments) - 1) :]
+
+
+def _read(files: Files, start: int, name: str) -> Iterator[Batch | Segment]:
+    segments = [Segment(files, 0, name)] if name else segments_from(files, start)
+    before = None
+    for segment in segments:
         if gap := segment.gap_after(before):
             raise gap
         try:
             for head, body, offset in segment.scan(segment is segments[-1]):
-                for entry in decode(head, body, segment.name, offset) if head.last >= start else ():
-                    if entry[INDEX] >= start and database in (None, entry[DATABASE]):
-                        yield Logged(head.epoch, head.node, entry)
+                if head.last >= start:
+                    yield Batch(head, decode(head, body, segment.name, offset))
             before = segment
         except FileNotFoundError:
             if before or name:

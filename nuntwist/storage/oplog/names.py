@@ -1,0 +1,52 @@
+"""Finds the ids that a database name has had, because most log entries hold only the id."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+
+from nuntwist.base.log_entry import ADMIN_ID, CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE
+from nuntwist.database.catalogue import ADMIN_NAME
+from nuntwist.errors import CorruptData
+from nuntwist.storage.files import Files, pieces_of
+from nuntwist.storage.oplog.inspect import read_batches
+from nuntwist.storage.snapshots.stores import manifest
+
+
+def ids_by_name(
+    files: Files, names: Collection[bytes], file: str = ""
+) -> dict[bytes, dict[int, int]]:
+    """Search the log and the snapshots of a data directory for databases with these names.
+
+    Damaged files are searched up to the damage, which the caller reports if it needs that part.
+
+    :param file: a file of truncated entries to search as well.
+    :return: for each name its ids, each with the log index from which it had the name.
+    :raise OSError: if a file cannot be read.
+    """
+    found: dict[bytes, dict[int, int]] = {name: {} for name in names}
+    for number, name in ((ADMIN_ID, ADMIN_NAME), *_in_snapshots(files)):
+        if name in found:
+            found[name][number] = number
+    for source in dict.fromkeys(("", file)):
+        with suppress(CorruptData):
+            for batch in read_batches(files, name=source):
+                for value, _, index, _, kind, number, name in batch.entries:
+                    if name not in found:
+                        continue
+                    if kind in (CREATE_DATABASE, DROP_DATABASE):
+                        found[name].setdefault(number, number)
+                    elif kind == NAME_DATABASE:
+                        found[name][number] = index
+                        if value:
+                            found[name].setdefault(int(value), int(value))
+    return found
+
+
+def _in_snapshots(files: Files) -> Iterator[tuple[int, bytes]]:
+    for name in filter(manifest.MANIFEST.fullmatch, files.names()):
+        # A running node removes the manifest of a database that is dropped.
+        with suppress(CorruptData, FileNotFoundError):
+            for snapshot in manifest.decode(b"".join(pieces_of(files, name, 0)), name):
+                yield snapshot.header.database_id, snapshot.header.name
+                yield from snapshot.header.databases or ()
