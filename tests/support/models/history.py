@@ -1,0 +1,146 @@
+"""A node that is given random writes, and a model of what its databases hold after each."""
+
+from __future__ import annotations
+
+import json
+import random
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any
+
+from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.database.database import LIFETIME_PREFIX
+from nuntwist.storage.backups.format import DatabaseHead, Reader
+from nuntwist.testing import PASSWORD, USER, MemoryNode
+from tests.support.memory_nodes.backups import backup, restore
+
+RULES = """
+[keys."posts/{id}"]
+counts = { likes = "likes/{id}/*" }
+
+[keys."likes/{id}/{name}"]
+write = "anyone"
+"""
+Model = dict[str, dict[str, tuple[Any, int]]]
+"""For each database and key: its value, and its expiry time in milliseconds or 0."""
+
+
+def entries_of(archive: bytes) -> dict[str, dict[bytes, Any]]:
+    """Return all entries of an archive, by database and key."""
+    found: dict[str, dict[bytes, Any]] = {}
+    reader = Reader("the archive")
+    for piece in reader.feed(archive):
+        if isinstance(piece, DatabaseHead):
+            entries = found.setdefault(piece.name.decode(), {})
+        elif isinstance(piece, list):
+            entries.update((entry[KEY], entry) for entry in piece)
+    reader.finish()
+    return found
+
+
+def model_of(archive: bytes) -> Model:
+    """Return the keys of the applications in an archive."""
+    model: Model = {}
+    for name, entries in entries_of(archive).items():
+        model[name] = {}
+        for key, entry in entries.items():
+            if not key.startswith(b"$"):
+                lifetime = entries.get(LIFETIME_PREFIX + key)
+                expires = int(lifetime[VALUE].split()[1]) if lifetime else 0
+                model[name][key.decode()] = json.loads(entry[VALUE]), expires
+    model.pop("$admin", None)
+    return model
+
+
+@dataclass
+class Step:
+    """The state after one action.
+
+    :ivar is_atomic: whether no state lies between the previous step and this one.
+    """
+
+    index: int
+    seconds: float
+    model: Model
+    backup: bytes
+    is_atomic: bool
+
+
+class History:
+    """Runs random actions on a node and on the model, and keeps a :class:`Step` for each."""
+
+    def __init__(self, node: MemoryNode, chance: random.Random) -> None:
+        self.node = node
+        self.chance = chance
+        self.model: Model = {}
+        self.steps: list[Step] = []
+
+    def act(self) -> None:
+        """Run one action, and then let ten seconds pass, in which keys may expire."""
+        name = self.chance.choice("abc")
+        action = self.chance.choice([self._transact] * 6 + [self._restore] * 2 + [self._drop])
+        if name not in self.model:
+            action = self._create
+        action(name)
+        self._record(is_atomic=action in (self._transact, self._drop))
+        for _ in range(10):
+            self.node.clock.advance(1)
+        self._record(is_atomic=False)
+        self.node.clock.advance(1)
+
+    def _record(self, is_atomic: bool) -> None:
+        self.node.settle()
+        now = self.node.clock.wall()
+        for keys in self.model.values():
+            for key, (_, expires) in list(keys.items()):
+                if 0 < expires <= now * 1000:
+                    del keys[key]
+            keys["posts/1"] = {"likes": sum(key.startswith("likes/") for key in keys)}, 0
+        step = Step(
+            index=self.node.oplog.last.index,
+            seconds=now,
+            model=deepcopy(self.model),
+            backup=backup(self.node),
+            is_atomic=is_atomic,
+        )
+        self.steps.append(step)
+
+    def _create(self, name: str) -> None:
+        self.node.admin(f"create-db {name} t")
+        admin = self.node.page(name, PASSWORD, user=USER)
+        assert admin.call("set_rules", text=RULES) == {}
+        assert "version" in admin.call("set", key="posts/1", value={})
+        self.model[name] = {}
+
+    def _drop(self, name: str) -> None:
+        self.node.admin(f"drop-db {name}")
+        del self.model[name]
+
+    def _restore(self, name: str) -> None:
+        step = self.chance.choice([step for step in self.steps if name in step.model])
+        mode = self.chance.choice(["force", "merge"])
+        assert restore(self.node.admin(), step.backup, f"{mode} {name}")[-1] == "ok "
+        kept = self.model[name] if mode == "merge" else {}
+        self.model[name] = kept | step.model[name]
+        for _ in range(11):
+            self.node.clock.advance(1)
+
+    def _transact(self, name: str) -> None:
+        page = self.node.page(name, "t")
+        keys = self.model[name]
+        operations: list[dict[str, Any]] = [{"op": "increment", "key": "balance", "by": -1}]
+        keys["balance"] = keys.get("balance", (0, 0))[0] - 1, 0
+        for key in self.chance.sample(["k", "l", "likes/1/x", "likes/1/y", "likes/1/z"], 3):
+            if self.chance.random() < 0.3:
+                operations.append({"op": "remove", "key": key})
+                keys.pop(key, None)
+                continue
+            value = self.chance.randrange(1000)
+            operations.append({"op": "set", "key": key, "value": value})
+            keys[key] = value, 0
+            if self.chance.random() < 0.4:
+                # Actions are 11 seconds apart, so the key expires between two of them.
+                ttl = 5_000 + 11_000 * self.chance.randrange(8)
+                operations[-1]["ttl_ms"] = ttl
+                keys[key] = value, int(self.node.clock.wall() * 1000) + ttl
+        assert "version" in page.call("transaction", operations=operations)
