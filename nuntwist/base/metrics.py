@@ -69,6 +69,9 @@ class Counters:
     command_errors: int = _event("command_errors", "Commands that were answered with an error.")
     snapshots_taken: int = _event("snapshots", "Rounds of snapshots that succeeded.")
     snapshots_failed: int = _event("snapshot_failures", "Rounds of snapshots that failed.")
+    snapshot_checks_failed: int = _event(
+        "snapshot_check_failures", "Stored snapshots that were missing, damaged or unreadable."
+    )
     deliveries: int = _event("deliveries", "Messages to watchers, counted once for each session.")
     messages_dropped: int = _event("messages_dropped", "Messages not sent to a slow reader.")
     heavy_pauses: int = _event("heavy_pauses", "Pauses of visitors that use much processor time.")
@@ -78,6 +81,7 @@ class Counters:
     plugin_errors: int = _event("plugin_errors", "Exceptions in the code of plugins.")
     orders_refused: int = _event("orders_refused", "Queries refused at a limit of order_by.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
+    memory_refusals: int = _event("memory_refusals", "Writes refused because of NUN_MAX_MEMORY.")
     failed_logins: int = _event("failed_logins", "Logins with a wrong name, password or token.")
     delayed_logins: int = _event("delayed_logins", "Logins that waited after failures.")
     refused_logins: int = _event("refused_logins", "Logins refused because too many waited.")

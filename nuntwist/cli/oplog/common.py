@@ -53,12 +53,15 @@ def data_directory() -> str:
 
 
 @contextmanager
-def open_directory(name: str | None = None, repairing: bool = False) -> Iterator[DiskFiles]:
+def open_directory(
+    name: str | None = None, repairing: bool = False, may_be_empty: bool = False
+) -> Iterator[DiskFiles]:
     """Open the data directory for reading.
 
     :param name: a file to read instead of the log. If it includes a directory, that directory is
         opened.
     :param repairing: whether the log may be missing.
+    :param may_be_empty: whether the snapshots may be missing too.
     :raise CliError: if there is no log, or something cannot be read.
     """
     directory = os.path.dirname(name or "") or data_directory()
@@ -67,7 +70,7 @@ def open_directory(name: str | None = None, repairing: bool = False) -> Iterator
     try:
         files = DiskFiles(directory, create=False)
         if name is None and not segments_in(files):
-            if not snapshot_files(files):
+            if not snapshot_files(files) and not may_be_empty:
                 raise CliError(f"There is no operation log in {directory}.")
             if not repairing:
                 raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")

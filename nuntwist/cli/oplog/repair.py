@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import click
 from twisted.internet.defer import execute
@@ -20,40 +21,54 @@ from nuntwist.cli.oplog.common import (
     open_directory,
     snapshot_files,
 )
+from nuntwist.cli.oplog.set_aside import check_allowed, check_names, download_others, set_aside
 from nuntwist.cli.output import CliError, complain, flush, say
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
-from nuntwist.errors import CorruptData
+from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.record import Newer
 from nuntwist.storage.oplog.repair import Held, Plan, carry_out, plan
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
+from nuntwist.storage.snapshots.stores.manifest import KNOWN, NEWER
+
+NOT_CHANGED = "Nothing was changed: copy the data directory, then add --yes to do it."
 
 
 @click.command()
 @click.option("--yes", is_flag=True, help="Carry out the repair instead of printing the plan")
-def repair(yes: bool) -> int:
-    """Repair a log that prevents the node from starting.
+@click.option(
+    "--set-aside",
+    "names",
+    metavar="NAME",
+    multiple=True,
+    help="Give up this database, whose snapshot is damaged, so that the others start; repeatable",
+)
+def repair(yes: bool, names: tuple[str, ...]) -> int:
+    """Repair a log or a snapshot that prevents the node from starting.
 
     The log may be damaged, missing, or end before its snapshots. A damaged log is truncated where
     the damage begins; if the snapshots are newer than the rest, a new log starts after them. The
     truncated part is saved in files with .cut- in their names, but the node loses those writes.
     Without --yes, only print the plan. Stop the node and copy its data directory first.
     """
-    with open_directory(repairing=True) as files:
+    with open_directory(repairing=True, may_be_empty=bool(names)) as files:
         if os.geteuid() == 0 != (owner := os.stat(data_directory()).st_uid):
             # The node would be unable to read files that root has written.
             raise CliError(f"Run this as the owner of the directory: sudo -u '#{owner}' nun-db …")
         files.lock()
         try:
-            return _repair(files, yes)
+            return _repair(files, yes, names)
+        except StorageUnavailable as error:
+            raise CliError(f"The repair could not be completed: {error}.") from None
         finally:
             files.unlock()
 
 
-def _held(files: Files) -> Held:
-    """Read all snapshots, to find out up to which log index they reach.
+def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:
+    """Read the intact snapshots, to find out up to which log index they reach.
 
     :raise CorruptData: if one is damaged.
     :raise StartError: if they cannot be read.
@@ -71,7 +86,12 @@ def _held(files: Files) -> Held:
         last = max(last, *(entry[INDEX] for entry in log_entries))
 
     storage = DiskStorage(files, execute)
-    storage.open()
+    for report in reports:
+        if report.snapshot is not None and report.damage is None:
+            storage.snapshots[report.number] = report.snapshot
+        elif report.snapshot is not None and report.number == ADMIN_ID:
+            # Setting $admin aside keeps its header.
+            database(report.snapshot.header)
     failures: list[Failure] = []
     storage.load(database, entries).addErrback(failures.append)
     if failures:
@@ -79,28 +99,51 @@ def _held(files: Files) -> Held:
     return Held(covered, last, snapshot_files(files))
 
 
-def _repair(files: Files, yes: bool) -> int:
+def _repair(files: Files, yes: bool, names: Sequence[str]) -> int:
     if state_file.NAME in files.names():
         return complain(
             "This node was stopped in a full sync; nothing was changed. If it does not start, move"
             " the data directory away: it then copies all data from its primary."
         )
+    reports = list(snapshot_reports(files))
+    if names and not reports:
+        for line in download_others(files, names, dry_run=not yes):
+            say(line)
+        return 0 if yes else complain(NOT_CHANGED)
+    damaged = [report for report in reports if report.damage]
+    check_names(damaged, names)
+    log = plan(files)
+    for damage in (*(cut.damage for cut in log.cuts), *(report.damage for report in damaged)):
+        if isinstance(damage, Newer) or (damage is not None and damage.reason == NEWER):
+            return complain(f"{damage}; use that release: nothing was changed.")
     try:
-        held = _held(files)
-    except CorruptData as damage:
-        todo = plan(files)
-        if todo.cuts or todo.first != 1 or not todo.last:
-            return complain(f"{damage}; restore the data directory from a backup.")
-        # The log is complete from index 1, so the damaged snapshots can be discarded.
-        say(str(damage))
-        held = Held(0, todo.last + 1, snapshot_files(files))
+        held = _held(files, reports)
+    except CorruptData as error:
+        return complain(f"{error}; restore the data directory from a backup.")
+    if damaged and not log.cuts and log.first == 1 and log.last >= max(1, held.last):
+        # The log is complete from index 1, so no database has to be given up.
+        for report in damaged:
+            say(str(report.damage))
+        held = Held(covered=0, last=log.last + 1, names=snapshot_files(files))
+    elif damaged:
+        if KNOWN in files.names():
+            say(
+                "The bucket may have an intact copy, which is deleted after --set-aside. To use it,"
+                " move all database-* files away and start the node."
+            )
+        check_allowed(files, damaged, names)
+        for line in set_aside(files, reports, dry_run=not yes):
+            say(line)
+        held = replace(held, names=snapshot_files(files))
     todo = plan(files, held)
-    if todo.is_empty:
+    if not todo.is_empty:
+        return _repair_log(files, todo, held, yes)
+    if not damaged:
         say("The log is not damaged; nothing was changed.")
-        return 0
-    newer = next((cut for cut in todo.cuts if isinstance(cut.damage, Newer)), None)
-    if newer is not None:
-        return complain(f"{newer.damage}; use that release: nothing was changed.")
+    return complain(NOT_CHANGED) if damaged and not yes else 0
+
+
+def _repair_log(files: Files, todo: Plan, held: Held, yes: bool) -> int:
     identity = Identity(files, random.SystemRandom()) if FILE_NAME in files.names() else None
     in_set = identity is not None and identity.hard_state.formed != 0 and todo.lost is not None
     if yes and identity is not None and in_set:
@@ -112,7 +155,7 @@ def _repair(files: Files, yes: bool) -> int:
         say(line)
     if yes:
         return 0
-    return complain("Nothing was changed: copy the data directory, then add --yes to do it.")
+    return complain(NOT_CHANGED)
 
 
 def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:

@@ -16,20 +16,22 @@ from nuntwist.cli.oplog.common import (
     time_text,
 )
 from nuntwist.cli.output import complain, flush, say
+from nuntwist.cluster.full_sync import state_file
 from nuntwist.errors import counted
 from nuntwist.storage.oplog.inspect import (
     SegmentReport,
     damage_of_base,
     segment_reports,
 )
+from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
 
 
 @click.command()
 @json_option
 def stat(as_json: bool) -> int:
-    """Verify the whole log, as the node does at startup, and list its segments.
+    """Verify the whole log and the snapshots, and list the segments of the log.
 
-    The exit status is 1 if the log is damaged.
+    The exit status is 1 if the log or a snapshot is damaged. A copy in S3 is not read.
     """
     reports: list[SegmentReport] = []
     with open_directory() as files:
@@ -42,6 +44,9 @@ def stat(as_json: bool) -> int:
                 say(f"{report.name}: {_in_words(report)}")
                 # Print now, because checking the next segment may take a while.
                 flush()
+        # After a full sync, a start ignores the snapshots until the node has replaced them.
+        snapshots = [] if state_file.NAME in files.names() else list(snapshot_reports(files))
+    damaged = [snapshot for snapshot in snapshots if snapshot.damage]
     whole = [report for report in reports if report.entry_count]
     size, count = sum(one.file_size for one in reports), sum(one.entry_count for one in reports)
     if as_json:
@@ -51,13 +56,30 @@ def stat(as_json: bool) -> int:
             "operations": count,
             "bytes": size,
             "segments": [_as_data(report) for report in reports],
+            "snapshots": [_snapshot_as_data(snapshot) for snapshot in snapshots],
         }
         say(json.dumps(total, ensure_ascii=False))
     else:
         say(f"{counted(len(reports), 'segment')}, {size} bytes, {count} entries")
-    if base is None and all(report.damage is None for report in reports):
-        return 0
-    return complain(f"The log is damaged: {ASK_REPAIR}")
+        for snapshot in damaged:
+            say(f"database {snapshot.name}: {snapshot.damage}")
+        if snapshots:
+            say(f"{counted(len(snapshots), 'snapshot')}, {len(damaged)} damaged")
+    if base is not None or any(report.damage for report in reports):
+        return complain(f"The log is damaged: {ASK_REPAIR}")
+    if damaged:
+        return complain(
+            "A snapshot is damaged. If the node is running, nun-db exec 'snapshot true NAME' writes"
+            f" it again; otherwise {ASK_REPAIR}"
+        )
+    return 0
+
+
+def _snapshot_as_data(report: SnapshotReport) -> dict[str, Any]:
+    """Describe a snapshot for ``--json``."""
+    damage = report.damage
+    details = damage and {"file": damage.path, "offset": damage.offset, "reason": damage.reason}
+    return {"id": report.number, "name": report.name, "damage": details}
 
 
 def _in_words(report: SegmentReport) -> str:

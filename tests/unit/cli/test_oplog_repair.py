@@ -237,3 +237,95 @@ def test_a_member_of_a_set_gets_everything_again(tmp_path: Path) -> None:
     three.run(10.0)
     assert not three.members[3].voter.identity.hard_state.incomplete
     assert state(three.nodes[3]) == state(three.nodes[1])
+
+
+# -- damaged snapshots -----------------------------------------------------------------------------
+
+
+def verify(directory: Path) -> int:
+    return main(("oplog", "--dbs-dir", str(directory), "verify"))
+
+
+@pytest.fixture
+def trimmed() -> MemoryFiles:
+    """Two databases with writes after their snapshots, and a log without its beginning."""
+    files = MemoryFiles()
+    node = start(files, log_limit=3_000)
+    node.admin("create-db d t", "create-db e t")
+    for number in range(60):
+        using(node, "de"[number % 2]).ask(f"set k{number} v")
+    snapshot(node)
+    using(node).ask("set late 1")
+    using(node, "e").ask("set late 2")
+    assert LOG not in files.names()
+    return killed(files)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+@pytest.mark.parametrize("prefix", ["database-1-", "database-1.", "database-0-", "database-0."])
+def test_the_other_databases_start_after_one_is_set_aside(
+    trimmed: MemoryFiles,
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
+    prefix: str,
+    is_deleted: bool,
+) -> None:
+    expected = state(start(killed(trimmed)))
+    name = "d" if "1" in prefix else "$admin"
+    if name == "d":
+        del expected[b"d"]
+        del expected[b"$admin"][b"d"]
+    (file,) = [file for file in trimmed.names() if file.startswith(prefix)]
+    trimmed.contents[file][-30] ^= 1
+    if is_deleted:
+        del trimmed.contents[file]
+    written(tmp_path, trimmed)
+    assert verify(tmp_path) == 1
+    assert f"database {name}: {file}" in capfd.readouterr().out
+    assert repair(tmp_path, "--yes") == 1
+    assert "nun-db oplog repair --set-aside " in capfd.readouterr().err
+    assert repair(tmp_path, "--set-aside", "e", "--yes") == 1
+    assert repair(tmp_path, "--set-aside", name) == 1
+    assert read(tmp_path).contents == trimmed.contents
+    assert repair(tmp_path, "--set-aside", name, "--yes") == 0
+    assert verify(tmp_path) == 0
+    left = read(tmp_path)
+    assert state(start(left)) == expected
+    assert left.contents.get(f"{file}.cut-0") == trimmed.contents.get(file)
+
+
+def test_a_database_is_set_aside_although_the_log_is_missing_too(
+    trimmed: MemoryFiles, tmp_path: Path
+) -> None:
+    written(tmp_path, trimmed)
+    for path in (*tmp_path.glob("oplog-*"), *tmp_path.glob("database-1-*")):
+        path.unlink()
+    assert repair(tmp_path, "--set-aside", "d", "--yes") == 0
+    assert set(state(start(read(tmp_path)))) == {b"$admin", b"e"}
+
+
+def test_a_database_is_not_given_up_while_the_log_has_all_of_it(
+    files: MemoryFiles, tmp_path: Path
+) -> None:
+    written(tmp_path, files)
+    (tmp_path / "database-1.manifest").unlink()
+    assert repair(tmp_path, "--set-aside", "d", "--yes") == 0
+    assert state(start(read(tmp_path))) == state(start(files))
+
+
+def test_a_member_of_a_set_gives_up_no_database(
+    trimmed: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    Identity(trimmed, random.Random(1)).save(formed=7)
+    del trimmed.contents["database-1.manifest"]
+    written(tmp_path, trimmed)
+    assert repair(tmp_path, "--set-aside", "d", "--yes") == 1
+    assert "belongs to a replica set" in capfd.readouterr().err
+    assert read(tmp_path).contents == trimmed.contents
+
+
+def test_a_dropped_database_needs_no_snapshot(trimmed: MemoryFiles, tmp_path: Path) -> None:
+    start(trimmed).admin("drop-db d")
+    assert "database-1.manifest" not in trimmed.names()
+    written(tmp_path, trimmed)
+    assert verify(tmp_path) == 0

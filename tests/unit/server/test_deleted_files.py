@@ -9,7 +9,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
-from nuntwist.server.deleted_files import CHECK_SECONDS, SNAPSHOTS_EVERY, DeletedFiles
+from nuntwist.server.deleted_files import CHECK_SECONDS, DeletedFiles
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
@@ -30,7 +30,7 @@ class Running:
         self.node = MemoryNode(oplog, storage)
         clock = self.node.clock
         schedule = Schedule(self.node.node.snapshots, clock, 1e6)
-        self.checks = DeletedFiles(oplog, storage, self.files, "dbs")
+        self.checks = DeletedFiles(oplog, self.files, "dbs")
         schedule.start()
         self.checks.start(clock)
         self.node.admin("create-db d t", "create-db e t")
@@ -69,7 +69,7 @@ def alarm_after(running: Running, checks: int) -> str:
     return str(alarm)
 
 
-@pytest.mark.parametrize("which", ["last segment", "first segment", "snapshots", "identity", "all"])
+@pytest.mark.parametrize("which", ["last segment", "first segment", "identity", "all"])
 def test_a_deleted_file_stops_writes_and_is_reported_once(running: Running, which: str) -> None:
     logs, names = running.log_files, running.files.names()
     assert len(logs) > 2
@@ -77,7 +77,6 @@ def test_a_deleted_file_stops_writes_and_is_reported_once(running: Running, whic
         *{
             "last segment": logs[-1:],
             "first segment": logs[:1],
-            "snapshots": [one for one in names if one.startswith("database-")],
             "identity": [FILE_NAME],
             "all": names,
         }[which]
@@ -91,19 +90,10 @@ def test_a_deleted_file_stops_writes_and_is_reported_once(running: Running, whic
     assert running.node.admin().ask("backup-begin").startswith("backup 1 ")
 
 
-def test_a_deleted_partition_is_noticed_by_the_slower_check(running: Running) -> None:
-    """A clean-up job may delete files that have not changed for some days."""
-    snapshot(running.node)
-    part = [name for name in running.files.names() if name.endswith(".part")][-1]
-    running.delete(part)
-    assert f"deleted 1 file in dbs ({part})" in alarm_after(running, SNAPSHOTS_EVERY)
-    assert using(running.node).ask("set k 1") == REFUSED
-
-
 def test_files_that_the_node_removes_itself_are_no_alarm(running: Running) -> None:
     first = running.log_files[0]
     running.node.admin("drop-db e")
-    for number in range(2 * SNAPSHOTS_EVERY):
+    for number in range(60):
         assert using(running.node).ask(f"set k{number} w") == "ok \n"
         snapshot(running.node)
         running.wait()

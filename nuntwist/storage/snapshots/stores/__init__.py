@@ -9,6 +9,7 @@ manifest lists are removed later.
 - ``manifest``: the format of a manifest. A partition file is an archive
   (:mod:`nuntwist.storage.backups.format`).
 - ``disk``: keeps snapshots in the data directory.
+- ``inspect``: verifies these files without loading them.
 - ``s3``: copies these files to a bucket after each round of snapshots, and downloads them for a
   node that has lost its data directory.
 """

@@ -73,6 +73,11 @@ class DiskStorage:
         self.changing = DeferredLock()
         self._chance = random.SystemRandom() if chance is None else chance
 
+    @property
+    def copy(self) -> BucketCopy | None:
+        """The copy in S3; None if there is none."""
+        return self._copy
+
     # -- opening and reading -------------------------------------------------------------------
 
     def open(self) -> None:
@@ -167,6 +172,11 @@ class DiskStorage:
         # Use a random name, because the files of a failed attempt may still exist.
         name = f"database-{header.database_id}-{self._chance.getrandbits(64):016x}"
         return _DiskWriter(self, name, Snapshot(header, parts))
+
+    @property
+    def has_remote_copy(self) -> bool:
+        """Whether :meth:`finish_round` uploads the snapshots."""
+        return self._copy is not None and self._copy.target is not None
 
     def finish_round(self) -> Deferred[None]:
         """Upload the snapshots to S3, if S3 is configured and its copy is out of date."""

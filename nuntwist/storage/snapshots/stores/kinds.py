@@ -45,7 +45,7 @@ def make_storage(setup: StorageSetup) -> IStorage:
     config = setup.config
     read, write = config.read_strategy, config.write_strategy
     if read in BUILT_IN and write in BUILT_IN:
-        copy = _copy(setup) if S3 in (read, write) else None
+        copy = make_copy(setup) if S3 in (read, write) else None
         return DiskStorage(setup.files, setup.in_thread, copy)
     if read != write:
         raise StartError(
@@ -58,7 +58,11 @@ def make_storage(setup: StorageSetup) -> IStorage:
     return storage
 
 
-def _copy(setup: StorageSetup) -> BucketCopy:
+def make_copy(setup: StorageSetup) -> BucketCopy:
+    """Make the copy in S3 that the configuration describes; it is not opened yet.
+
+    :raise StartError: if boto3 is not installed, or refuses a setting.
+    """
     # Import this only when it is needed; it loads boto3, which takes half a second.
     from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix, connect
 

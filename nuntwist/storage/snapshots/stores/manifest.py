@@ -23,6 +23,10 @@ from nuntwist.interfaces import SnapshotHeader
 
 FORMAT: Final = 2
 """Format 1 is the same without deltas. Its readers would take tombstones for values."""
+KNOWN: Final = "s3.known"
+"""The file with the hashes of the manifests in S3 that a data directory has written or read."""
+NEWER: Final = "a newer release wrote it"
+"""The reason for refusing a manifest that is not damaged, and that no repair may replace."""
 _END: Final = 1 << 64
 """The exclusive upper bound of the numbers in a manifest, which are unsigned 64-bit integers."""
 _FIRST_LINE = re.compile(rb"nuntwist manifest ([0-9]{1,9}) ([0-9a-f]{8})")
@@ -118,7 +122,7 @@ def decode(data: bytes, name: str) -> list[Snapshot]:
     if match is None:
         raise CorruptData(name, 0, "it is not a manifest")
     if not 1 <= int(match[1]) <= FORMAT:
-        raise CorruptData(name, 0, "a newer release wrote it")
+        raise CorruptData(name, 0, NEWER)
     if int(match[2], 16) != crc32(body):
         raise CorruptData(name, 0, "it does not match its checksum")
     try:

@@ -22,7 +22,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from hashlib import md5, sha256
 from io import BytesIO
@@ -35,6 +35,8 @@ from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.storage.backups.format import Reader
 from nuntwist.storage.files import Files, replace_durably
 from nuntwist.storage.snapshots.stores.manifest import (
+    KNOWN,
+    NEWER,
     WRITTEN,
     Part,
     Snapshot,
@@ -53,7 +55,6 @@ except ImportError:
     ) from None
 
 MANIFEST: Final = "manifest"
-KNOWN: Final = "s3.known"
 CONNECT_SECONDS: Final = 5
 READ_SECONDS: Final = 20
 """A request fails when the S3 server is silent for this long."""
@@ -173,12 +174,8 @@ class Prefix:
         failures = 0
         with self._errors(name, "read"):
             while True:
-                try:
-                    answer = self._client.get_object(Bucket=self._bucket, Key=self._root + name)
-                except ClientError as error:
-                    if error.response.get("Error", {}).get("Code") in ("NoSuchKey", "404"):
-                        return None
-                    raise
+                if (answer := self._request(name)) is None:
+                    return None
                 try:
                     return answer["Body"].read(), str(answer["ETag"])
                 except BotoCoreError:
@@ -186,6 +183,25 @@ class Prefix:
                     failures += 1
                     if failures > self._retries:
                         raise
+
+    def pieces(self, name: str) -> Iterator[bytes] | None:
+        """Return the content of an object as a stream, or None if it does not exist."""
+
+        def read(body: Any) -> Iterator[bytes]:
+            with self._errors(name, "read"), closing(body):
+                yield from body.iter_chunks(1 << 20)
+
+        with self._errors(name, "read"):
+            answer = self._request(name)
+        return None if answer is None else read(answer["Body"])
+
+    def _request(self, name: str) -> Any:
+        try:
+            return self._client.get_object(Bucket=self._bucket, Key=self._root + name)
+        except ClientError as error:
+            if error.response.get("Error", {}).get("Code") in ("NoSuchKey", "404"):
+                return None
+            raise
 
     def names(self) -> set[str]:
         """Return the names of the partition files under the prefix."""
@@ -245,6 +261,7 @@ class BucketCopy:
     :param source: where a new node downloads its first snapshots; None if it starts empty.
     :param target: where snapshots are uploaded; None to upload nothing.
     :param inflight: how many requests may run at the same time.
+    :param skipped: the names or ids of damaged databases, which are not downloaded.
     """
 
     _logger = Logger()
@@ -254,9 +271,15 @@ class BucketCopy:
     source: Prefix | None
     target: Prefix | None
     inflight: int = 10
+    skipped: Collection[str] = ()
     _known: set[str] = field(default_factory=set)
     _stored: str = ""
     _tag: str | None = None
+    # Whether the last intact manifest that this process has seen in the bucket was its own.
+    _is_owner: bool = False
+    # The partitions that this manifest lists, and those of them that were reported as missing.
+    _listed: set[str] = field(default_factory=set)
+    _missing: set[str] = field(default_factory=set)
     # The partitions in the bucket; None if the bucket has to be read again.
     _there: set[str] | None = None
 
@@ -286,7 +309,7 @@ class BucketCopy:
         found = source.get(MANIFEST)
         if found is None or not (self.is_new or _hash(found[0]) in self._known):
             return
-        snapshots = decode(found[0], source.uri(MANIFEST))
+        snapshots = _without(decode(found[0], source.uri(MANIFEST)), self.skipped)
 
         def download(part: Part) -> None:
             uri, one = source.uri(part.name), source.get(part.name)
@@ -324,7 +347,13 @@ class BucketCopy:
         self._stored, self._tag = "", None
         if found is not None:
             self._stored, self._tag = _hash(found[0]), found[1]
-            if self._stored not in self._known:
+            is_own = self._stored in self._known
+            if is_own:
+                snapshots = decode(found[0], target.uri(MANIFEST))
+                self._listed = {name for snapshot in snapshots for name in snapshot.files[1:]}
+            self._is_owner = is_own or (self._is_owner and _is_damaged(found[0]))
+            if not self._is_owner:
+                self._there = None
                 raise StorageUnavailable(
                     f"the snapshots in {target.uri()} are not those of this data directory: another"
                     " node writes there, or the directory is an old copy; choose another"
@@ -332,6 +361,24 @@ class BucketCopy:
                 )
         self._there = there
         return there
+
+    def find_lost(self) -> dict[str, str]:
+        """Read the bucket again, to find the objects that were lost since the last call.
+
+        :return: what is wrong, by the name of the object.
+        :raise StorageUnavailable: if the bucket cannot be read, or another node has written to it.
+        """
+        target = self.target
+        if target is None:
+            return {}
+        was_intact = self._stored in self._known
+        there = self._read(target)
+        missing = self._listed - there
+        lost = {name: f"{target.uri(name)} is missing" for name in missing - self._missing}
+        self._missing = missing
+        if was_intact and self._stored not in self._known:
+            lost[MANIFEST] = f"{target.uri(MANIFEST)} is missing or damaged"
+        return lost
 
     def store(self, snapshots: Collection[Snapshot]) -> None:
         """Upload the snapshots, unless the bucket already has them.
@@ -369,6 +416,8 @@ class BucketCopy:
         condition = {"IfNoneMatch": "*"} if self._tag is None else {"IfMatch": self._tag}
         self._tag = target.put(MANIFEST, BytesIO(data), **condition)
         self._there, self._stored = there, _hash(data)
+        self._is_owner = True
+        self._listed = set(parts)
         self._save_known({self._stored})
         try:
             target.remove(sorted(there - parts))
@@ -391,6 +440,32 @@ class BucketCopy:
         """Close the connections."""
         for one in filter(None, {self.source, self.target}):
             one.close()
+
+
+def _without(snapshots: list[Snapshot], names: Collection[str]) -> list[Snapshot]:
+    """Leave out the databases with some names or ids. ``$admin`` only loses its keys, because a
+    start needs its header."""
+    kept = []
+    unknown = set(names)
+    for snapshot in snapshots:
+        header = snapshot.header
+        known_as = {header.name.decode(), str(header.database_id)}
+        unknown -= known_as
+        if known_as.isdisjoint(names):
+            kept.append(snapshot)
+        elif header.database_id == ADMIN_ID:
+            kept.append(Snapshot(header, (None,)))
+    if unknown:
+        raise StartError(f"The bucket has no database {min(unknown)}; nothing was changed.")
+    return kept
+
+
+def _is_damaged(manifest: bytes) -> bool:
+    try:
+        decode(manifest, MANIFEST)
+    except CorruptData as damage:
+        return damage.reason != NEWER
+    return False
 
 
 def _hash(manifest: bytes) -> str:

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
+from pathlib import Path
 from typing import Any, Self
 
 import pytest
@@ -22,12 +23,13 @@ from botocore.exceptions import (
 from moto.server import ThreadedMotoServer
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
+from nuntwist.cli import main
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.files import DiskFiles, MemoryFiles, Stopped
+from nuntwist.storage.snapshots.checks import VERIFIED, VERIFY_SECONDS
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.storage.snapshots.stores.manifest import decode
+from nuntwist.storage.snapshots.stores.manifest import KNOWN, decode
 from nuntwist.storage.snapshots.stores.s3 import (
-    KNOWN,
     MANIFEST,
     BucketCopy,
     Prefix,
@@ -44,6 +46,7 @@ from nuntwist.testing.conformance.storage import (
     save_parts,
     split,
 )
+from tests.support.memory_nodes.restarts import snapshot
 
 BUCKET = "snapshots"
 NUMBERS = count(1)
@@ -467,3 +470,76 @@ def test_without_boto3_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) 
 def test_a_url_that_is_none() -> None:
     with pytest.raises(StartError, match=r"^S3 cannot be used: .*\.$"):
         connect("nonsense")
+
+
+# -- lost and damaged objects ----------------------------------------------------------------------
+
+
+def uploaded(place: Place, files: MemoryFiles, log: MemoryOplog) -> tuple[MemoryNode, str]:
+    """Return a node with two databases in the bucket, and the object of the first one."""
+    node = MemoryNode(log, place.opened(files))
+    node.admin("create-db d t", "create-db e t", "use-db d t", "set k v")
+    snapshot(node)
+    return node, next(name for name in place.names() if name.startswith("database-1-"))
+
+
+@pytest.mark.parametrize("fault", ["base", "manifest", "all", "damaged manifest", "while stopped"])
+def test_a_round_without_changes_replaces_lost_objects(place: Place, fault: str) -> None:
+    files = MemoryFiles()
+    log = MemoryOplog()
+    node, base = uploaded(place, files, log)
+    before = place.in_bucket()[1][1]
+    if fault == "damaged manifest":
+        place.put(MANIFEST, b"nuntwist manifest 2 00000000\n{}")
+    else:
+        place.objects.remove({"manifest": [MANIFEST], "all": place.names()}.get(fault, [base]))
+    if fault == "while stopped":
+        node = MemoryNode(log, place.opened(files))
+    for _ in range(2):
+        snapshot(node)
+        assert place.in_bucket()[1][1] == before
+        assert node.node.counters.snapshot_checks_failed == (3 if fault == "all" else 1)
+
+
+def test_a_node_that_restarts_often_still_verifies_its_bucket_daily(place: Place) -> None:
+    files = MemoryFiles()
+    log = MemoryOplog()
+    _, base = uploaded(place, files, log)
+    before = place.in_bucket()[1][1]
+
+    def failures_of_a_short_run(days: float) -> int:
+        node = MemoryNode(log, place.opened(files))
+        node.clock.advance(days * VERIFY_SECONDS)
+        assert node.node.snapshots.checks is not None
+        node.node.snapshots.checks.start(node.clock)
+        snapshot(node)
+        return node.node.counters.snapshot_checks_failed
+
+    assert failures_of_a_short_run(days=0) == 0
+    assert VERIFIED in files.names()
+    place.put(base, bytes(files.contents[base]).replace(b"none", b"nune"))
+    assert failures_of_a_short_run(days=0.6) == 0
+    assert failures_of_a_short_run(days=1.2) == 1
+    assert place.in_bucket()[1][1] == before
+
+
+def test_a_new_node_can_set_aside_a_database_of_a_damaged_bucket(
+    place: Place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, base = uploaded(place, MemoryFiles(), MemoryOplog())
+    place.objects.remove([base])
+    monkeypatch.setenv("NUN_STORAGE_STRATEGY", "s3")
+    monkeypatch.setenv("NUN_S3_API_URL", place.client.meta.endpoint_url)
+    monkeypatch.setenv("NUN_S3_BUCKET", BUCKET)
+    monkeypatch.setenv("NUN_S3_PREFIX", place.name)
+    monkeypatch.setenv("NUN_S3_KEY_ID", "key-id")
+    monkeypatch.setenv("NUN_S3_SECRET_KEY", "secret")
+    command = ("oplog", "--dbs-dir", str(tmp_path), "repair", "--set-aside")
+    for refused in (["d"], ["e", "--yes"], ["unknown", "--yes"]):
+        assert main((*command, *refused)) == 1
+        assert not list(tmp_path.glob("*.manifest"))
+    assert main((*command, "d", "--yes")) == 0
+    storage = DiskStorage(DiskFiles(str(tmp_path)), maybeDeferred)
+    storage.open()
+    assert [found.name for found, _ in load(storage).values()] == [b"$admin", b"e"]
+    assert storage.held[0].databases == ((2, b"e"),)
