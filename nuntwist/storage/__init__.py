@@ -10,4 +10,5 @@ Read in this order:
 - ``snapshots/``  when snapshots are taken, and where they are stored
 - ``recovery``    rebuilds the state at startup from the snapshots and the log
 - ``backups/``    backup, restore and import
+- ``database_ids`` finds the ids of a database name in the files, for ``nun-db oplog``
 """

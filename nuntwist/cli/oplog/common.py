@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -27,22 +27,24 @@ _1970 = datetime(1970, 1, 1, tzinfo=UTC)
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON")
 
 
-class MomentType(click.ParamType):
-    """A log index, or a time in ISO 8601. A time needs a zone, because the log is printed in UTC
-    while people report local times."""
+def moment(text: str) -> Moment:
+    """Parse the value of an option as a log index, or as a time in ISO 8601.
 
-    name = "time|index"
+    A time needs a zone, because the log is printed in UTC while people report local times.
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if NUMBER.fullmatch(value):
-            return Moment(index=int(value))
-        try:
-            time = datetime.fromisoformat(value)
-        except ValueError:
-            self.fail(f"{shown(value)} is neither a log index nor a time like 2026-12-27T10:41:00Z")
-        if time.tzinfo is None:
-            self.fail(f"{shown(value)} has no time zone: end the time with Z for UTC, or as +01:00")
-        return Moment(milliseconds=(time - _1970) // timedelta(milliseconds=1))
+    :raise BadParameter: if it is neither.
+    """
+    if NUMBER.fullmatch(text):
+        return Moment(index=int(text))
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        reason = "is neither a log index nor a time like 2026-12-27T10:41:00Z"
+        raise click.BadParameter(f"{shown(text)} {reason}") from None
+    if time.tzinfo is None:
+        reason = "has no time zone: add Z for UTC, or an offset like +01:00"
+        raise click.BadParameter(f"{shown(text)} {reason}")
+    return Moment(milliseconds=(time - _1970) // timedelta(milliseconds=1))
 
 
 def data_directory() -> str:

@@ -20,11 +20,11 @@ from nuntwist.base.log_entry import (
 )
 from nuntwist.cli.oplog.common import (
     NUMBER,
-    MomentType,
     data_directory,
     epoch_text,
     incomplete_text,
     json_option,
+    moment,
     open_directory,
     time_text,
 )
@@ -33,13 +33,13 @@ from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.database import is_secret
 from nuntwist.database.ranges import Ranges, matched_by
 from nuntwist.errors import CorruptData
+from nuntwist.storage.database_ids import ids_by_name
 from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.inspect import (
     Logged,
     Moment,
     read_entries,
 )
-from nuntwist.storage.oplog.names import ids_by_name
 from nuntwist.storage.oplog.segment import Segment
 
 HIDDEN: Final = b"<hidden>"
@@ -50,8 +50,8 @@ HIDDEN: Final = b"<hidden>"
 @click.option("--from", "first", type=click.IntRange(1), default=1, help="Index of the first entry")
 @click.option("--db", help="Only the entries of the database with this name, or else this id")
 @click.option("--pattern", help="Only the entries of this key, or of a prefix followed by *")
-@click.option("--since", type=MomentType(), help="The first time or log index to print")
-@click.option("--until", type=MomentType(), help="The last time or log index to print")
+@click.option("--since", type=moment, help="The first time or log index to print")
+@click.option("--until", type=moment, help="The last time or log index to print")
 @click.option("--count", type=click.IntRange(0), help="Maximum number of entries to print")
 @click.argument("file", required=False)
 def dump(

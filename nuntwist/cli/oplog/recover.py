@@ -11,7 +11,7 @@ import click
 
 from nuntwist.base.log_entry import INDEX, STAMP, LogEntry
 from nuntwist.cli.archive_files import STANDARD, reading, writing
-from nuntwist.cli.oplog.common import MomentType, open_directory, time_text
+from nuntwist.cli.oplog.common import moment, open_directory, time_text
 from nuntwist.cli.output import CliError, counted, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import CorruptData
@@ -25,9 +25,7 @@ READ_AT_ONCE: Final = 1 << 20
 
 
 @click.command()
-@click.option(
-    "--until", type=MomentType(), required=True, help="The last time or log index to include"
-)
+@click.option("--until", type=moment, required=True, help="The last time or log index to include")
 @click.option("--from", "backup", metavar="BACKUP", help="An earlier backup to start from")
 @click.option("--trust-backup", is_flag=True, help="Accept a backup whose history is not known")
 @click.option("--force", "-f", is_flag=True, help="Overwrite an existing file")

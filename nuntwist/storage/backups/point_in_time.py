@@ -36,9 +36,9 @@ from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.errors import CorruptData, NuntwistError
 from nuntwist.storage.backups.backup import Archive
 from nuntwist.storage.backups.format import DatabaseHead, Head, Piece, Source
+from nuntwist.storage.database_ids import ids_by_name
 from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.inspect import Moment, read_batches
-from nuntwist.storage.oplog.names import ids_by_name
 from nuntwist.storage.oplog.segment import CLEANED, read_base, segments_in
 
 _OTHER_HISTORY = "The backup is of another history than this log"

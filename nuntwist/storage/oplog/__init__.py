@@ -28,5 +28,5 @@ Read the modules in this order:
 - ``record``: the format of a record.
 - ``segment``: one file of the log.
 - ``contents``: reads the log; ``log``: opens it, appends to it, flushes it and truncates it.
-- ``inspect``, ``names`` and ``repair``: implement ``nun-db oplog``; a node does not use them.
+- ``inspect`` and ``repair``: implement ``nun-db oplog``; a node does not use them.
 """
