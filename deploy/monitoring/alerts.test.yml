@@ -139,6 +139,32 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'nuntwist_snapshot_check_failures_total{job="nuntwist", instance="a"}'
+        values: 0x70 1x20
+      - series: 'nuntwist_snapshot_check_failures_total{job="nuntwist", instance="b"}'
+        values: 1x90
+    alert_rule_test:
+      - alertname: NuntwistSnapshotCheckFailed
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: b, severity: warning}
+            exp_annotations:
+              summary: "A snapshot of b was missing, damaged or unreadable."
+              description: >-
+                The node writes a damaged snapshot again, and logs the name of the file. Check the
+                disk, and look for a clean-up job or an expiry rule of the bucket.
+      - alertname: NuntwistSnapshotCheckFailed
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "A snapshot of a was missing, damaged or unreadable."
+              description: >-
+                The node writes a damaged snapshot again, and logs the name of the file. Check the
+                disk, and look for a clean-up job or an expiry rule of the bucket.
+
+  - interval: 1m
+    input_series:
       - series: 'nuntwist_checkpoint_failures_total{job="nuntwist", instance="a"}'
         values: 0 0 1x20
       - series: 'nuntwist_checkpoint_failures_total{job="nuntwist", instance="b"}'
@@ -250,3 +276,79 @@ tests:
               description: >-
                 Find the client that opens them, raise NUN_MAX_CONNECTIONS or
                 NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_disk_free_bytes{job="nuntwist", instance="a"}'
+        values: 9663676416x20
+      - series: 'nuntwist_disk_size_bytes{job="nuntwist", instance="a"}'
+        values: 107374182400x20
+      - series: 'nuntwist_disk_free_bytes{job="nuntwist", instance="b"}'
+        values: 11811160064x20
+      - series: 'nuntwist_disk_size_bytes{job="nuntwist", instance="b"}'
+        values: 107374182400x20
+      - series: 'nuntwist_disk_free_bytes{job="nuntwist", instance="c"}'
+        values: 209715200x20
+      - series: 'nuntwist_disk_size_bytes{job="nuntwist", instance="c"}'
+        values: 1073741824x20
+      - series: 'nuntwist_disk_free_bytes{job="nuntwist", instance="d", worker="1"}'
+        values: 209715200x20
+      - series: 'nuntwist_disk_size_bytes{job="nuntwist", instance="d", worker="1"}'
+        values: 107374182400x20
+    alert_rule_test:
+      - alertname: NuntwistDiskLow
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The disk of a has only 9GiB free."
+              description: >-
+                Free space or enlarge the disk. A node refuses writes when its disk is full.
+          - exp_labels: {job: nuntwist, instance: c, severity: warning}
+            exp_annotations:
+              summary: "The disk of c has only 200MiB free."
+              description: >-
+                Free space or enlarge the disk. A node refuses writes when its disk is full.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_certificate_expiry_timestamp_seconds{job="nuntwist", instance="a", setting="NUN_WS_ADDR"}'
+        values: 1209900x20
+      - series: 'nuntwist_certificate_expiry_timestamp_seconds{job="nuntwist", instance="b", setting="NUN_WS_ADDR"}'
+        values: 1209900x7 7776000x12
+      - series: 'nuntwist_certificate_expiry_timestamp_seconds{job="nuntwist", instance="c", setting="NUN_WS_ADDR"}'
+        values: 1296000x20
+    alert_rule_test:
+      - alertname: NuntwistCertificateExpires
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, setting: NUN_WS_ADDR, severity: warning}
+            exp_annotations:
+              summary: "The certificate in NUN_WS_ADDR of a has under 14 days left."
+              description: >-
+                Renew it and send SIGHUP to the node, which uses the old certificate until then.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_data_memory_bytes{job="nuntwist", instance="a"}'
+        values: 81x10
+      - series: 'nuntwist_data_memory_limit_bytes{job="nuntwist", instance="a"}'
+        values: 100x10
+      - series: 'nuntwist_data_memory_bytes{job="nuntwist", instance="b"}'
+        values: 79x10
+      - series: 'nuntwist_data_memory_limit_bytes{job="nuntwist", instance="b"}'
+        values: 100x10
+      - series: 'nuntwist_data_memory_bytes{job="nuntwist", instance="unlimited"}'
+        values: 81x10
+      - series: 'nuntwist_data_memory_limit_bytes{job="nuntwist", instance="unlimited"}'
+        values: 0x10
+    alert_rule_test:
+      - alertname: NuntwistMemoryAlmostFull
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The data of a fills over 80 % of its memory limit."
+              description: >-
+                Visitors cannot add data from 90 %, and no client can from 100 %. Remove keys, or
+                raise NUN_MAX_MEMORY.

@@ -74,6 +74,20 @@ groups:
           description: >-
             The messages of the node give the reason. Check the disk and the S3 bucket.
 
+      # The first check runs at the start of a node, so a new series may begin above zero.
+      - alert: NuntwistSnapshotCheckFailed
+        expr: >-
+          increase(nuntwist_snapshot_check_failures_total[1h]) > 0
+          or (nuntwist_snapshot_check_failures_total > 0
+          unless nuntwist_snapshot_check_failures_total offset 1h)
+        labels:
+          severity: warning
+        annotations:
+          summary: "A snapshot of {{ $labels.instance }} was missing, damaged or unreadable."
+          description: >-
+            The node writes a damaged snapshot again, and logs the name of the file. Check the disk,
+            and look for a clean-up job or an expiry rule of the bucket.
+
       - alert: NuntwistCheckpointsFail
         expr: increase(nuntwist_checkpoint_failures_total[1h]) > 0
         labels:
@@ -114,6 +128,19 @@ groups:
             Check the connection between the sites. The messages of the node say why a link is
             down.
 
+      - alert: NuntwistMemoryAlmostFull
+        expr: >-
+          max by (job, instance)
+          (nuntwist_data_memory_bytes / (nuntwist_data_memory_limit_bytes > 0)) > 0.8
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data of {{ $labels.instance }} fills over 80 % of its memory limit."
+          description: >-
+            Visitors cannot add data from 90 %, and no client can from 100 %. Remove keys, or raise
+            NUN_MAX_MEMORY.
+
       - alert: NuntwistOverloaded
         expr: max by (job, instance) (nuntwist_overloaded) == 1
         for: 2m
@@ -149,3 +176,28 @@ groups:
           description: >-
             Find the client that opens them, raise NUN_MAX_CONNECTIONS or
             NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
+
+      - alert: NuntwistDiskLow
+        expr: >-
+          nuntwist_disk_free_bytes{worker=~"0|"} < 0.1 * nuntwist_disk_size_bytes
+          or nuntwist_disk_free_bytes{worker=~"0|"} < 256 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free."
+          description: >-
+            Free space or enlarge the disk. A node refuses writes when its disk is full.
+
+      - alert: NuntwistCertificateExpires
+        expr: >-
+          min by (job, instance, setting) (nuntwist_certificate_expiry_timestamp_seconds)
+          - time() < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The certificate in {{ $labels.setting }} of {{ $labels.instance }} has under 14 days
+            left.
+          description: >-
+            Renew it and send SIGHUP to the node, which uses the old certificate until then.

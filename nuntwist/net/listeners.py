@@ -298,7 +298,7 @@ class Listeners:
             raise StartError(f"Cannot listen on {endpoint}: {reason_of(reason)}.{advice}")
         self._ports.append(port)
         for context in reactor.contexts:
-            self._certificates.add(below, context)
+            self._certificates.add(below, context, variable)
         listening: IListeningPort = port
         return listening
 

@@ -263,6 +263,8 @@ class Certificates:
     def __init__(self, clock: IClock, peer_ca: str) -> None:
         self._clock, self._peer_ca = clock, peer_ca
         self._listeners: list[tuple[str, ReloadableContext]] = []
+        self._settings: dict[ReloadableContext, str] = {}
+        self._authority_expiry: float | None = None
         self._daily = LoopingCall(self.check_expiry)
 
     def check_authority(self) -> None:
@@ -275,10 +277,23 @@ class Certificates:
         except ENDPOINT_ERRORS as error:
             raise StartError(f"NUN_PEER_CA is {self._peer_ca!r}: {reason_of(error)}.") from None
 
-    def add(self, endpoint: str, context: ReloadableContext) -> None:
-        """Add the certificate of a listener, with the endpoint string that names it."""
+    def add(self, endpoint: str, context: ReloadableContext, setting: str) -> None:
+        """Add the certificate of a listener, with the endpoint string and setting that name it."""
+        self._settings[context] = setting
         self._listeners.append((endpoint, context))
         self._check_listener(endpoint, context)
+
+    def expiries(self) -> dict[str, float]:
+        """Return when the first certificate in use of each setting expires, as Unix time."""
+        found: dict[str, float] = {}
+        for context, setting in self._settings.items():
+            certificate = getattr(context.current, "certificate", None)
+            if certificate is not None:
+                expiry = certificate.to_cryptography().not_valid_after_utc.timestamp()
+                found[setting] = min(expiry, found.get(setting, expiry))
+        if self._authority_expiry is not None:
+            found["NUN_PEER_CA"] = self._authority_expiry
+        return found
 
     def start(self) -> None:
         """Check the expiry once a day."""
@@ -330,6 +345,7 @@ class Certificates:
         if self._peer_ca:
             roots = [one.original.to_cryptography() for one in read_authorities(self._peer_ca)]
             last = max(roots, key=lambda one: one.not_valid_after_utc)
+            self._authority_expiry = last.not_valid_after_utc.timestamp()
             whose = "the authority for nodes (NUN_PEER_CA)"
             self._check(last, whose, "add a new one to it on all nodes, and send SIGHUP")
 

@@ -16,6 +16,7 @@ Prometheus conventions: ``_total`` for counters, and base units (seconds, bytes)
 from __future__ import annotations
 
 import platform
+import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -65,6 +66,7 @@ class Monitoring(Resource):
     :param replica_set: returns the node's current replica set.
     :param lines: the factory of TCP connections; ``frames`` is that of WebSocket connections.
     :param links: describes the links of all linked databases.
+    :param host: returns the metrics of the disk and the certificates; see :func:`host_metrics`.
     :ivar is_main_silent: whether this is a worker whose main process does not answer.
     :ivar gather: on a node with workers, collects the metrics of all processes; otherwise None.
     :ivar by_path: the handlers for the HTTP port, where only this machine gets ``/metrics``.
@@ -79,8 +81,10 @@ class Monitoring(Resource):
         lines: TcpFactory,
         frames: WebSocketFactory,
         links: Callable[[], Sequence[LinksReport]] = tuple,
+        host: Callable[[], Iterable[Metric]] = tuple,
     ) -> None:
         super().__init__()
+        self.host = host
         self.replica_set, self.catalogue = replica_set, catalogue
         self.lines, self.frames, self.links = lines, frames, links
         self.pipeline, self.policy = lines.pipeline, lines.policy
@@ -177,6 +181,7 @@ class Monitoring(Resource):
         yield _labelled(GaugeMetricFamily, "replica_lag_operations", lacks, "replica", lags)
         yield _labelled(GaugeMetricFamily, "replica_connected", reached, "replica", connected)
         yield from _of_links(self.links())
+        yield from self.host()
 
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge without labels."""
@@ -196,6 +201,9 @@ class Monitoring(Resource):
         keys = sum(len(shard) for database in databases for shard in database.shards)
         yield "databases", "Databases, without $admin.", len(databases)
         yield "keys", "Keys of all databases, those of the node itself included.", keys
+        memory = catalogue.memory
+        yield "data_memory_bytes", "Estimated memory of all databases.", memory.used
+        yield "data_memory_limit_bytes", "NUN_MAX_MEMORY in effect; 0 for no limit.", memory.limit
 
         failing = oplog.refusal is not None
         pending = max(0, view.last - journal.durable)
@@ -229,6 +237,25 @@ class Monitoring(Resource):
 class _Merged(dict[str, Metric]):
     def collect(self) -> Iterable[Metric]:
         return self.values()
+
+
+def host_metrics(directory: str, expiries: Mapping[str, float]) -> Iterator[Metric]:
+    """Yield the metrics of a node's disk and certificates.
+
+    :param directory: the data directory.
+    :param expiries: when certificates expire, by the setting that names them.
+    """
+    name = "certificate_expiry_timestamp_seconds"
+    text = "When the certificate that a setting names expires, in seconds since 1970."
+    yield _labelled(GaugeMetricFamily, name, text, "setting", expiries)
+    try:
+        usage = shutil.disk_usage(directory)
+    except OSError:
+        # The other metrics must still be served, because they report a lost directory.
+        return
+    disk = "the file system of the data directory."
+    yield GaugeMetricFamily("nuntwist_disk_free_bytes", f"Available space on {disk}", usage.free)
+    yield GaugeMetricFamily("nuntwist_disk_size_bytes", f"Size of {disk}", usage.total)
 
 
 def worker_metrics(is_up: bool, restarts: int) -> list[Metric]:

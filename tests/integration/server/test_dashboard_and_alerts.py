@@ -12,7 +12,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
+from nuntwist.net.http.monitoring import host_metrics, merged_metrics, worker_metrics
 from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.memory_set import MemorySet
 from tests.support.memory_sets.sites import World
@@ -52,6 +52,7 @@ def nodes() -> list[MemoryNode]:
     primary.node.snapshots.take_changed()
     members.run(1.0)
     primary.node.counters.note_refusal(b"d", {"template": "a/{b}", "action": "read"}, "forbidden")
+    primary.monitoring.host = lambda: host_metrics(str(ROOT), {"NUN_WS_ADDR": 1.0})
     world = World()
     main, ship = world.site("main"), world.site("ship")
     ship.link(main)

@@ -46,7 +46,7 @@ class Place:
         return self.began + self.clock.seconds()
 
     def keep(self) -> None:
-        self.certificates.add(self.endpoint, self.context)
+        self.certificates.add(self.endpoint, self.context, "NUN_WS_ADDR")
 
     def days(self, number: int) -> None:
         self.clock.pump([CHECK_SECONDS] * number)
@@ -159,3 +159,19 @@ def test_one_that_another_package_keeps(tmp_path: Path, told: list[str]) -> None
     place.keep()
     place.certificates.check_expiry()
     assert told == []
+
+
+def test_the_expiry_is_that_of_the_certificate_in_use(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "root", ends=50 * DAY)
+    place = Place(tmp_path, 20 * DAY, authority=str(authority.file))
+    place.certificates.check_authority()
+    place.keep()
+
+    def days_left() -> dict[str, int]:
+        expiries = place.certificates.expiries().items()
+        return {name: round((end - place.clock.wall()) / 86_400) for name, end in expiries}
+
+    place.signer.issue(tmp_path, ends=90 * DAY)
+    assert days_left() == {"NUN_WS_ADDR": 20, "NUN_PEER_CA": 50}
+    place.certificates.reload()
+    assert days_left() == {"NUN_WS_ADDR": 90, "NUN_PEER_CA": 50}
