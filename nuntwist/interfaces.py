@@ -33,9 +33,8 @@ class SnapshotHeader:
     :ivar database_id: the id of the database, see :mod:`nuntwist.base.log_entry`.
     :ivar name: the name of the database, in UTF-8.
     :ivar strategy: its conflict strategy: ``none``, ``newer`` or ``arbiter``.
-    :ivar index: the last index of the log when the snapshot began. Writes continue during a
-        snapshot, so some of its values are newer. Replaying the log after ``index`` makes the state
-        consistent, because log entries hold resulting values and can be applied twice.
+    :ivar index: the log index whose state the snapshot holds. A snapshot that release 1.1.0 or
+        earlier wrote may also contain some later writes.
     :ivar epoch: the epoch of the node that took the snapshot.
     :ivar stamp: the hybrid logical clock's time when the snapshot began; 0 if unknown.
     :ivar partitions: the number of partitions, those of the base and one for each delta.
@@ -169,6 +168,13 @@ class IOplog(Interface):
             closed.
         """
 
+    def rotate() -> Deferred[int]:
+        """Begin a new segment, so that ``forget`` can remove all present entries.
+
+        :return: fires with the last index before the new segment; fails with StorageUnavailable
+            if the segment cannot be created.
+        """
+
     def forget(index: int, keep: int | None = None) -> Deferred[int]:
         """Compact the log: remove old segments that snapshots have made unnecessary.
 
@@ -284,7 +290,8 @@ class IStorage(Interface):
 
     def finish_round() -> Deferred[None]:
         """Called when all databases that were due have a new snapshot, so that a storage can update
-        a remote copy.
+        a remote copy. If the storage has an attribute ``has_remote_copy`` that is true, its
+        snapshots are then those of the whole node at one log index.
 
         :return: fires with None; fails with StorageUnavailable, and is then called again after the
             next snapshots.

@@ -96,6 +96,14 @@ def size(low: int, high: int) -> Callable[[str], int]:
     return read
 
 
+def size_or_auto(text: str) -> int | None:
+    """Read a number of bytes; None for ``auto``."""
+    try:
+        return None if text.lower() == "auto" else size(0, 1 << 50)(text)
+    except ValueError as error:
+        raise ValueError(f"{error}, or auto") from None
+
+
 def set_name(text: str) -> str:
     """Read the name of a replica set; it is used in NATS stream and PostgreSQL table names."""
     if not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", text):
@@ -288,7 +296,7 @@ class Settings:
     )
 
     durability: str = setting(
-        "NUN_DURABILITY", one_of("os", "interval", "disk"), "os",
+        "NUN_DURABILITY", one_of("os", "interval", "disk"), "interval",
         "Durability of answered writes: os, interval or disk", option="durability",
     )
     max_oplog_bytes: int = setting(
@@ -339,6 +347,11 @@ class Settings:
     max_line: int = setting(
         "NUN_MAX_LINE", size(64, GIB), "1MiB", "Longest command, and so the longest value",
         option="max-line",
+    )
+    max_memory: int | None = setting(
+        "NUN_MAX_MEMORY", size_or_auto, "auto",
+        "Estimated memory of all data, beyond which writes that add data are refused; 0 for no"
+        " limit. auto is half of the memory that the process can have",
     )
     max_database_size: int = setting(
         "NUN_MAX_DATABASE_SIZE", size(0, 1 << 50), "0",

@@ -70,8 +70,6 @@ TABLE_BYTES: Final = 64 << 20
 """When a table exceeds this size, only ``FEW_BYTES`` are saved for each client. This is needed
 because the table does not count towards its database's quota, and any visitor can open sessions."""
 FEW_BYTES: Final = 1 << 10
-KEPT_VALUE: Final = 256
-"""A conflict error is saved without the key's current entry if that has more bytes than this."""
 KEPT_RESULT: Final = 20 << 10
 """The most bytes of values in a saved result. Only a plugin's command can return more."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
@@ -130,16 +128,15 @@ class SavedAnswers(Struct, array_like=True):
 
 
 def encode_results(results: Sequence[WriteResult]) -> bytes:
-    """Encode the results of a request for saving, without values that are too long."""
+    """Encode the results of a request for saving, without long values or those of conflicts."""
     return json.encode([_shortened(one) for one in results])
 
 
 def _shortened(result: WriteResult) -> WriteResult:
     if not isinstance(result, Error):
         return _NOT_KEPT if result and sum(map(len, result.values)) > KEPT_RESULT else result
-    entry = result.current
-    is_long = entry is not None and len(entry[KEY]) + len(entry[VALUE] or b"") > KEPT_VALUE
-    return structs.replace(result, current=None) if is_long else result
+    # A saved answer can outlive the key for years, so it must not hold a copy of the key's value.
+    return structs.replace(result, current=None)
 
 
 _decode = json.Decoder(SavedAnswers).decode

@@ -51,7 +51,7 @@ from nuntwist.interfaces import Engine
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
-from nuntwist.net.http.monitoring import Monitoring
+from nuntwist.net.http.monitoring import Monitoring, host_metrics
 from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import SPARE, Listeners, share_port
@@ -75,6 +75,7 @@ from nuntwist.server.replicas import (
     World,
     real_world,
 )
+from nuntwist.server.workers.cleaning import clean_workers_too
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import run_relayed
 from nuntwist.server.workers.same_history import summarize
@@ -212,6 +213,7 @@ class NodeService(Service):
             plugins=plugins,
             fetch=self._fetch,
             dial=self._dial,
+            fatal=self._end_after_exception,
         )
 
     def _address(self) -> str:
@@ -238,12 +240,32 @@ class NodeService(Service):
         """Exit at once after a failed write to the log, because only recovery can determine which
         entries have reached the disk.
         """
-        self._logger.critical(
-            "the log could not be written, so this process exits; every acknowledged write is in"
-            " the log. Check the disk, then start the node again: {reason}",
-            reason=reason,
-        )
-        exit_with_failure()
+        try:
+            self._logger.critical(
+                "the log could not be written, so this process exits; every acknowledged write is in"
+                " the log. Check the disk, then start the node again: {reason}",
+                reason=reason,
+            )
+        finally:
+            exit_with_failure()
+
+    def _end_after_exception(self, error: Exception) -> NoReturn:
+        """Exit at once, because the data in memory may differ from the log."""
+        try:
+            if isinstance(error, MemoryError):
+                self._logger.critical(
+                    "out of memory during a write, so this process exits; every acknowledged write"
+                    " is in the log. Give the node more memory or lower NUN_MAX_MEMORY, then start"
+                    " it again"
+                )
+            else:
+                self._logger.failure(
+                    "an unexpected error has interrupted a write, so this process exits; every"
+                    " acknowledged write is in the log. Start the node again"
+                )
+        finally:
+            # Logging may fail too when no memory is left.
+            exit_with_failure()
 
     def _dial(self, settings: Settings) -> Connection:
         return new_connection(settings, self._reactor)
@@ -354,6 +376,7 @@ class NodeService(Service):
             self._lines,
             self._frames,
             self.node.links.reports,
+            host=lambda: host_metrics(config.dbs_dir, certificates.expiries()),
         )
         answers = HttpResource(pipeline, allowed, monitoring.by_path, config.public_dir, local_only)
         self._rest = answers.rest
@@ -402,6 +425,7 @@ class NodeService(Service):
             self._closing.callback(port.stopListening)
             theirs = reader_config(config, f"127.0.0.1:{port.getHost().port}")
             theirs = replace(theirs, election_timeout_ms=WORKER_TIMEOUT_MS)
+        theirs = replace(theirs, max_memory=node.limits.memory)
         self._workers = Workers(
             config.workers - 1,
             Plan(theirs, node.info.address, self._replicas.worker_key),
@@ -413,6 +437,7 @@ class NodeService(Service):
             self._clock,
         )
         self._monitoring.gather, node.workers = self._workers.metrics, self._workers.views
+        clean_workers_too(node, self._workers.clean)
         FreshSessions(node.pipeline, node.info)
 
     def startService(self) -> None:
@@ -433,10 +458,10 @@ class NodeService(Service):
         # storage do not reach its beginning, so take new ones now.
         base, covered = self._oplog.base, node.catalogue.admin.saved_index
         self._schedule.start(at_once=base > 0 and covered < base)
-        self._deleted_files = DeletedFiles(
-            self._oplog, self._storage, self._files, self.config.dbs_dir
-        )
+        self._deleted_files = DeletedFiles(self._oplog, self._files, self.config.dbs_dir)
         self._deleted_files.start(self._clock)
+        if node.snapshots.checks is not None:
+            node.snapshots.checks.start(self._clock)
         self._decided = DecidedConflicts(node.writer, node.journal, node.catalogue, self._clock)
         self._decided.start()
         self._start_plugin_listeners()
@@ -494,6 +519,8 @@ class NodeService(Service):
         self._log_timer.stop()
         self._sample_timer.stop()
         self._deleted_files.stop()
+        if self.node.snapshots.checks is not None:
+            self.node.snapshots.checks.stop()
         self._decided.stop()
         self._certificates.stop()
         await self._replicas.hand_over()
@@ -519,7 +546,7 @@ class NodeService(Service):
         self._logger.info("stopped")
 
     def _last_snapshot(self) -> Deferred[None]:
-        return self.node.snapshots.take_changed()
+        return Deferred.fromCoroutine(self.node.snapshots.take_last())
 
     async def _wait_for_clients(self) -> None:
         until = self._clock.seconds() + GRACE_SECONDS
@@ -539,8 +566,10 @@ class NodeService(Service):
 def exit_with_failure() -> NoReturn:
     """End the process at once, with status 1."""
     # Run the exit handlers, which write the queued log lines.
-    atexit._run_exitfuncs()
-    os._exit(1)
+    try:
+        atexit._run_exitfuncs()
+    finally:
+        os._exit(1)
 
 
 def _client_keys(database: Database) -> int:

@@ -23,6 +23,7 @@ from nuntwist.storage.oplog.inspect import (
     damage_of_base,
     segment_reports,
 )
+from nuntwist.storage.oplog.segment import CLEANED
 from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
 
 
@@ -35,7 +36,7 @@ def stat(as_json: bool) -> int:
     """
     reports: list[SegmentReport] = []
     with open_directory() as files:
-        base = damage_of_base(files)
+        base = damage_of_base(files) or damage_of_base(files, CLEANED)
         if base is not None and not as_json:
             say(str(base))
         for report in segment_reports(files):

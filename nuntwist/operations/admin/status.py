@@ -20,6 +20,7 @@ from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import DatabaseState, LogState, Metrics, SetState, WorkerView
 from nuntwist.sessions.session import Session
+from nuntwist.storage.snapshots.cleaning import clean_log
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 SLICE: Final = 10_000
@@ -108,9 +109,13 @@ class Status:
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def oplog_clean(self, session: Session, keep: int) -> Deferred[int]:
-        """Delete log entries that snapshots already cover; fires with the number of freed bytes."""
+        """Shorten the log to ``keep`` bytes, as far as snapshots cover it. With 0, take the
+        snapshots that are needed to empty it. Fires with the number of freed bytes."""
         if keep < 0:
             raise CommandError(b"oplog-clean takes a number of bytes, 0 or more")
+        if keep == 0:
+            cleaning = clean_log(self.journal, self.scheduler, self.snapshots, self.catalogue.admin)
+            return Deferred.fromCoroutine(cleaning)
         return self.journal.log.covered(self.snapshots.covered(), keep)
 
     @operation(Needs.ADMIN, waits=True)

@@ -249,7 +249,8 @@ TABLE: tuple[Command, ...] = (
     command("oplog-state", "Shows what the log of this node holds.", show=messages.log_state),
     command(
         "oplog-clean [KEEP_BYTES=0]",
-        "Shortens the log of this node by what snapshots contain, but keeps KEEP_BYTES of it.",
+        "Takes snapshots and empties the log of this node. With KEEP_BYTES, only shortens the log "
+        "to that size, as far as the present snapshots contain it.",
         show=formatted(b"oplog-clean %d bytes"),
     ),
     command(
@@ -266,13 +267,13 @@ TABLE: tuple[Command, ...] = (
     command("backup-drop ID", "Ends a backup early."),
     command(
         "restore-begin MODE [DB|DB...]",
-        "Begins a restore in the mode new, force or merge; use nun-db restore.",
+        "Begins a restore in a mode such as new, force or merge; use nun-db restore.",
         show=formatted(b"restore %d"),
     ),
     command("restore-write ID BASE64...", "Restores the next piece of a backup."),
     command(
         "restore-commit ID", "Completes a restore: all its databases appear at once.",
-        show=formatted(b"restored %d %d"),
+        show=lambda result, *_: ((b"restored %d %d %b" % result).rstrip() + b"\n",),
     ),
     command("restore-drop ID", "Ends a restore early."),
     command(

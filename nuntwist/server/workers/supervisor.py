@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import worker_address
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.config import NodeConfig
+from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.workers.channel import Channel
@@ -300,6 +301,22 @@ class Workers:
         for process in self._processes:
             # A worker that does not run reads them at its start.
             process.channel.call("reload").addErrback(lambda _: None)
+
+    def clean(self, index: int) -> Deferred[int]:
+        """Make the workers replace their snapshots and empty their logs, up to a log index.
+
+        :return: fires with the freed bytes; fails with CommandError if any worker has failed.
+        """
+
+        def add_up(answers: list[tuple[bool, Any]]) -> int:
+            for process, (has_succeeded, answer) in zip(self._processes, answers, strict=True):
+                if not has_succeeded:
+                    text = b"worker %d was not cleaned, so repeat oplog-clean: " % process.number
+                    raise CommandError(text + answer.value.error.message, ErrorKind.UNAVAILABLE)
+            return sum(freed for _, freed in answers)
+
+        asked = [process.channel.call("clean", index) for process in self._processes]
+        return DeferredList(asked, consumeErrors=True).addCallback(add_up)
 
     def metrics(self) -> Deferred[bytes]:
         """Fire with the metrics of all processes, as text for Prometheus. For a worker that is

@@ -21,6 +21,7 @@ from nuntwist.server.logger import LineWriter, make_observer, renderer, write_un
 from nuntwist.server.replicas import World
 from nuntwist.server.service import NodeService, exit_with_failure
 from nuntwist.server.workers.channel import Channel
+from nuntwist.server.workers.cleaning import clean_worker
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import relay_operations
 from nuntwist.server.workers.same_history import SameHistory
@@ -62,7 +63,8 @@ class WorkerService(NodeService):
 
     def _ready(self) -> None:
         handlers = {"metrics": self._monitoring.families, "reload": self.reload_certificates}
-        channel = self._channel = Channel({**handlers, "check": self._checked})
+        clean = partial(clean_worker, self.node)
+        channel = self._channel = Channel({**handlers, "check": self._checked, "clean": clean})
         self._watchdog = Watchdog(self._clock, self._main_is_silent)
         self._watchdog.expect(SILENT_SECONDS)
         channel.open(self._reactor, socket.socket(fileno=CHANNEL))

@@ -19,7 +19,7 @@ from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, LogEntry, sta
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.record import HEAD_SIZE, Head, decode
-from nuntwist.storage.oplog.segment import Segment, read_base, segments_in
+from nuntwist.storage.oplog.segment import BASE, Segment, read_base, segments_in
 
 
 class SegmentReport(Segment):
@@ -156,13 +156,13 @@ def _read(files: Files, start: int, name: str) -> Iterator[Batch | Segment]:
             yield segment
 
 
-def damage_of_base(files: Files) -> CorruptData | None:
-    """Return the error in the file ``oplog.base``, or None if it is intact or missing.
+def damage_of_base(files: Files, name: str = BASE) -> CorruptData | None:
+    """Return the error in a marker file of the log, or None if it is intact or missing.
 
     :raise OSError: if it cannot be read.
     """
     try:
-        read_base(files)
+        read_base(files, name)
     except CorruptData as damage:
         return damage
     return None

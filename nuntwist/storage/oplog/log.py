@@ -43,6 +43,7 @@ from nuntwist.storage.files import Files, InThread, WriteBack, write_all
 from nuntwist.storage.oplog.contents import LogContents
 from nuntwist.storage.oplog.record import check_consecutive, encode
 from nuntwist.storage.oplog.segment import (
+    CLEANED,
     Segment,
     copy_tail,
     read_base,
@@ -102,6 +103,10 @@ class FileOplog(LogContents):
         self.base = self.committed = 0
         self._closed = True
         self._overfull: Segment | None = None
+        self._must_rotate = False
+        # The last index before the latest `rotate`, and the index that the file CLEANED has.
+        self._rotated_after = 0
+        self._cleaned = 0
         self._reserve_at = 0
         self._write_back = WriteBack(self._in_thread)
         self._flushed = 0
@@ -133,12 +138,15 @@ class FileOplog(LogContents):
         name = segment_name(1)
         try:
             base = read_base(self._files)
+            cleaned = read_base(self._files, CLEANED)
             segments = segments_in(self._files)
             if segments:
                 name = segments[-1].name
                 rewrite_unflushed(self._files, name)
             if base.index + 1 == (segments[0].first if segments else 1):
                 self._add_epoch(base.epoch, base.index)
+            elif segments and cleaned.index + 1 == segments[0].first:
+                self._add_epoch(cleaned.epoch, cleaned.index)
             self._scan(segments)
             self._segments = segments or [Segment(self._files, 1)]
             active = self._segments[-1]
@@ -195,6 +203,10 @@ class FileOplog(LogContents):
         for one in old:
             self._close_segment(one)
             self._files.remove(one.name)
+        self._rotated_after = 0
+        self._cleaned = 0
+        if CLEANED in self._files.names():
+            self._files.remove(CLEANED)
         write_base(self._files, position)
         segment.activate()
         self._update_end()
@@ -367,8 +379,13 @@ class FileOplog(LogContents):
         # Without threads, the flush finishes inside this call. `progressed` must not be called
         # then, because the caller checks `durable` itself.
         before, self._in_call = self._in_call, True
-        flushed: Deferred[None] = self._in_thread(self._segments[-1].sync)
+        try:
+            flushed: Deferred[None] = self._in_thread(self._segments[-1].sync)
+        except (MemoryError, RuntimeError) as error:
+            # No thread could be started, and later records would wait for this flush forever.
+            self._fail(error)
         flushed.addCallbacks(self._flush_done, self._flush_failed, (syncs,))
+        flushed.addErrback(lambda reason: reason.trap(MemoryError) and self._fail(reason.value))
         # LogFailed needs no handling, because `fatal` has terminated the process.
         flushed.addErrback(lambda reason: reason.trap(LogFailed) and None)
         self._in_call = before
@@ -384,8 +401,14 @@ class FileOplog(LogContents):
             for done in (*syncs, *self._syncs):
                 done.callback(None)
             return
+        active = self._segments[-1]
+        is_due = active.size >= self._segment_bytes
+        if self._must_rotate:
+            self._must_rotate = False
+            self._write_waiting()
+            is_due = active.last >= active.first
         # Do not start a segment on a full disk, because no space could be preallocated for it.
-        if self._segments[-1].size >= self._segment_bytes and not self._is_full:
+        if is_due and not self._is_full:
             self._finish_segment()
         self._write_waiting()
         self._flushing = False
@@ -464,15 +487,47 @@ class FileOplog(LogContents):
 
     # -- removing ----------------------------------------------------------------------------
 
+    def rotate(self) -> Deferred[int]:
+        """Begin a new segment, so that :meth:`forget` can remove all present entries."""
+        last = self._last
+
+        def check(_: None) -> int:
+            if self._segments[-1].first <= last:
+                raise StorageUnavailable(self.refusal or "no new segment of the log was created")
+            self._rotated_after = self._segments[-1].first - 1
+            return self._rotated_after
+
+        if self._is_full:
+            self.tick()
+        self._must_rotate = True
+        return self.sync().addCallback(check)
+
+    def _write_cleaned(self, index: int) -> None:
+        """Save the position of a committed entry, so that a restart does not need its segment."""
+        try:
+            write_base(self._files, Position(self.epoch_at(index) or NO_EPOCH, index), CLEANED)
+        except OSError as error:
+            self._logger.error(
+                "{name} cannot be written, so the log keeps its last entries; check the data"
+                " directory: {error}",
+                name=CLEANED,
+                error=_reason(error),
+            )
+        else:
+            self._cleaned = index
+
     def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
         """Remove the oldest segments that end at or before an index, in a thread, until the log is
         no larger than ``keep`` bytes. The active segment is never removed."""
         keep = self._limit if keep is None else keep
+        if keep == 0 and self.first <= self._rotated_after <= index:
+            self._write_cleaned(self._rotated_after)
         going, size = [], self.size
         for segment in self._segments[:-1]:
             # A restart reads the last epoch from the last flushed entry, so keep that entry's
             # segment, unless it is so large that keeping it would make the log refuse writes.
             is_needed = segment.last >= self._flushed and segment.size < self._limit // 2
+            is_needed = is_needed and segment.last != self._cleaned
             if size > keep and segment.last <= index and not is_needed:
                 going.append(segment)
                 size -= segment.size
@@ -561,4 +616,4 @@ def _not_copied(reason: Failure) -> int:
 
 
 def _reason(error: BaseException | None) -> str:
-    return getattr(error, "strerror", None) or str(error)
+    return getattr(error, "strerror", None) or str(error) or repr(error)

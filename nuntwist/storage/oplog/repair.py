@@ -28,7 +28,7 @@ from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import Files, pieces_of, write_durably
 from nuntwist.storage.oplog.inspect import SegmentReport, damage_of_base, segment_reports
-from nuntwist.storage.oplog.segment import BASE, SEGMENT_HEAD, segment_name, write_base
+from nuntwist.storage.oplog.segment import BASE, CLEANED, SEGMENT_HEAD, segment_name, write_base
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +97,8 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
     wrong_base = damage_of_base(files)
     if wrong_base is not None:
         cuts.append(Cut(BASE, wrong_base))
+    if (wrong_cleaned := damage_of_base(files, CLEANED)) is not None:
+        cuts.append(Cut(CLEANED, wrong_cleaned))
     end = _undamaged_end(reports)
     if end and end[0].first <= held.covered + 1 and held.last <= end[-1].last:
         # The snapshots cover everything before the intact end of the log, so the earlier segments

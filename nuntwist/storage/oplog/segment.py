@@ -1,4 +1,4 @@
-"""The files of the log: its segments, and the marker files ``oplog.base`` and ``oplog.unflushed``.
+"""The files of the log: its segments, and the marker files, such as ``oplog.base``.
 
 A segment consists of a header (magic and format version) followed by records. Each batch is
 appended with a single ``write``. The file name contains the index of the segment's first entry. The
@@ -28,6 +28,9 @@ _NAME = re.compile(r"oplog-([0-9]{20})\.seg")
 INDEX_EVERY = 1 << 16
 """The bytes between two points of a segment's sparse index, and thus the most that ``read`` scans
 to find a record. A point takes 16 bytes, which is 256 KiB for a log of 1 GiB."""
+CLEANED = "oplog.cleaned"
+"""The position of the last entry that ``oplog-clean`` has removed, which gives an empty log its
+epoch. Unlike ``oplog.base``, it does not permit a gap between the snapshots and the log."""
 BASE = "oplog.base"
 """The file that stores the position after which the log begins, if the log continues snapshots from
 elsewhere. It distinguishes such a log from one whose first segments are missing. Its epoch allows
@@ -245,7 +248,7 @@ def remove_log(files: Files) -> None:
     """
     for segment in reversed(segments_in(files)):
         files.remove(segment.name)
-    for name in sorted({BASE, UNFLUSHED}.intersection(files.names())):
+    for name in sorted({BASE, CLEANED, UNFLUSHED}.intersection(files.names())):
         files.remove(name)
 
 
@@ -297,28 +300,28 @@ def rewrite_unflushed(files: Files, name: str) -> None:
         )
 
 
-def read_base(files: Files) -> Position:
-    """Read the position that the log begins after from ``oplog.base``; START if it is missing.
+def read_base(files: Files, name: str = BASE) -> Position:
+    """Read the position that the log begins after from a marker file; START if it is missing.
 
     :raise CorruptData: if the file is damaged.
     :raise OSError: if it cannot be read.
     """
     try:
-        match = _BASE.fullmatch(next(pieces_of(files, BASE, 0), b""))
+        match = _BASE.fullmatch(next(pieces_of(files, name, 0), b""))
     except FileNotFoundError:
         return START
     if match is None or int(match[5], 16) != crc32(match[1]):
-        raise CorruptData(BASE, 0, "it does not match its checksum")
+        raise CorruptData(name, 0, "it does not match its checksum")
     epoch, index = Epoch(int(match[3]), int(match[4], 16)), int(match[2])
     if max(index, epoch.number) >= 1 << 64:
-        raise CorruptData(BASE, 0, "it has a number of more than 64 bits")
+        raise CorruptData(name, 0, "it has a number of more than 64 bits")
     return Position(epoch, index)
 
 
-def write_base(files: Files, position: Position) -> None:
+def write_base(files: Files, position: Position, name: str = BASE) -> None:
     """Write the position that the log begins after; it is on the disk on return.
 
     :raise OSError: if it could not be written.
     """
     text = b"%d %d %016x" % (position.index, *position.epoch)
-    write_durably(files, BASE, [b"%b %08x\n" % (text, crc32(text))])
+    write_durably(files, name, [b"%b %08x\n" % (text, crc32(text))])

@@ -32,3 +32,4 @@ def test_a_node_with_all_the_clients_it_may_have_can_be_looked_at(start: Start) 
     assert status == 200
     assert b'\nnuntwist_connections{transport="tcp"} 1.0\n' in text
     assert b"\nprocess_open_fds " in text
+    assert b"\nnuntwist_disk_free_bytes " in text

@@ -152,3 +152,25 @@ def test_the_worker_of_a_member_and_a_reader_follow_a_new_primary(start: Start) 
     ended = nun_db("--host", url(first), "status", NUN_USER=USER, NUN_PWD=PASSWORD)
     assert len(re.findall(r"\breader\b", ended.stdout)) == 2
     assert "does not count" not in ended.stdout
+
+
+def test_cleaning_the_log_erases_a_value_from_the_files_of_a_worker(start: Start) -> None:
+    node = start("--workers", "2")
+    worker_of(node)
+    node.create("d")
+
+    def holders() -> list[Path]:
+        files = filter(Path.is_file, node.data.rglob("*"))
+        return [file for file in files if b"Lovelace" in file.read_bytes()]
+
+    with on_worker(node, "use-db d tok") as page:
+        page.ask(f"auth {USER} {PASSWORD}")
+        # With many other keys, an ordinary snapshot would keep the base and add a delta.
+        node.admin("use-db d tok", *(f"set {number} {'v' * 500}" for number in range(1000)))
+        for command in ("set k Lovelace", "oplog-clean", "set k Lovelace", "remove k"):
+            assert page.ask(command)[-1].startswith(b"ok")
+        assert sorted(file.suffix for file in holders()) == [".part", ".part", ".seg", ".seg"]
+        for command in ("snapshot true", "oplog-clean", "set later 1"):
+            assert page.ask(command)[-1].startswith(b"ok")
+    assert holders() == []
+    no_trace_of_trouble(node.log)

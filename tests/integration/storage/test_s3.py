@@ -433,3 +433,13 @@ def test_many_small_databases(
     assert f"d{MANY}" in listed
     for number in (1, MANY // 2, MANY):
         assert f"value of {number}" in node.admin(f"use-db d{number} tok", "get k")
+
+
+def test_an_erased_value_leaves_the_bucket(s3: Seaweed, start: Start, prefix: str) -> None:
+    node = start(variables=snapshot_settings(f"http://127.0.0.1:{s3.address[1]}", prefix))
+    node.create("d")
+    node.admin("use-db d tok", *(f"set {number} {'v' * 500}" for number in range(1000)))
+    node.admin("use-db d tok", "set k Lovelace", "snapshot", "remove k", "snapshot")
+    assert b"Lovelace" in b"".join(objects_under(s3.client, prefix).values())
+    assert node.admin("snapshot true d", "oplog-clean").strip().endswith(" bytes")
+    assert b"Lovelace" not in b"".join(objects_under(s3.client, prefix).values())

@@ -77,4 +77,5 @@ def test_a_refused_write_stays_refused(node: MemoryNode) -> None:
     page.call("set", key="k", value=0)
     refused = page.call("set", key="k", value=1, if_exists=False, once=1)
     page.call("remove", key="k", once=2)
-    assert page.call("set", key="k", value=1, if_exists=False, once=1, again=True) == refused
+    repeated = page.call("set", key="k", value=1, if_exists=False, once=1, again=True)
+    assert repeated == refused | {"data": {"kind": "conflict"}}

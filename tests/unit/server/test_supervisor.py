@@ -142,3 +142,11 @@ def test_the_late_answer_to_a_call_that_was_given_up_is_ignored(child: Child) ->
     child.channel.give_up(NO_ANSWER)
     child.run(1.0)
     assert [one.type for one in results] == [CommandError]
+
+
+def test_cleaning_fails_while_a_worker_is_down(tmp_path: Path) -> None:
+    child = Child(tmp_path)
+    child.end()
+    failures: list[Failure] = []
+    child.workers.clean(1).addErrback(failures.append)
+    assert failures[0].getErrorMessage().startswith("worker 1 was not cleaned")

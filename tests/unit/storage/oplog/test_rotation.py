@@ -128,9 +128,12 @@ def test_the_commands() -> None:
     )
     size = node.oplog.size
     assert node.oplog.segments > 2
-    freed = admin.ask("oplog-clean")
+    freed = admin.ask("oplog-clean 1")
     assert freed == f"oplog-clean {size - node.oplog.size} bytes\nok \n"
     assert node.oplog.segments == 1
+    size = node.oplog.size
+    assert admin.ask("oplog-clean") == f"oplog-clean {size} bytes\nok \n"
+    assert node.oplog.count == 0
     assert admin.ask("oplog-clean 0") == "oplog-clean 0 bytes\nok \n"
     assert admin.ask("oplog-clean -1").startswith("error ")
     assert admin.ask("oplog-clean x").startswith("error invalid number")
@@ -147,7 +150,7 @@ def test_what_is_not_covered_is_not_cleaned() -> None:
     for number in range(60):
         client.send(f"set later{number} v")
     assert node.node.snapshots.covered() == covered
-    admin.ask("oplog-clean")
+    admin.ask("oplog-clean 1")
     assert node.oplog.first <= covered + 1
     assert state(start(killed(files))) == state(node)
 

@@ -1,0 +1,65 @@
+"""Removes all present entries from the log of a node, so that removed values leave its files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.database import Database
+from nuntwist.errors import (
+    UNCOMMITTED,
+    CommandError,
+    ErrorKind,
+    StorageUnavailable,
+    storage_unavailable,
+)
+from nuntwist.storage.snapshots.snapshotter import Snapshotter
+
+APPLY_SECONDS: Final = 4.0
+"""How long cleaning waits for log entries to be applied."""
+_INCOMPLETE: Final = (
+    b"the log still has old entries, because a full sync needs them or a file could not be"
+    b" removed; see the server log, and repeat oplog-clean"
+)
+
+
+async def wait_until_visible(journal: Journal, scheduler: Scheduler, index: int) -> None:
+    """Wait until a new snapshot would cover a log index.
+
+    :raise CommandError: if that takes longer than ``APPLY_SECONDS``, or a full sync intervenes.
+    """
+    visible = journal.when_visible(index)
+    timer = scheduler.call_later(APPLY_SECONDS, lambda: visible.errback(CommandError(UNCOMMITTED)))
+    try:
+        await visible
+    except StorageUnavailable as error:
+        raise CommandError(storage_unavailable(error)) from None
+    finally:
+        if timer.active():
+            timer.cancel()
+
+
+async def clean_log(
+    journal: Journal, scheduler: Scheduler, snapshots: Snapshotter, admin: Database
+) -> int:
+    """Begin a new segment, take snapshots that cover the earlier segments, and remove those.
+
+    :param admin: the database ``$admin``.
+    :return: the number of bytes that were removed.
+    :raise CommandError: if the log still has an entry that it had at the call.
+    """
+    # This needs neither free space nor a majority, and may free the space for the other steps.
+    freed = await journal.log.covered(snapshots.covered(), 0)
+    try:
+        last = await journal.oplog.rotate()
+    except StorageUnavailable as error:
+        raise CommandError(storage_unavailable(error)) from None
+    await wait_until_visible(journal, scheduler, last)
+    await snapshots.take_for_client([admin], whole=False)
+    # Recovery reads no entry before the snapshot of $admin. `Snapshotter.covered` is lower if a
+    # database that was idle during the snapshots has changed since.
+    freed += await journal.log.covered(admin.saved_index, 0)
+    if journal.oplog.first <= last:
+        raise CommandError(_INCOMPLETE, ErrorKind.UNAVAILABLE)
+    return freed
