@@ -8,7 +8,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
-from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.database.database import LIFETIME_PREFIX
 from nuntwist.storage.backups.format import DatabaseHead, Reader
 from nuntwist.testing import PASSWORD, USER, MemoryNode
@@ -46,7 +46,9 @@ def model_of(archive: bytes) -> Model:
         for key, entry in entries.items():
             if not key.startswith(b"$"):
                 lifetime = entries.get(LIFETIME_PREFIX + key)
-                expires = int(lifetime[VALUE].split()[1]) if lifetime else 0
+                fields = lifetime[VALUE].split() if lifetime else None
+                # A lifetime applies to one version, and a merge can leave an outdated one behind.
+                expires = int(fields[1]) if fields and int(fields[0]) == entry[VERSION] else 0
                 model[name][key.decode()] = json.loads(entry[VALUE]), expires
     model.pop("$admin", None)
     return model
