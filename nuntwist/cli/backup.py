@@ -9,21 +9,26 @@ from __future__ import annotations
 import base64
 import os
 import re
+import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import IO, Final
 
 import click
+import msgspec
 
 from nuntwist.base.log_entry import KEY, LogEntry
-from nuntwist.cli.archive_files import S3, STANDARD, reading, writing
+from nuntwist.cli.archive_files import S3, STANDARD, file_errors, reading, writing
 from nuntwist.cli.classic_client import Refused, RemoteNode, batches, word
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
+from nuntwist.database.ranges import Ranges, matched_by, union
 from nuntwist.errors import counted
+from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.entries import is_name
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.backups.selection import Selection
 from nuntwist.storage.backups.sources import line_of
 
 INTERRUPTED: Final = "Interrupted; nothing was changed."
@@ -34,7 +39,8 @@ PIECE: Final = 256 << 10
 _BACKUP: Final = re.compile(r"backup ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 _LINKED: Final = re.compile(r'\{"database":"([^"]+)","family":"')
 _RESTORE: Final = re.compile(r"restore ([0-9]{1,19})\n\Z")
-_RESTORED: Final = re.compile(r"restored ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
+_RESTORED: Final = re.compile(r"restored ([0-9]{1,19}) ([0-9]{1,19})(?: (\{.*\}))?\n\Z")
+_PATTERN: Final = re.compile(r"\*|[^$*\s][^*\s]*\*?")
 
 
 def _names(_: click.Context, option: click.Parameter, names: tuple[str, ...]) -> list[str]:
@@ -214,25 +220,70 @@ def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
 # -- restore ---------------------------------------------------------------------------------------
 
 
+def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]) -> Ranges | None:
+    if not all(map(_PATTERN.fullmatch, patterns)):
+        raise click.BadParameter("give a key, or a prefix and *, that does not begin with $")
+    found = [part for pattern in patterns for part in matched_by(os.fsencode(pattern))]
+    return union(found) if patterns else None
+
+
 @click.command()
 @databases_option
+@click.option(
+    "--as",
+    "new_name",
+    type=word,
+    metavar="NAME",
+    help="Restore one database under this name, as a copy that only the admin can open",
+)
 @force_option
 @merge_option
+@click.option("--missing", is_flag=True, help="With --merge: only the keys that do not exist now")
+@click.option(
+    "--pattern",
+    "ranges",
+    multiple=True,
+    callback=_ranges,
+    help="With --merge or --as: only this key, or this prefix and *; may be given several times",
+)
+@click.option(
+    "--with-credentials",
+    is_flag=True,
+    help="With --force or --merge: also the token, users, permissions and signing keys",
+)
 @click.option("--check", is_flag=True, help="Only verify the file and list its contents")
 @click.argument("file")
 @click.pass_obj
 def restore(
-    node: RemoteNode, names: list[str], force: bool, merge: bool, check: bool, file: str
+    node: RemoteNode,
+    *,
+    names: list[str],
+    new_name: str | None,
+    force: bool,
+    merge: bool,
+    missing: bool,
+    ranges: Ranges | None,
+    with_credentials: bool,
+    check: bool,
+    file: str,
 ) -> None:
     """Restore all databases of a backup, or those given with --db, into a running node.
 
     FILE may be - for standard input, or s3://BUCKET/KEY. The whole file is verified before anything
     is sent. The restore is atomic, except with --merge, which applies entries as they arrive.
-    --check does not contact a node.
+    An existing database keeps its token, users, permissions and signing keys. --check does not
+    contact a node.
     """
     mode = chosen_mode(force, merge)
     if check:
-        refuse_unused("with --check", "force", "merge", *OF_A_NODE)
+        options = ("force", "merge", "new_name", "missing", "ranges", "with_credentials")
+        refuse_unused("with --check", *options, *OF_A_NODE)
+    elif new_name is not None:
+        _check_copy(names, new_name)
+    else:
+        mode = _restore_mode(
+            mode, missing=missing, has_pattern=ranges is not None, with_credentials=with_credentials
+        )
     with reading(file) as archive:
         contents = Contents("the backup" if file == STANDARD else file)
         with progress("Checking", os.fstat(archive.fileno()).st_size) as bar:
@@ -241,14 +292,71 @@ def restore(
                 bar.update(len(data))
         contents.finish()
         archive.seek(0)
-        missing = [name for name in names if name not in contents.counts]
-        if missing:
+        unknown = [name for name in names if name not in contents.counts]
+        if unknown:
             held = ", ".join(contents.counts)
-            raise CliError(f"The backup has no database {missing[0]}; it has {held}.")
+            raise CliError(f"The backup has no database {unknown[0]}; it has {held}.")
         if check:
             _describe(contents)
+        elif new_name or ranges or missing:
+            assert contents.head is not None
+            selection = Selection(
+                names=[name.encode() for name in names or contents.counts],
+                ranges=ranges,
+                new_name=None if new_name is None else new_name.encode(),
+            )
+            _send_selection(node, mode, selection, selection.archive(contents.head, archive))
         else:
             send(node, mode, archive, contents.counts, names)
+
+
+def _check_copy(names: list[str], new_name: str) -> None:
+    refuse_unused("with --as", "merge", "missing", "with_credentials")
+    if len(names) != 1 or not is_name(names[0].encode()):
+        raise click.UsageError("--as needs one --db, other than $admin")
+    if not is_name(new_name.encode()) or new_name == names[0]:
+        raise click.UsageError("--as needs a valid database name, other than that of --db")
+
+
+def _restore_mode(mode: str, *, missing: bool, has_pattern: bool, with_credentials: bool) -> str:
+    """Refine the result of :func:`chosen_mode` by the options that only ``restore`` has.
+
+    :raise UsageError: if an option would have no effect.
+    """
+    if mode != "merge":
+        refuse_unused("without --merge", "missing")
+        refuse_unused("without --merge or --as", "ranges")
+    if mode == "new":
+        refuse_unused("without --force or --merge", "with_credentials")
+        return mode
+    if missing or has_pattern:
+        refuse_unused("with --missing or --pattern", "with_credentials")
+        # No pattern matches a credential, so the plain merge keeps them all.
+        return "missing" if missing else mode
+    if with_credentials:
+        return "merge-all" if mode == "merge" else mode
+    return f"{mode}-data"
+
+
+def _send_selection(
+    node: RemoteNode, mode: str, selection: Selection, pieces: Iterable[bytes]
+) -> None:
+    if selection.new_name is not None:
+        names = [selection.new_name.decode()]
+    else:
+        names = [name.decode() for name in selection.names]
+        if absent := set(names).difference(node.databases(), ["$admin"]):
+            raise CliError(
+                f"The node has no database {shown(min(absent))} to merge into: restore it without"
+                " --missing and --pattern, or choose others with --db."
+            )
+    with tempfile.TemporaryFile() as file:
+        with interruptible(INTERRUPTED), file_errors("a temporary file"):
+            file.writelines(pieces)
+            file.seek(0)
+        send(node, mode, file, names)
+    if selection.new_name is not None:
+        say(f"Only the admin can open {shown(names[0])}: it has no token, users, rules or links.")
 
 
 def _describe(contents: Contents) -> None:
@@ -276,17 +384,17 @@ def send(
 ) -> None:
     """Restore an archive, and print the result.
 
-    :param mode: ``new``, ``force`` or ``merge``.
+    :param mode: a key of :data:`nuntwist.storage.backups.restore.MODES`.
     :param held: the names of the databases in the archive.
     :param names: the databases to restore; empty for all.
     :raise CliError: if it failed.
     """
     began = time.monotonic()
     partly = "Interrupted; the entries that were sent before have been applied."
-    with interruptible(partly if mode == "merge" else INTERRUPTED):
-        begin = " ".join(["restore-begin", mode, "|".join(names)]).strip()
+    is_merge = mode.startswith(("merge", "missing"))
+    with interruptible(partly if is_merge else INTERRUPTED):
         linked = _linked(node, names or held) if mode != "new" else []
-        number = node.expect(begin, _RESTORE)[1]
+        number = _begin(node, mode, names)
         try:
             with progress("Sending", os.fstat(file.fileno()).st_size) as bar:
                 while data := file.read(PIECE * AT_ONCE):
@@ -296,17 +404,52 @@ def send(
         except BaseException as error:
             node.drop(f"restore-drop {number}")
             # The node refuses a merge into a linked database before it writes anything.
-            if mode == "merge" and isinstance(error, CliError) and not linked:
+            if is_merge and isinstance(error, CliError) and not linked:
                 why = str(error).rstrip(".")
                 raise CliError(f"{why}; some entries may have been applied.") from None
             raise
     sums = f"{counted(int(done[1]), 'database')}, {counted(int(done[2]), 'entry', 'entries')}"
     say(f"restored {sums} {_since(began)}")
+    if done[3]:
+        _print_left_out(done[3])
     for name in linked:
         remark(
             f"The links of {shown(name)} are removed, and the other sites refuse it as unrelated."
             " To get their data, link an empty database."
         )
+
+
+def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> str:
+    answer = node.send(" ".join(["restore-begin", mode, "|".join(names)]).strip())
+    if found := _RESTORE.match(answer):
+        return found[1]
+    # Classic errors have no code, so only the text shows that the node does not know the mode.
+    if answer.startswith("restore-begin takes "):
+        hint = ", or add --with-credentials to replace them" if mode == "force-data" else ""
+        what = "keep the current credentials" if mode.endswith("-data") else "use these options"
+        raise CliError(
+            f"{node.host} runs an older release, which cannot {what} in a restore. Nothing was"
+            f" changed. Upgrade the node{hint}."
+        )
+    raise node.refusal(answer)
+
+
+def _print_left_out(report: str) -> None:
+    try:
+        left_out = msgspec.json.decode(report, type=LeftOut)
+    except msgspec.DecodeError:
+        raise CliError("The node's report of what it left out cannot be read.") from None
+    if left_out.existing:
+        say(f"left out {counted(left_out.existing, 'existing key')}")
+    if left_out.ended:
+        say(f"left out {counted(left_out.ended, 'expired or ephemeral key')}")
+    if left_out.credentials:
+        say("left out these credentials of the backup, which have been changed or revoked since:")
+        for description in sorted(left_out.listed):
+            say(f"  {description}")
+        if unlisted := left_out.credentials - len(left_out.listed):
+            say(f"  and {unlisted:,} more")
+        say("--with-credentials restores them too.")
 
 
 def _linked(node: RemoteNode, names: Iterable[str]) -> list[str]:

@@ -46,7 +46,13 @@ from nuntwist.cli.output import CliError, complain, interruptible, progress, rem
 from nuntwist.cli.python_client import admin, client_errors
 from nuntwist.cli.usage import refuse_unused, require_tls
 from nuntwist.database.catalogue import ADMIN_NAME
-from nuntwist.database.database import CONNECTIONS_KEY, RULES_KEY, TOKEN_KEY, is_secret
+from nuntwist.database.database import (
+    ANONYMOUS_KEY,
+    CONNECTIONS_KEY,
+    RULES_KEY,
+    TOKEN_KEY,
+    is_secret,
+)
 from nuntwist.errors import counted
 from nuntwist.storage.backups import sources
 from nuntwist.storage.backups.entries import LARGEST, WrongEntry, entry
@@ -398,7 +404,7 @@ class _Copy:
         if value == EMPTY:
             self.missing += 1
         elif value == HIDDEN and is_secret(name):
-            if name != TOKEN_KEY:
+            if name not in (TOKEN_KEY, ANONYMOUS_KEY):
                 self.hidden.append(key)
         else:
             try:

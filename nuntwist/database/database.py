@@ -35,6 +35,9 @@ SIGNED_OUT_PREFIX = b"$$signed_out_"
 closes the sessions that use the database's own token."""
 SIGNING_KEYS = b"$$signing_keys"
 """The keys that verify signed tokens: a JWK set, encrypted if it contains a secret."""
+ANONYMOUS_KEY = b"$$anonymous_key"
+"""The key that signs the tokens of anonymous users, once the database's token has changed; see
+:mod:`nuntwist.access.tokens.user_ids`."""
 CONNECTIONS_KEY = b"$connections"
 CONFLICT_PREFIX = b"$conflicts_"
 RESOLVED = b"resolved "
@@ -78,6 +81,9 @@ class OpenView(Protocol):
     def before_clear(self, shard_number: int) -> None:
         """Called before a shard is emptied."""
 
+    def exclude(self, key: bytes) -> None:
+        """Called after a key has received an entry whose log index is older than that change."""
+
     def move(self, database: Database) -> None:
         """Called when the contents have moved to another ``Database`` object."""
 
@@ -98,7 +104,9 @@ class SnapshotSize:
 
 def is_secret(key: bytes) -> bool:
     """Whether a key's value must never be shown: token hashes, signing keys and link tokens."""
-    return key in (TOKEN_KEY, SIGNING_KEYS) or key.startswith((USER_PREFIX, DIAL_PREFIX))
+    if key in (TOKEN_KEY, SIGNING_KEYS, ANONYMOUS_KEY):
+        return True
+    return key.startswith((USER_PREFIX, DIAL_PREFIX))
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -125,10 +133,10 @@ class Database:
         first key after many removals.
     :ivar session_bytes: the sum of the sizes in ``sessions``.
     :ivar visitor_sessions: each visitor's keys in ``sessions``, named ``$$session_USER/NAME``.
-    :ivar usage: its size, if there is a quota.
+    :ivar usage: its size, for the quota and the memory limit.
     :ivar scans: the point-in-time views being read, which are notified before an entry changes.
     :ivar last_index: the log index of the last change to this database.
-    :ivar saved_index: the log index at which its last snapshot began; -1 before the first.
+    :ivar saved_index: the log index of its last snapshot; -1 before the first.
     :ivar saved_stamp: the time of that snapshot; 0 if unknown.
     :ivar removed_stamp: the timestamp of the latest known removal of a key.
     :ivar selected_at: the wall time in seconds when a session last selected it; 0 if none has since
@@ -154,7 +162,7 @@ class Database:
     session_bytes: int = 0
     visitor_sessions: dict[bytes, set[bytes]] = field(default_factory=dict)
     scans: list[OpenView] = field(default_factory=list)
-    usage: Usage | None = None
+    usage: Usage = field(default_factory=Usage)
     last_index: int = 0
     saved_index: int = -1
     saved_stamp: int = 0
@@ -201,11 +209,11 @@ class Database:
             scan.before_replace(shard_number, old)
         shard[key] = entry
         self.order.on_change(key, old, entry)
-        if self.usage is not None and not key.startswith(SERVER_PREFIXES):
-            self.usage.note(old, entry)
+        is_special = key[:1] == b"$"
+        self.usage.note(old, entry, is_special and key.startswith(SERVER_PREFIXES))
         if entry[INDEX] > self.last_index:
             self.last_index = entry[INDEX]
-        if key.startswith(b"$"):
+        if is_special:
             self._index_special(key, old, entry[VALUE])
         return old
 
@@ -213,14 +221,15 @@ class Database:
         """Add entries of a snapshot or a full sync to a database that no client uses yet."""
         shards = self.shards
         self.order.discard()
+        ordinary = []
         for entry in entries:
             key = entry[KEY]
             if key[:1] == b"$":
                 self.store(entry)
             else:
                 shards[hash(key) & MASK][key] = entry
-        if self.usage is not None:
-            self.usage.add(entry for entry in entries if entry[KEY][:1] != b"$")
+                ordinary.append(entry)
+        self.usage.add(ordinary)
 
     def purge(self, tombstone: LogEntry) -> None:
         """Remove a tombstone, unless the key was set again."""
@@ -237,6 +246,7 @@ class Database:
             scan.before_replace(shard_number, old)
         self.shards[shard_number].pop(key, None)
         self.order.on_change(key, old, None)
+        self.usage.note(old, None, key.startswith(SERVER_PREFIXES))
 
     def entries(self, shard_number: int) -> list[LogEntry]:
         """Return the entries of one shard that belong in a snapshot. That excludes tombstones, and

@@ -60,10 +60,8 @@ class Visitors:
             self.access.select(session, database, Principal(rules=rules.digest))
             return None
         secret = user_ids.anonymous_secret(token) or self.random(16).hex().encode()
-        # The HMAC key is the salted hash of the database's token: all nodes have it, and no client
-        # can read it.
-        right = user_ids.anonymous_token(secret, database.user_token(None) or b"")
-        if not hmac.compare_digest(token, right):
+        valid = [user_ids.anonymous_token(secret, key) for key in user_ids.proof_keys(database)]
+        if not any(hmac.compare_digest(token, expected) for expected in valid):
             address = database.number, address_of(session.peer)
             if lack := self.buckets.spend({("anonymous", address): (rules.anonymous, 1)}):
                 why = f"an address may have {rules.anonymous.text} new anonymous users"
@@ -71,7 +69,7 @@ class Visitors:
                 raise CommandError(rule_error(None, "login", why, kind, retry_after_ms=lack[1]))
         user = user_ids.anonymous_user(secret)
         self.access.select(session, database, Principal(user, rules=rules.digest))
-        return right.decode()
+        return valid[0].decode()
 
     def admit_signed_in(
         self,

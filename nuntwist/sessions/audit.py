@@ -1,4 +1,4 @@
-"""The audit log: logins, and the commands of admins.
+"""The audit log: logins, the commands of admins, and removals of patterns.
 
 Each entry is an event of the namespace ``nuntwist.audit``, with the fields ``peer``, ``who``,
 ``database``, ``command``, ``arguments`` and ``outcome``. Logged are:
@@ -6,7 +6,8 @@ Each entry is an event of the namespace ``nuntwist.audit``, with the fields ``pe
 - ``auth`` and ``use-db``, successful or not;
 - commands that only an admin may run, and those on a key that begins with ``$$``, also if they
   are refused;
-- changes of the rules, and ``disconnect``.
+- changes of the rules, and ``disconnect``;
+- each request to remove a pattern, whoever makes it, also if it is refused.
 
 Arguments that the command table marks as secret, and values of keys, are left out. The user name of
 a login is logged only if the user exists, because otherwise it may be part of a password. A
@@ -34,11 +35,12 @@ NAMESPACE: Final = "nuntwist.audit"
 """The namespace that :mod:`nuntwist.server.logger` filters by."""
 HIDDEN: Final = "***"
 MAX_LIST: Final = 4_096
-"""The bytes of a permission list that are logged; other arguments are truncated sooner."""
+"""The bytes of a permission list or a pattern that are logged; other arguments are cut sooner."""
 _LOGINS: Final = {"auth": "auth", "use_db": "use-db", "login": "use-db"}
 """The login operations, each with the command name under which it is logged."""
-_METHODS: Final = ("set_rules", "remove_rules", "disconnect")
-"""The operations that change rights or close a session, and have no classic command."""
+_REMOVAL: Final = "remove_matching"
+_METHODS: Final = ("set_rules", "remove_rules", "disconnect", _REMOVAL)
+"""The operations that are logged although they have no classic command."""
 _Outcome = TypeVar("_Outcome")
 
 
@@ -65,6 +67,8 @@ class Audit:
             return outcome
         word = call.operation if command is None else command.word
         arguments = "" if command is None else " ".join(self._texts(session, command, call.words))
+        if call.operation == _REMOVAL and call.arguments:
+            arguments = _text(call.arguments[0], MAX_LIST)
         before = _identity(session)
 
         def log(result: Any) -> Any:
@@ -107,6 +111,8 @@ def is_audited(call: Call, operation: Operation) -> bool:
     """Whether a call is logged."""
     # This runs for each forwarded write, and for an IntFlag ``in`` is faster than ``&``.
     if call.as_admin or Needs.ADMIN in operation.needs or call.operation in _LOGINS:
+        return True
+    if call.operation == _REMOVAL:
         return True
     return operation.right is not None and call.arguments[0].startswith(b"$$")
 
@@ -151,7 +157,13 @@ def _identity(session: Session) -> tuple[str, str]:
     """Return the texts that the audit log shows for the user and the database of a session."""
     if session.database is None:
         return "admin" if session.admin else "nobody", "-"
-    by = "signed" if session.database in session.tokens else "user"
-    user = session.principal.user
-    who = "token" if user is None else f"{by} {_text(user)}"
+    principal = session.principal
+    if principal.user is None:
+        who = "visitor" if principal.is_visitor else "token"
+    else:
+        # Only signed tokens expire. The principal is all that the primary knows of the client of a
+        # forwarded call.
+        who = (
+            f"{'user' if principal.expires is None else 'signed'} {_text(principal.user, MAX_LIST)}"
+        )
     return "admin" if session.admin else who, _text(session.database.name)

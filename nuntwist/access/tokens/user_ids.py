@@ -3,8 +3,10 @@
 An anonymous token is ``anon.SECRET.PROOF``. The user id is a hash of SECRET, so a node stores
 nothing about anonymous users, and their ids survive a restore and new credentials. PROOF is an HMAC
 that shows only that the user was already charged to the rate limit for new anonymous users. If it
-no longer verifies, because the database has a new token, the user is charged again and gets a new
-proof.
+does not verify, the user is charged again and gets a new proof.
+
+The HMAC key is the salted hash of the database's token: all nodes have it, and no client can read
+it. Before the token first changes, that key is saved in ``ANONYMOUS_KEY``, so proofs stay valid.
 """
 
 from __future__ import annotations
@@ -16,8 +18,10 @@ from typing import Final
 
 from nuntwist.access.rules.definitions import ANONYMOUS
 from nuntwist.access.rules.templates import MAX_SEGMENT
+from nuntwist.database.database import ANONYMOUS_KEY, Database
 
 _TOKEN: Final = re.compile(rb"anon\.([0-9a-f]{32})\.[0-9a-f]{32}")
+_SAVED_KEY: Final = re.compile(rb"(?:[0-9a-f]{2})+")
 _ENCODED: Final = re.compile(r"[\s\x00-\x1f\x7f/\\*{}%]")
 
 
@@ -48,6 +52,26 @@ def anonymous_secret(token: bytes) -> bytes | None:
 def anonymous_user(secret: bytes) -> bytes:
     """Return the id of the anonymous user with a secret."""
     return ANONYMOUS + sha256(secret).hexdigest()[:24].encode()
+
+
+def proof_keys(database: Database) -> list[bytes]:
+    """Return the HMAC keys that verify the proofs of a database. The first one makes new proofs."""
+    # Always accept the current hash, because a member that still runs 1.1.0 makes proofs with it.
+    keys = [database.user_token(None) or b""]
+    saved = database.value(ANONYMOUS_KEY) or b""
+    return [bytes.fromhex(saved.decode()), *keys] if _SAVED_KEY.fullmatch(saved) else keys
+
+
+def proof_key_to_save(database: Database) -> bytes | None:
+    """Return the value that ``ANONYMOUS_KEY`` must get before the database's token changes; None if
+    it has a value already, or if the database has never had visitors."""
+    if not database.has_had_visitors or database.value(ANONYMOUS_KEY) is not None:
+        return None
+    key = database.user_token(None) or b""
+    # HMAC replaces a key that is longer than a block by its digest (RFC 2104). So the digest makes
+    # the same proofs, and the hash of a revoked token need not be stored.
+    hashed = sha256(key)
+    return (hashed.digest() if len(key) > hashed.block_size else key).hex().encode()
 
 
 def anonymous_token(secret: bytes, key: bytes) -> bytes:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec import json
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -17,6 +18,7 @@ from nuntwist.operations.common import all_named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.sessions.session import Session
 from nuntwist.storage.backups.backup import Backup
+from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.restore import MODES, Restore
 from nuntwist.storage.backups.transfers import Transfers
 
@@ -77,7 +79,7 @@ class Archives:
     def restore_begin(self, session: Session, mode: bytes, names: bytes) -> int:
         """Begin a restore, and return its id."""
         if mode not in MODES:
-            raise CommandError(b"restore-begin takes new, force or merge: " + shorten(mode))
+            raise CommandError(b"restore-begin takes %b: %b" % (b", ".join(MODES), shorten(mode)))
         self.restores.check_room()
         return self.restores.add(self.begin_restore(mode, names_in(names)))
 
@@ -93,17 +95,19 @@ class Archives:
         return written.addErrback(self._drop_restore, number)
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
-    def restore_commit(self, session: Session, number: int) -> Deferred[tuple[int, int]]:
+    def restore_commit(self, session: Session, number: int) -> Deferred[tuple[int, int, bytes]]:
         """Complete a restore, which makes its databases visible.
 
-        :return: fires with the numbers of databases and entries.
+        :return: fires with the numbers of databases and entries, and with :class:`LeftOut` as
+            JSON, which is empty if nothing was left out.
         """
+        restore = self.restores.find(number)
 
-        def done(counts: tuple[int, int]) -> tuple[int, int]:
+        def done(counts: tuple[int, int]) -> tuple[int, int, bytes]:
             self.restores.drop(number)
-            return counts
+            return *counts, b"" if restore.left_out == LeftOut() else json.encode(restore.left_out)
 
-        committed: Deferred[Any] = Deferred.fromCoroutine(self.restores.find(number).commit())
+        committed: Deferred[Any] = Deferred.fromCoroutine(restore.commit())
         committed.addErrback(self._drop_restore, number)
         return committed.addCallback(done)
 

@@ -18,8 +18,8 @@ already decided.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec import structs
@@ -31,13 +31,22 @@ from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.access.tokens.user_ids import proof_key_to_save
 from nuntwist.base.clock import IClock
-from nuntwist.base.limits import TELL_SECONDS, Limits
+from nuntwist.base.limits import (
+    INTERNAL_KEY_MEMORY,
+    TELL_SECONDS,
+    VISITOR_PERCENT,
+    Limits,
+    memory_growth,
+)
 from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, LogEntry, StampClock
 from nuntwist.base.metrics import Counters
+from nuntwist.commit.journal import Journal
 from nuntwist.database import json_values
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
+    ANONYMOUS_KEY,
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
     RULES_KEY,
@@ -65,6 +74,9 @@ FEW_WRITES: Final = 100
 MAX_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
+_MEMORY_FULL: Final = Error(
+    ErrorKind.TOO_LARGE, b"the memory of the node is full: remove keys, or raise NUN_MAX_MEMORY"
+)
 _READ: Final = Action.READ
 _logger = Logger()
 
@@ -83,6 +95,8 @@ class Writer:
     limits: Limits
     counters: Counters
     clock: IClock
+    journal: Journal
+    _memory_told_at: float | None = field(default=None, init=False)
 
     def write(
         self, author: Author, database: Database, writes: Sequence[Write], is_counted: bool = False
@@ -136,8 +150,8 @@ class Writer:
         except CommandError as error:
             return structs.replace(error.error, index=index)
         changes, refusal = plan.changes, None
-        if database.usage is not None and writes and not CONVENTIONS[writes[-1].source].is_decided:
-            refusal = self._over_quota(database, list(changes.values()))
+        if writes and not CONVENTIONS[writes[-1].source].is_decided:
+            refusal = self._lack_of_room(author, database, changes.values())
         if refusal is None and is_limited:
             refusal = rule_checks.last_refusal(self.buckets, author, database, writes, plan)
         if refusal is None and is_limited and rules is not None and rules.has_requirements:
@@ -145,10 +159,14 @@ class Writer:
             refusal = rule_checks.unmet_requirement(author, database, writes, plan, now, limit)
         if refusal is not None:
             return refusal
-        for change in changes.values():
-            self._apply(database, change)
-        if rules is not None and rules.counting:
-            self._update_counts(database, rules, changes.values())
+        try:
+            for change in changes.values():
+                self._apply(database, change)
+            if rules is not None and rules.counting:
+                self._update_counts(database, rules, changes.values())
+        except Exception as error:
+            self.journal.interrupted(error)
+            raise
         if writes and not CONVENTIONS[writes[-1].source].shows_result:
             return Written(None)
         return _result(author.policy, database, writes, changes)
@@ -195,7 +213,7 @@ class Writer:
             if old is None:  # The conflict creates the key with an empty value.
                 rule_checks.apply_rule(author, database, rule, key, None, b"", now)
                 self.validators.run(author.principal, database, write, None, b"")
-            return self._open_conflict(database, write, old, value or b"")
+            return self._open_conflict(author, database, write, old, value or b"")
         lifetime = self._lifetime(author, database, write, old)
         plan.changes[key] = Change(key, old, value, version, lifetime, write)
         return None
@@ -257,8 +275,8 @@ class Writer:
             why = b"$admin is changed by commands"
         elif key == TOKEN_KEY and write.kind == "remove":
             why = b"$$token key cannot be removed"
-        elif key == CONNECTIONS_KEY:
-            why = b"$connections cannot be changed"
+        elif key in (CONNECTIONS_KEY, ANONYMOUS_KEY):
+            why = key + b" cannot be changed"
         elif key.startswith(CONFLICT_PREFIX):
             why = b"conflict keys cannot be changed: an arbiter resolves them"
         elif key == SIGNING_KEYS:
@@ -279,7 +297,7 @@ class Writer:
     # -- conflicts -----------------------------------------------------------------------------
 
     def _open_conflict(
-        self, database: Database, write: Write, old: LogEntry | None, value: bytes
+        self, author: Author, database: Database, write: Write, old: LogEntry | None, value: bytes
     ) -> Error:
         """Store a write as a conflict for an arbiter, in the format that
         :mod:`nuntwist.operations.writes.conflicts` describes."""
@@ -299,7 +317,7 @@ class Writer:
         changes = [Change(conflict, None, text, above)]
         if current != IN_RESOLUTION:
             changes.append(Change(key, old, before, IN_RESOLUTION))
-        refusal = self._over_quota(database, changes)
+        refusal = self._lack_of_room(author, database, changes)
         if refusal is not None:
             return refusal
         for change in changes:
@@ -338,15 +356,44 @@ class Writer:
             text = b"value too long: the limit is %d bytes" % self.limits.line
             raise CommandError(text, ErrorKind.TOO_LARGE)
 
-    def _over_quota(self, database: Database, changes: Sequence[Change]) -> Error | None:
+    def _lack_of_room(
+        self, author: Author, database: Database, changes: Collection[Change]
+    ) -> Error | None:
+        """Return an error if changes would exceed the memory limit or the database's quota."""
+        memory = self.catalogue.memory
+        # Far from the limit, even the longest keys and values fit, so they need not be measured.
+        if memory.room < memory.reserved + len(changes) * 3 * (
+            self.limits.line + INTERNAL_KEY_MEMORY
+        ):
+            more = _growth(database, changes)
+            if not memory.fits(more, is_visitor=author.principal.is_visitor):
+                return self._memory_refusal()
+        return self._over_quota(database, changes) if database.usage.has_quota else None
+
+    def _memory_refusal(self) -> Error:
+        """Count a write that does not fit, and return its error; warn at most once a minute."""
+        self.counters.memory_refusals += 1
+        now = self.clock.seconds()
+        if self._memory_told_at is None or now >= self._memory_told_at + TELL_SECONDS:
+            self._memory_told_at = now
+            _logger.warn(
+                "writes that add data are refused: the data needs about {used} of {limit} bytes,"
+                " of which visitors may fill {percent} %; remove keys, or raise NUN_MAX_MEMORY",
+                used=self.catalogue.memory.used,
+                limit=self.catalogue.memory.limit,
+                percent=VISITOR_PERCENT,
+            )
+        return _MEMORY_FULL
+
+    def _over_quota(self, database: Database, changes: Collection[Change]) -> Error | None:
         """Return an error if changes would exceed the quota; warn at most once a minute."""
         usage = database.usage
         # `$$` keys are exempt from the quota, so that an admin can still manage a full database.
         writes = [
             (c.old, c.key, c.value) for c in changes if c.value is not None and c.key[:2] != b"$$"
         ]
-        refusal = None if usage is None else usage.refusal(*writes)
-        if usage is None or refusal is None:
+        refusal = usage.refusal(*writes)
+        if refusal is None:
             return None
         self.counters.quota_refusals += 1
         now = self.clock.seconds()
@@ -380,6 +427,8 @@ class Writer:
         return expires, owner
 
     def _apply(self, database: Database, change: Change) -> None:
+        if change.key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
+            self.decide(database, ANONYMOUS_KEY, proof_key)
         site = None if database.links is None or change.key[:1] == b"$" else self.sites.of(database)
         if site is None:
             self._store(database, change)
@@ -395,6 +444,21 @@ class Writer:
         entry = self.state.change(database, kind, change.key, change.value, change.version)
         self.state.set_lifetime(database, entry, *change.lifetime)
         return entry
+
+
+def _growth(database: Database, changes: Iterable[Change]) -> int:
+    """Return the bytes that changes add to the estimated memory."""
+    more = 0
+    for change in changes:
+        key = change.key
+        growth = memory_growth(change.old, key, change.value)
+        is_timed = change.lifetime != (0, b"") and change.value is not None
+        if is_timed and key not in database.lifetimes.by_key:
+            growth += INTERNAL_KEY_MEMORY + len(key)
+        # `$$` keys are exempt, so that an admin can still manage a full node.
+        if key[:2] != b"$$":
+            more += growth
+    return more
 
 
 def _added(change: Change) -> int | None:

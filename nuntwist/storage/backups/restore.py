@@ -10,6 +10,9 @@ The mode ``merge`` is not atomic: keys are set in the existing databases as they
 writes of a client. A key that replaces another gets a higher version. Its stored lifetime refers to
 the version, and is updated to match.
 
+The mode ``missing`` is a merge of the keys that do not exist. Its archive must list the lifetimes
+of a database before the keys, so that an expired or ephemeral key is never visible.
+
 Open conflicts are restored only into a new database with the strategy ``arbiter``. Otherwise they
 are skipped, and their keys get an ordinary version. A key that is locked for arbitration without
 its conflict, or a conflict without its locked key, could never be resolved.
@@ -19,10 +22,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from enum import Enum, auto
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from nuntwist.access.tokens.user_ids import proof_key_to_save
+from nuntwist.base.limits import INTERNAL_KEY_MEMORY, memory_growth
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
@@ -35,11 +42,13 @@ from nuntwist.base.log_entry import (
     VALUE,
     VERSION,
     LogEntry,
+    stamp_milliseconds,
 )
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import ADMIN_NAME, STAGED, STRATEGIES, Catalogue
 from nuntwist.database.database import (
+    ANONYMOUS_KEY,
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
     HAD_RULES_KEY,
@@ -55,6 +64,7 @@ from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
 from nuntwist.pipeline.idempotency import RESTORED
 from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.storage.backups.credentials import LeftOut, copy_credentials, is_credential
 from nuntwist.storage.backups.entries import (
     check_entry,
     conflict_in,
@@ -66,12 +76,44 @@ from nuntwist.storage.backups.entries import (
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
 
 NEW, FORCE, MERGE = b"new", b"force", b"merge"
-MODES = (NEW, FORCE, MERGE)
+
+
+class Keeps(Enum):
+    """What a restore leaves unchanged in an existing database."""
+
+    NOTHING = auto()
+    TOKEN = auto()
+    CREDENTIALS = auto()
+    ALL_KEYS = auto()
+
+
+class Mode(NamedTuple):
+    """How a restore treats an existing database.
+
+    :ivar action: NEW refuses it, FORCE replaces it, MERGE adds to it.
+    """
+
+    action: bytes
+    keeps: Keeps
+
+
+MODES = {
+    NEW: Mode(NEW, Keeps.NOTHING),
+    FORCE: Mode(FORCE, Keeps.NOTHING),
+    b"force-data": Mode(FORCE, Keeps.CREDENTIALS),
+    MERGE: Mode(MERGE, Keeps.TOKEN),
+    b"merge-all": Mode(MERGE, Keeps.NOTHING),
+    b"merge-data": Mode(MERGE, Keeps.CREDENTIALS),
+    b"missing": Mode(MERGE, Keeps.ALL_KEYS),
+}
+"""The modes of ``restore-begin``. A node refuses a mode that it does not know, so an older release
+cannot ignore an option of a newer CLI."""
 AT_ONCE = 100
 """The number of keys whose expiry time or owner is restored before clients are served again."""
 ADMIN_BYTES = 32 << 20
 """The size limit for all keys of ``$admin`` together, because they are restored atomically in one
 log record."""
+_NO_ROOM = b"the data does not fit in the node's memory: drop a database, or raise NUN_MAX_MEMORY"
 
 
 def _refuse_linked(database: Database) -> None:
@@ -86,8 +128,9 @@ class Restore:
     """A restore in progress.
 
     :param take_if_due: takes snapshots if the log has grown; fires with None.
-    :param mode: NEW refuses existing databases, FORCE replaces them, MERGE adds to them.
+    :param mode: a key of ``MODES``.
     :param names: the databases to restore; empty for all.
+    :ivar left_out: the report of what was not restored.
     """
 
     _logger = Logger()
@@ -105,7 +148,14 @@ class Restore:
     ) -> None:
         self._state = state
         self._journal, self._scheduler, self._commit = journal, scheduler, commit
-        self._catalogue, self._take_if_due, self._mode = catalogue, take_if_due, mode
+        self._catalogue = catalogue
+        self._take_if_due = take_if_due
+        self._mode = MODES[mode].action
+        self._keeps = MODES[mode].keeps
+        self.left_out = LeftOut()
+        # For the mode "missing": the lifetimes of the current database, and whether a key followed.
+        self._archived_lifetimes: dict[bytes, Lifetime | None] = {}
+        self._has_read_keys = False
         self._names = frozenset(names)
         self._reader = Reader("the backup")
         self._staged: dict[bytes, Database] = {}
@@ -113,10 +163,12 @@ class Restore:
         self._lifetimes: list[tuple[Database, LogEntry]] = []
         # For each merged key whose version had to be raised: its archived and its new version.
         self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
-        self._left_out = 0
+        self._skipped_conflicts = 0
         self._target: Database | None = None
         self._admin: dict[bytes, LogEntry] | None = None
         self._admin_bytes = 0
+        # The memory that the lifetimes will need when the commit stores them.
+        self._reserved = 0
         self._count = 0
         self._databases = 0
         self._busy = False
@@ -139,7 +191,6 @@ class Restore:
                     self._target = self._target_for(piece)
                 elif self._target is not None:
                     self._set(self._target, piece)
-                    self._count += len(piece)
             await self._logged()
 
     @contextmanager
@@ -209,6 +260,12 @@ class Restore:
         if not self._is_wanted(database.name):
             return None
         there = self._catalogue.by_name.get(database.name)
+        if self._keeps is Keeps.ALL_KEYS:
+            if there is None:
+                text = b"no database to merge into: " + shorten(database.name)
+                raise CommandError(text, ErrorKind.NOT_FOUND)
+            self._archived_lifetimes.clear()
+            self._has_read_keys = False
         if self._mode == MERGE and there is not None:
             _refuse_linked(there)
             self._mark_restored(there)
@@ -234,6 +291,11 @@ class Restore:
         if self._catalogue.by_id.get(database.number) is not database:
             raise CommandError(b"the database was dropped meanwhile")
         _refuse_linked(database)
+        if self._keeps is Keeps.ALL_KEYS:
+            for entry in entries:
+                self._set_if_missing(database, entry)
+            return
+        self._count += len(entries)
         merging = database.name in self._catalogue.by_name
         for entry in entries:
             key, value, version = entry[KEY], entry[VALUE], entry[VERSION]
@@ -247,25 +309,80 @@ class Restore:
                     raise CommandError(b"the keys of $admin are too large together")
             elif key.startswith(SERVER_PREFIXES):
                 if key.startswith(LIFETIME_PREFIX):
+                    self._reserve_lifetime(database, key)
                     self._lifetimes.append((database, entry))
             elif key.startswith(CONFLICT_PREFIX):
                 self._set_conflict(database, entry, merging)
             elif not merging:
                 if version == IN_RESOLUTION:
                     self._in_resolution.append((database, key))
+                self._check_room(database, entry)
                 self._state.change(database, SET, key, value, version)
-            elif key != TOKEN_KEY:
-                held = version_of(database.find(key))
-                if held == IN_RESOLUTION:
-                    raise CommandError(b"a conflict is open on the key " + shorten(key))
-                renumbered = self._renumbered.setdefault(database, {})
-                if version <= held:
-                    renumbered[key] = version, held + 1
-                else:
-                    # An import may contain a key twice, so discard the mapping of its first
-                    # occurrence.
-                    renumbered.pop(key, None)
-                self._state.change(database, SET, key, value, max(version, held + 1))
+            else:
+                self._merge(database, entry)
+
+    def _check_room(self, database: Database, entry: LogEntry) -> None:
+        """Raise CommandError if storing an entry would exceed the memory limit."""
+        more = memory_growth(database.find(entry[KEY]), entry[KEY], entry[VALUE])
+        if more > 0 and not self._catalogue.memory.fits(more + self._reserved):
+            raise CommandError(_NO_ROOM, ErrorKind.TOO_LARGE)
+
+    def _reserve_lifetime(self, database: Database, key: bytes) -> None:
+        if database.value(key) is None:
+            self._reserved += INTERNAL_KEY_MEMORY + len(key)
+            if not self._catalogue.memory.fits(self._reserved):
+                raise CommandError(_NO_ROOM, ErrorKind.TOO_LARGE)
+
+    def _merge(self, database: Database, entry: LogEntry) -> None:
+        key = entry[KEY]
+        version = entry[VERSION]
+        if self._keeps is Keeps.CREDENTIALS and is_credential(key):
+            self.left_out.add_credential(database, key, entry[VALUE])
+            return
+        if key == ANONYMOUS_KEY or (key == TOKEN_KEY and self._keeps is Keeps.TOKEN):
+            return
+        if key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
+            self._state.change(database, SET, ANONYMOUS_KEY, proof_key)
+        held = version_of(database.find(key))
+        if held == IN_RESOLUTION:
+            raise CommandError(b"a conflict is open on the key " + shorten(key))
+        self._check_room(database, entry)
+        renumbered = self._renumbered.setdefault(database, {})
+        if version <= held:
+            renumbered[key] = version, held + 1
+        else:
+            # An import may contain a key twice, so discard the mapping of its first occurrence.
+            renumbered.pop(key, None)
+        self._state.change(database, SET, key, entry[VALUE], max(version, held + 1))
+
+    def _set_if_missing(self, database: Database, entry: LogEntry) -> None:
+        key = entry[KEY]
+        if key.startswith(LIFETIME_PREFIX):
+            if self._has_read_keys:
+                raise CommandError(b"the mode missing needs the lifetimes before the keys")
+            about = key.removeprefix(LIFETIME_PREFIX)
+            self._archived_lifetimes[about] = Lifetime.decode(entry[VALUE])
+        if key.startswith((b"$$", CONFLICT_PREFIX)) or key == CONNECTIONS_KEY:
+            return
+        check_entry(entry)
+        self._has_read_keys = True
+        lifetime = self._archived_lifetimes.get(key)
+        if lifetime is not None and lifetime.version != entry[VERSION]:
+            lifetime = None
+        if database.value(key) is not None:
+            self.left_out.existing += 1
+        elif lifetime is not None and (lifetime.owner or self._has_expired(lifetime)):
+            self.left_out.ended += 1
+        else:
+            self._check_room(database, entry)
+            # The TTL is set in the same batch, because a repeated merge would skip this key.
+            changed = self._state.change(database, SET, key, entry[VALUE], max(entry[VERSION], 0))
+            expires = 0 if lifetime is None else lifetime.expires
+            self._state.set_lifetime(database, changed, expires=expires, owner=b"")
+            self._count += 1
+
+    def _has_expired(self, lifetime: Lifetime) -> bool:
+        return 0 < lifetime.expires <= stamp_milliseconds(self._journal.stamps.wall())
 
     def _set_conflict(self, database: Database, entry: LogEntry, merging: bool) -> None:
         value = entry[VALUE] or b""
@@ -274,7 +391,7 @@ class Restore:
             fits = not merging and database.strategy == b"arbiter"
             name = database.name.removeprefix(STAGED)
             message = conflict_in(name, entry[KEY], value) if fits else None
-            self._left_out += message is None
+            self._skipped_conflicts += message is None
         if message is not None:
             self._state.change(database, SET, entry[KEY], message, max(entry[VERSION], 0))
 
@@ -290,7 +407,7 @@ class Restore:
                 if version_of(database.find(key)) != IN_RESOLUTION:
                     for conflict in tuple(pending):
                         change(database, REMOVE, conflict)
-                        self._left_out += 1
+                        self._skipped_conflicts += 1
 
     # -- commit ------------------------------------------------------------------------------
 
@@ -306,8 +423,19 @@ class Restore:
             if self._lifetimes:
                 await self._scheduler.work(self._set_lifetimes())
             self._check_conflicts()
-            await self._logged()
-            self._commit_all()
+            if self._mode == FORCE and self._keeps is Keeps.CREDENTIALS:
+                await self._scheduler.work(self._keep_credentials(self.left_out))
+                await self._logged()
+                # Repeat the copy without a pause, so that a revocation during it is not lost.
+                list(self._keep_credentials(LeftOut()))
+            else:
+                await self._logged()
+            before = self._journal.index
+            try:
+                self._commit_all()
+            except Exception as error:
+                self._journal.interrupted(error, since=before)
+                raise
             self._over = True
             await self._logged()
         self._logger.info(
@@ -315,13 +443,20 @@ class Restore:
             databases=self._databases,
             entries=self._count,
         )
-        if self._left_out:
+        if self._skipped_conflicts:
             self._logger.warn(
                 "{count} open conflicts of the backup were left out: their keys have the value from"
                 " before the conflict",
-                count=self._left_out,
+                count=self._skipped_conflicts,
             )
         return self._databases, self._count
+
+    def _keep_credentials(self, left_out: LeftOut) -> Iterator[None]:
+        for name, staged in self._staged.items():
+            if (current := self._catalogue.by_name.get(name)) is not None:
+                yield from copy_credentials(
+                    self._state, current=current, staged=staged, left_out=left_out
+                )
 
     def _set_lifetimes(self) -> Iterator[None]:
         for count, (database, entry) in enumerate(self._lifetimes, 1):
@@ -347,6 +482,8 @@ class Restore:
         :raise CommandError: if a database has no token, or its name is taken; nothing has changed.
         """
         catalogue = self._catalogue
+        if self._over:
+            raise CommandError(b"the restore was cancelled")
         for name, database in self._staged.items():
             if not database.value(TOKEN_KEY):
                 raise CommandError(b"no token for the database " + shorten(name))

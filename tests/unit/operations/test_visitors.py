@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from nuntwist.access.tokens.user_ids import anonymous_token
 from nuntwist.base.limits import Limits
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
 from nuntwist.watches.order_cache import IDLE_SECONDS, SWEEP_SECONDS
@@ -46,12 +47,23 @@ def test_an_anonymous_user_returns_with_its_token() -> None:
     assert kind(site.node.page().call("login", database="d", token=forged)) == "rate_limited"
 
 
-def test_an_anonymous_user_survives_a_new_token_of_the_database() -> None:
-    site = Site(QA)
-    before = site.node.page().call("login", database="d")
-    site.admin.call("command", text="set-token keep other")
-    after = site.node.page().call("login", database="d", token=before["token"])
-    assert (after["user"], after["token"] == before["token"]) == (before["user"], False)
+@pytest.mark.parametrize("command", ["set-token keep", "set-token close", "set $$token"])
+def test_an_anonymous_user_is_not_new_after_a_new_token_of_the_database(command: str) -> None:
+    site = Site(QA.replace("600/hour", "1/hour"))
+    database = site.node.node.catalogue.by_name[b"d"]
+    tokens = [site.node.page().call("login", database="d")["token"]]
+    for new_token in ("second", "third"):
+        assert site.node.admin(f"use-db d {PASSWORD}").ask(f"{command} {new_token}") == "ok \n"
+        # Version 1.1.0 makes the proof with the hash of the current token.
+        secret = tokens[0].split(".")[1].encode()
+        tokens[1:] = [anonymous_token(secret, database.user_token(None) or b"").decode()]
+        for token in tokens:
+            assert site.node.page().call("login", database="d", token=token)["token"] == tokens[0]
+    forged = f"anon.{'0' * 32}.{'0' * 32}"
+    assert kind(site.node.page().call("login", database="d", token=forged)) == "rate_limited"
+    admin = site.node.admin(f"use-db d {PASSWORD}")
+    assert "<hidden>" in admin.ask("get $$anonymous_key")
+    assert "cannot be changed" in admin.ask("remove $$anonymous_key")
 
 
 def test_a_caller_without_a_user_has_only_anyone_and_writes_nothing() -> None:

@@ -17,6 +17,7 @@ from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Kind
 from nuntwist.server.logger import AUDIT_AGAIN_SECONDS, AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.rules import BOARDS, Site
 from tests.support.memory_sets.forwarding_set import answers, formed
 
 
@@ -158,6 +159,47 @@ def test_a_secondary_notes_what_it_forwards_and_its_primary_the_rest(
     assert noted == [
         ("admin", "d", "create-user", "ana ***", "forwarded"),
         ("admin", "d", "create-user", "ana ***", "ok"),
+    ]
+
+
+def test_each_removal_of_a_pattern_and_who_made_it(noted: list[tuple[str, ...]]) -> None:
+    site = Site(BOARDS, audited())
+    long_pattern = "orders/" + "x" * 300 + "*"
+    site.back_end.call("remove", pattern=long_pattern)
+    site.back_end.call("remove", key="orders/1")
+    site.admin.call("remove", pattern="*")
+    site.visitor("ann").call("remove", pattern="cards/signed:ann/b/*")
+    site.node.request(b"DELETE", "", b"/v1/db/d/keys?pattern=a/*", b"Authorization: Bearer t")
+    site.node.request(b"DELETE", "", b"/v1/db/d/keys?pattern=b/*")
+    assert [
+        (who, database, pattern, outcome.split()[0])
+        for who, database, command, pattern, outcome in noted
+        if command == "remove_matching"
+    ] == [
+        ("token", "d", long_pattern, "ok"),
+        ("admin", "d", "*", "ok"),
+        ("signed signed:ann", "d", "cards/signed:ann/b/*", "ok"),
+        ("token", "d", "a/*", "ok"),
+        ("visitor", "d", "b/*", "error"),
+    ]
+
+
+def test_a_forwarded_removal_of_a_pattern(noted: list[tuple[str, ...]]) -> None:
+    three = formed()
+    for node in three.nodes.values():
+        node.node.pipeline.dispatcher.audit = Audit(
+            node.node.catalogue, node.node.registry.operations
+        )
+    admin = three.nodes[2].admin("use-db d t")
+    answers(three, admin, "create-user ana hush")
+    answers(three, admin, "set-permissions ana rwx *")
+    page = three.nodes[2].page("d", "hush", user="ana")
+    noted.clear()
+    page.call("remove", pattern="orders/*")
+    answers(three, admin, "ping")
+    assert noted == [
+        ("user ana", "d", "remove_matching", "orders/*", "forwarded"),
+        ("user ana", "d", "remove_matching", "orders/*", "ok"),
     ]
 
 

@@ -338,7 +338,8 @@ def test_what_makes_no_sense_is_refused(archive: bytes, answer: str) -> None:
 def test_wrong_commands_are_refused(node: MemoryNode) -> None:
     admin = node.admin()
     assert admin.ask("restore-begin over") == (
-        "error restore-begin takes new, force or merge: over \n"
+        "error restore-begin takes new, force, force-data, merge, merge-all, merge-data, missing:"
+        " over \n"
     )
     assert admin.ask("restore-begin new") == "restore 1\nok \n"
     assert admin.ask("restore-write 1 AAA") == "error restore-write takes base64 \n"

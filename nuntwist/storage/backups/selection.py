@@ -1,0 +1,99 @@
+"""Rewrites an archive for the options ``--as``, ``--pattern`` and ``--missing`` of a restore.
+
+This runs in the CLI, so the node receives only the keys that are wanted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from secrets import token_hex
+from typing import IO
+
+from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.database.database import HAD_RULES_KEY, LIFETIME_PREFIX, RULES_KEY, TOKEN_KEY
+from nuntwist.database.ranges import Ranges
+from nuntwist.storage.backups import entries
+from nuntwist.storage.backups.credentials import is_credential
+from nuntwist.storage.backups.format import BLOCK_BYTES, DatabaseHead, Head, Reader, archive_of
+
+
+@dataclass(frozen=True, kw_only=True)
+class Selection:
+    """The part of an archive that is restored.
+
+    :ivar names: the wanted databases.
+    :ivar ranges: the wanted keys; None for all.
+    :ivar new_name: the name under which the only wanted database is restored as a copy, which has
+        neither credentials nor rules; None to keep the names.
+    """
+
+    names: Sequence[bytes]
+    ranges: Ranges | None
+    new_name: bytes | None
+
+    def archive(self, head: Head, file: IO[bytes]) -> Iterator[bytes]:
+        """Return the pieces of the new archive. In each database the lifetimes come first, as the
+        mode ``missing`` requires.
+
+        :param head: the head of the archive in ``file``, which must be seekable.
+        :raise CorruptData: if the file is damaged.
+        """
+        wanted = [database for database in head.databases if database.name in self.names]
+        renamed = (replace(database, name=self.new_name or database.name) for database in wanted)
+        first_pass = _Pass(file)
+        second_pass = _Pass(file)
+        return archive_of(
+            Head(made=head.made, index=0, release=head.release, databases=tuple(renamed)),
+            [self._entries(database.name, first_pass, second_pass) for database in wanted],
+        )
+
+    def _entries(self, name: bytes, first_pass: _Pass, second_pass: _Pass) -> Iterator[LogEntry]:
+        for entry in first_pass.entries(name):
+            key = entry[KEY]
+            if key.startswith(LIFETIME_PREFIX) and self._wants(key.removeprefix(LIFETIME_PREFIX)):
+                yield entry
+        if self.new_name is not None:
+            # This is not a hash, so no token matches it. It is random because it would sign the
+            # tokens of anonymous users if the admin gave the copy rules.
+            yield entries.entry(TOKEN_KEY, token_hex(32).encode(), 0)
+        for entry in second_pass.entries(name):
+            key = entry[KEY]
+            if self.new_name is not None and key in (RULES_KEY, HAD_RULES_KEY):
+                yield entries.entry(HAD_RULES_KEY, b"true", 0)
+            elif not key.startswith(LIFETIME_PREFIX) and self._wants(key):
+                yield entry
+
+    def _wants(self, key: bytes) -> bool:
+        if self.new_name is not None and is_credential(key):
+            return False
+        return self.ranges is None or any(low <= key < high for low, high in self.ranges)
+
+
+class _Pass:
+    """Reads an archive once from its start. Several passes can share a file."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._pieces = self._read(file)
+        self._name: bytes | None = None
+
+    def entries(self, name: bytes) -> Iterator[LogEntry]:
+        """Return the entries of a database. Databases must be asked for in the archive's order."""
+        for piece in self._pieces:
+            is_wanted = self._name == name
+            if isinstance(piece, DatabaseHead):
+                self._name = piece.name
+                if is_wanted:
+                    return
+            elif is_wanted and isinstance(piece, list):
+                yield from piece
+
+    @staticmethod
+    def _read(file: IO[bytes]) -> Iterator[Head | DatabaseHead | list[LogEntry]]:
+        reader = Reader("the backup")
+        offset = file.seek(0)
+        while data := file.read(BLOCK_BYTES):
+            offset += len(data)
+            yield from reader.feed(data)
+            file.seek(offset)
+        reader.finish()
