@@ -99,7 +99,7 @@ def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:
     return Held(covered, last, snapshot_files(files))
 
 
-def _repair(files: Files, yes: bool, names: Sequence[str]) -> int:
+def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
     if state_file.NAME in files.names():
         return complain(
             "This node was stopped in a full sync; nothing was changed. If it does not start, move"

@@ -70,7 +70,7 @@ def check_allowed(files: Files, damaged: Sequence[SnapshotReport], names: Collec
             options = " ".join(f"--set-aside {shlex.quote(each.name)}" for each in damaged)
             raise CliError(
                 f"{report.damage}; restore the data directory from a backup, or start without the"
-                f" damaged data after: nun-db oplog repair {options}"
+                f" damaged data after `nun-db oplog repair {options}`."
             )
 
 
