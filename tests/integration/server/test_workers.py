@@ -166,7 +166,7 @@ def test_cleaning_the_log_erases_a_value_from_the_files_of_a_worker(start: Start
     with on_worker(node, "use-db d tok") as page:
         page.ask(f"auth {USER} {PASSWORD}")
         # With many other keys, an ordinary snapshot would keep the base and add a delta.
-        node.admin("use-db d tok", *(f"set {number} {'v' * 500}" for number in range(1000)))
+        node.admin("use-db d tok", *(f"set {number} {'v' * 5000}" for number in range(150)))
         for command in ("set k Lovelace", "oplog-clean", "set k Lovelace", "remove k"):
             assert page.ask(command)[-1].startswith(b"ok")
         assert sorted(file.suffix for file in holders()) == [".part", ".part", ".seg", ".seg"]

@@ -438,7 +438,7 @@ def test_many_small_databases(
 def test_an_erased_value_leaves_the_bucket(s3: Seaweed, start: Start, prefix: str) -> None:
     node = start(variables=snapshot_settings(f"http://127.0.0.1:{s3.address[1]}", prefix))
     node.create("d")
-    node.admin("use-db d tok", *(f"set {number} {'v' * 500}" for number in range(1000)))
+    node.admin("use-db d tok", *(f"set {number} {'v' * 5000}" for number in range(150)))
     node.admin("use-db d tok", "set k Lovelace", "snapshot", "remove k", "snapshot")
     assert b"Lovelace" in b"".join(objects_under(s3.client, prefix).values())
     assert node.admin("snapshot true d", "oplog-clean").strip().endswith(" bytes")
