@@ -1,21 +1,32 @@
-"""The quotas of databases, and the limits that several parts of a node share.
+"""The quotas of databases, the memory limit, and other limits that parts of a node share.
 
 A write beyond a quota is refused with an error that begins with ``quota``, until keys are removed
 or values are shortened. Only the primary refuses writes, but every node tracks the usage, because
-it may become primary. Without quotas, usage is not tracked. A restore by an admin and the decisions
-of arbiters are never refused, and ``$admin`` has no quota.
+it may become primary. A quota never refuses a restore or the decision of an arbiter, and ``$admin``
+has no quota.
+
+The memory limit applies to an estimate that is computed from the same counters. The resident size
+of the process would not do, because it rarely falls when keys are removed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 
 TELL_SECONDS: Final = 60.0
 """The minimum time between repeated warnings, such as those about a full database."""
+KEY_MEMORY: Final = 280
+"""The bytes that a key needs in addition to its name and value, as measured on 64-bit CPython."""
+INTERNAL_KEY_MEMORY: Final = 600
+"""The same for an internal key, such as the record of a TTL, which is also kept in parsed form."""
+VISITOR_PERCENT: Final = 90
+"""The share of the memory limit that visitors may fill. The rest is for trusted clients."""
+_NO_LIMIT: Final = 1 << 62
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,45 +40,106 @@ class Quota:
     keys: int = 0
     size: int = 0
 
-    def usage(self) -> Usage | None:
-        """Return the usage counters for a new database; None if there is no quota."""
-        return Usage(self) if self.keys or self.size else None
-
 
 UNLIMITED: Final = Quota()
-
 
 Write: TypeAlias = tuple[LogEntry | None, bytes, bytes]
 """A proposed write: the entry that it would replace (if any), the key and the new value."""
 
 
+class Memory:
+    """The estimated memory of all databases of a node.
+
+    :param limit: the bytes beyond which writes may not add data; 0 for unlimited.
+    :ivar room: the bytes that are left; negative above the limit.
+    :ivar reserved: the part of the limit that visitors may not fill.
+    """
+
+    __slots__ = ("limit", "reserved", "room")
+
+    def __init__(self, limit: int = 0) -> None:
+        self.limit = limit
+        self.reserved = limit * (100 - VISITOR_PERCENT) // 100
+        self.room = limit or _NO_LIMIT
+
+    @property
+    def used(self) -> int:
+        """The estimate, in bytes."""
+        return (self.limit or _NO_LIMIT) - self.room
+
+    def fits(self, more: int, *, is_visitor: bool = False) -> bool:
+        """Whether the estimate may grow by ``more`` bytes. It may always shrink."""
+        reserved = self.reserved if is_visitor else 0
+        return more <= 0 or more <= self.room - reserved
+
+
+def memory_growth(old: LogEntry | None, key: bytes, value: bytes | None) -> int:
+    """The bytes that a write adds to the estimate; negative if it frees memory.
+
+    :param old: the entry that the write would replace.
+    :param value: the new value; None for a removal.
+    """
+    if old is None or (held := old[VALUE]) is None:
+        return 0 if value is None else KEY_MEMORY + len(key) + len(value)
+    return -(KEY_MEMORY + len(key) + len(held)) if value is None else len(value) - len(held)
+
+
 class Usage:
     """The size of one database.
 
-    :ivar keys: how many keys have a value.
+    :ivar keys: how many keys have a value, without internal keys.
     :ivar size: bytes of these keys and their values.
+    :ivar internal: the estimated memory of the internal keys, which the quota does not count.
+    :ivar memory: the estimate that this database is a part of.
     :ivar told_at: when a refusal was last logged, by the monotonic clock; None for never.
     """
 
-    __slots__ = ("keys", "quota", "size", "told_at")
+    __slots__ = ("has_quota", "internal", "keys", "memory", "quota", "size", "told_at")
 
-    def __init__(self, quota: Quota) -> None:
+    def __init__(self, quota: Quota = UNLIMITED) -> None:
         self.quota = quota
-        self.keys = self.size = 0
+        self.has_quota = quota != UNLIMITED
+        self.keys = 0
+        self.size = 0
+        self.internal = 0
+        self.memory = Memory()
         self.told_at: float | None = None
 
-    def note(self, old: LogEntry | None, new: LogEntry | None) -> None:
-        """Update the usage when the entry of a key is replaced; None means no entry."""
-        for entry, sign in ((old, -1), (new, 1)):
-            # Entries with index 0 are local to this node and not replicated, so they do not count.
-            if entry is not None and entry[INDEX] and (value := entry[VALUE]) is not None:
-                self.keys += sign
-                self.size += sign * (len(entry[KEY]) + len(value))
+    def move_to(self, memory: Memory) -> None:
+        """Count this database in another estimate from now on."""
+        own = self.keys * KEY_MEMORY + self.size + self.internal
+        self.memory.room += own
+        self.memory = memory
+        memory.room -= own
 
-    def add(self, entries: Iterable[LogEntry]) -> None:
-        """Add the entries of new keys to the usage."""
-        for entry in entries:
-            self.note(None, entry)
+    def grow(self, keys: int, memory: int) -> None:
+        """Count writes that have created ``keys`` keys and added ``memory`` to the estimate."""
+        self.keys += keys
+        self.size += memory - keys * KEY_MEMORY
+        self.memory.room -= memory
+
+    def note(self, old: LogEntry | None, new: LogEntry | None, is_internal: bool) -> None:
+        """Update the usage when the entry of a key is replaced; None means no entry."""
+        keys = 0
+        size = 0
+        # Entries with index 0 are local to this node and not replicated, so they do not count.
+        if new is not None and new[INDEX] and (value := new[VALUE]) is not None:
+            keys = 1
+            size = len(new[KEY]) + len(value)
+        if old is not None and old[INDEX] and (value := old[VALUE]) is not None:
+            keys -= 1
+            size -= len(old[KEY]) + len(value)
+        if is_internal:
+            size += keys * INTERNAL_KEY_MEMORY
+            self.internal += size
+            self.memory.room -= size
+        elif keys or size:
+            self.grow(keys, size + keys * KEY_MEMORY)
+
+    def add(self, entries: Sequence[LogEntry]) -> None:
+        """Count the SET entries of new keys, none of which is internal."""
+        size = sum(sum(map(len, map(itemgetter(part), entries))) for part in (KEY, VALUE))
+        self.grow(len(entries), size + len(entries) * KEY_MEMORY)
 
     def refusal(self, *writes: Write) -> bytes | None:
         """The error if these writes together exceed the quota; None if they fit."""
@@ -97,6 +169,7 @@ class Limits:
     :ivar line: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.
     :ivar quota: the maximum size of each database.
+    :ivar memory: the maximum estimated memory of all databases, in bytes; 0 for unlimited.
     :ivar output_high_water: bytes of replies that one session may produce in a reactor iteration.
         Its next commands wait until a later one, and until those replies were read.
     :ivar output_limit: bytes of unsent output of one session, above which it is closed.
@@ -144,6 +217,7 @@ class Limits:
     line: int = 1 << 20
     key: int = 4096
     quota: Quota = UNLIMITED
+    memory: int = 0
     output_high_water: int = 256 << 10
     output_limit: int = OUTPUT_LIMIT
     output_total: int = 256 << 20

@@ -208,11 +208,17 @@ class Replica:
         if oplog.refusal is not None:
             raise StorageUnavailable(oplog.refusal)
         entries = list(chain.from_iterable(record.entries for record in records))
-        oplog.append_records(records)
-        self._foreign_stamps.observe(entries[-1][STAMP], entries)
-        # Search the raw bytes first, which is much faster than examining each entry.
-        if any(MEMBERS_KEY in record.data for record in records):
-            self._find_members(entries)
+        try:
+            oplog.append_records(records)
+            self._foreign_stamps.observe(entries[-1][STAMP], entries)
+            # Search the raw bytes first, which is much faster than examining each entry.
+            if any(MEMBERS_KEY in record.data for record in records):
+                self._find_members(entries)
+        except ValueError:
+            raise  # The records were refused, so nothing has changed.
+        except Exception as error:
+            self.journal.interrupted(error)
+            raise
         if len(self._waiting) + len(entries) > KEPT:
             # Bound the memory: the dropped entries are read from the log when they are committed.
             self._waiting.clear()
@@ -229,16 +235,22 @@ class Replica:
     def _apply(self, last: int) -> None:
         """Apply the entries of the log up to an index."""
         journal, waiting = self.journal, self._waiting
-        while journal.index < last:
-            if waiting and waiting[0][INDEX] == journal.index + 1:
-                fast_path.apply_sets(journal, self.catalogue.by_id, waiting, last)
-                if journal.index == last:
+        try:
+            while journal.index < last:
+                if waiting and waiting[0][INDEX] == journal.index + 1:
+                    fast_path.apply_sets(journal, self.catalogue.by_id, waiting, last)
+                    if journal.index == last:
+                        return
+                if waiting and waiting[0][INDEX] <= journal.index + 1:
+                    self._apply_one(waiting.popleft())
+                elif not self._apply_from_log(last):
+                    # The remaining entries have not been written to the log file yet.
                     return
-            if waiting and waiting[0][INDEX] <= journal.index + 1:
-                self._apply_one(waiting.popleft())
-            elif not self._apply_from_log(last):
-                # The remaining entries have not been written to the log file yet.
-                return
+        except OSError:
+            raise  # Reading the log fails only between two records.
+        except Exception as error:
+            journal.interrupted(error)
+            raise
 
     def _apply_from_log(self, last: int) -> bool:
         """Read entries from the log file and apply them, as after a restart or a long backlog.

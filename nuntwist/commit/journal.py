@@ -12,6 +12,10 @@ is never undone in memory: the log cannot refuse it, and if a new primary lacks 
 state is replaced by a full sync.
 
 A secondary applies only committed entries, which are visible at once.
+
+An unexpected exception, such as a MemoryError, can leave a transaction half applied or a batch
+unlogged. Code that applies or logs entries reports it to :meth:`Journal.interrupted`, which ends
+the process. It uses ``try`` and not a context manager, which would slow every write.
 """
 
 from __future__ import annotations
@@ -25,7 +29,13 @@ from twisted.internet.defer import Deferred
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, REMOVE, LogEntry, StampClock
 from nuntwist.commit.replica_set import ReplicatedLog
 from nuntwist.database.database import TOMBSTONE_VERSION, Database
-from nuntwist.errors import CommandError, Error, StorageUnavailable, storage_unavailable
+from nuntwist.errors import (
+    CommandError,
+    Error,
+    NuntwistError,
+    StorageUnavailable,
+    storage_unavailable,
+)
 from nuntwist.interfaces import IOplog
 
 REPLACED: Final = "storage unavailable: the state was replaced by that of the primary"
@@ -48,6 +58,7 @@ class Journal:
     """Creates log entries, writes them to the log, and tracks the progress of the log.
 
     :param oplog: this node's copy of the log, already open.
+    :param fatal: ends the process; see :meth:`interrupted`.
     :ivar log: the replicated log; :mod:`nuntwist.cluster.services` assigns it after recovery.
     :ivar batch: the entries of the current batch; the fast path appends to it directly.
     :ivar majority: whether clients see only committed entries.
@@ -62,7 +73,10 @@ class Journal:
 
     log: ReplicatedLog
 
-    def __init__(self, oplog: IOplog, stamps: StampClock) -> None:
+    def __init__(
+        self, oplog: IOplog, stamps: StampClock, fatal: Callable[[Exception], object] | None = None
+    ) -> None:
+        self._fatal = fatal
         self.oplog, self.stamps = oplog, stamps
         self.majority = self.is_stalled = False
         self.epoch = NO_EPOCH
@@ -101,8 +115,23 @@ class Journal:
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
         entries, self.batch = self.batch, []
-        self.committed = self.log.append(self.epoch, entries, self.committed)
+        try:
+            self.committed = self.log.append(self.epoch, entries, self.committed)
+        except Exception as error:
+            self.interrupted(error)
+            raise
         self.update()
+
+    def interrupted(self, error: Exception, since: int | None = None) -> None:
+        """End the process, because an exception may have left the databases different from the log.
+        The current batch is not written, so the next start recovers only complete transactions.
+
+        :param error: a NuntwistError is ignored, because those are raised only between changes.
+        :param since: the value of ``index`` when the interrupted work began. If it is given, and no
+            entry has been added since, the process continues.
+        """
+        if self._fatal is not None and since != self.index and not isinstance(error, NuntwistError):
+            self._fatal(error)
 
     @property
     def keeps_up(self) -> bool:
@@ -116,13 +145,6 @@ class Journal:
         """The last index that is stored with the configured durability."""
         durable: int = self.oplog.durable
         return durable
-
-    @property
-    def replayed_after(self) -> int:
-        """The index after which the log must be replayed onto a snapshot that starts now. After a
-        full sync, the log may begin later than the visible index."""
-        base: int = self.oplog.base
-        return max(self.visible, base)
 
     def update(self) -> None:
         """Recompute the last index that clients may see, and whether writes are refused."""

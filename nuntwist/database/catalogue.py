@@ -15,7 +15,7 @@ and drop databases.
 
 from __future__ import annotations
 
-from nuntwist.base.limits import UNLIMITED, Quota
+from nuntwist.base.limits import UNLIMITED, Memory, Quota, Usage
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
@@ -44,14 +44,18 @@ class Catalogue:
     """The databases of a node; ``$admin`` always exists.
 
     :param quota: the quota of each database except ``$admin``.
+    :param memory_limit: the limit of ``memory``, in bytes; 0 for unlimited.
+    :ivar memory: the estimated memory of all databases, staged ones included.
     :ivar by_name: the databases by name, as requests refer to them.
     :ivar by_id: the databases by id, as log entries refer to them. A database that is dropped and
         created again gets a new id.
     """
 
-    def __init__(self, quota: Quota = UNLIMITED) -> None:
+    def __init__(self, quota: Quota = UNLIMITED, memory_limit: int = 0) -> None:
         self.quota = quota
         self.admin = Database(ADMIN_ID, ADMIN_NAME, b"newer")
+        self.memory = Memory(memory_limit)
+        self.admin.usage.move_to(self.memory)
         self.by_name: dict[bytes, Database] = {ADMIN_NAME: self.admin}
         self.by_id: dict[int, Database] = {ADMIN_ID: self.admin}
         # The token of $admin is the configured password. This placeholder key exists only so that
@@ -87,9 +91,9 @@ class Catalogue:
 
     def restore(self, number: int, name: bytes, strategy: bytes) -> Database:
         """Create an empty database, such as the one that the header of a snapshot describes."""
-        database = Database(number, name, strategy)
+        database = Database(number, name, strategy, usage=Usage(self.quota))
         self.by_id[number] = database
-        database.usage = self.quota.usage()
+        database.usage.move_to(self.memory)
         if not name.startswith(STAGED):
             self.by_name[name] = database
         return database
@@ -100,6 +104,8 @@ class Catalogue:
 
     def _remove(self, number: int, name: bytes) -> Database | None:
         database = self.by_id.pop(number, None)
+        if database is not None:
+            database.usage.move_to(Memory())
         if database is not None and self.by_name.get(name) is database:
             del self.by_name[name]
         if self.is_listed(number, name):
@@ -119,6 +125,8 @@ class Catalogue:
             database.last_index = max(database.last_index, entry[INDEX])
             self.by_name[name] = database
             self._list(name, database.number, entry[STAMP])
+            for view in self.admin.scans:
+                view.exclude(name)
         return before
 
     def staged(self) -> list[Database]:
@@ -142,6 +150,13 @@ class Catalogue:
                 self._list(name, database.number, 0)
         for database in self.by_id.values():
             database.sort_by_age()
+        self.recount_memory()
+
+    def recount_memory(self) -> None:
+        """Compute ``memory`` anew, after databases or their contents were replaced."""
+        self.memory = Memory(self.memory.limit)
+        for database in self.by_id.values():
+            database.usage.move_to(self.memory)
 
     def _list(self, name: bytes, index: int, stamp: int) -> None:
         self.admin.store((NAMED, 0, index, stamp, SET, ADMIN_ID, name))

@@ -362,8 +362,13 @@ class Exchange:
         await self._until_writable()
         before = self._journal.index
         self._fix_lineage_id(chunk)
-        is_copy = site.merge(chunk, chunk.rows, chunk.finish)
-        self._store_progress(chunk)
+        unmerged = self._journal.index
+        try:
+            is_copy = site.merge(chunk, chunk.rows, chunk.finish)
+            self._store_progress(chunk)
+        except Exception as error:
+            self._journal.interrupted(error, since=unmerged)
+            raise
         if is_copy:
             after, last = self._copied
             self._copied = (after if last == before else before, self._journal.index)
@@ -393,7 +398,12 @@ class Exchange:
             await self._until_writable()
             await self._until_sorted()
             keys = self.site.keys_from(low, high, sync.CHUNK_ROWS)
-            self.site.merge(chunk, [Row(key) for key in keys if key not in listed])
+            unmerged = self._journal.index
+            try:
+                self.site.merge(chunk, [Row(key) for key in keys if key not in listed])
+            except Exception as error:
+                self._journal.interrupted(error, since=unmerged)
+                raise
             if len(keys) < sync.CHUNK_ROWS:
                 return
             low = keys[-1] + NEXT

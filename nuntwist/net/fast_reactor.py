@@ -176,6 +176,10 @@ class FastTransport(CountedTransport, tcp.Server):
             return None
         except OSError:
             return CONNECTION_LOST
+        except MemoryError as error:
+            # The input is still readable, so an open connection would fail in every iteration.
+            log.err()
+            return error
         if not data:
             return CONNECTION_DONE
         # Use a small buffer if possible: allocating 64 KiB costs more than a short request.

@@ -88,12 +88,17 @@ class Dispatcher:
             outcome = journal.log.forwarder.refusal(operation, refusal)
         elif outcome is None:
             run = self._run_for_visitor if session.principal.is_visitor else _run
-            if call.numbering is None:
-                outcome = run(session, operation, call)
-            else:
-                outcome = self._idempotency.once(
-                    session, call.numbering, lambda: run(session, operation, call)
-                )
+            before = journal.index
+            try:
+                if call.numbering is None:
+                    outcome = run(session, operation, call)
+                else:
+                    outcome = self._idempotency.once(
+                        session, call.numbering, lambda: run(session, operation, call)
+                    )
+            except Exception as error:
+                journal.interrupted(error, since=before)
+                raise
             if operation.writes and session.needed < journal.index:
                 # Even an error may reveal a log entry that is not visible yet, so it must wait too.
                 session.needed = journal.index

@@ -13,7 +13,7 @@ not, and leaves it to the general path:
 - the chunk is plain (see :data:`nuntwist.protocol.framing.Chunk`), so a line needs no
   cleaning and its key is no ``$`` key;
 - the policy of the session allows everything;
-- for ``set``, writes are accepted, the quota of the database has room, and the key is not too long;
+- for ``set``, writes are accepted, the quota and the memory have room, and the key is not too long;
 - the key has no TTL, is not ephemeral, and has no open conflict.
 
 ``apply_sets`` is the fast path of a secondary, which gets these writes as replicated log entries.
@@ -25,12 +25,12 @@ from collections import deque
 from collections.abc import Mapping, Set
 from typing import Any, Protocol
 
-from nuntwist.base.limits import Limits
+from nuntwist.base.limits import KEY_MEMORY, Limits
 from nuntwist.base.log_entry import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import MASK, Database
+from nuntwist.database.database import MASK, TOMBSTONE_VERSION, Database
 from nuntwist.database.json_values import EMPTY
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.protocol.classic.encoding import FRAMES, LINES
@@ -41,6 +41,9 @@ from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
 _G, _SPACE, DOLLAR = b"g $"
+_REMOVED = (None, TOMBSTONE_VERSION)
+_SMALL_INT = (1 << 30) - 1
+"""CPython compares integers up to this size faster."""
 _STARTING = Staleness.STARTING
 _FRAMES = b"%bvalue %b\n" + FRAMES.ok
 
@@ -89,7 +92,11 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     # exceed their cost.
     single = len(lines) == 1 and lines[0][:4]
     if single == b"set ":
-        at = stop = _sets(pipeline, session, database, lines)
+        try:
+            at = stop = _sets(pipeline, session, database, lines)
+        except Exception as error:
+            pipeline.journal.interrupted(error)
+            raise
     elif single == b"get " and session.direct and not session.dirty:
         key, journal = lines[0][4:], pipeline.journal
         entry = database.shards[hash(key) & MASK].get(key)
@@ -107,7 +114,11 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         if line[0] == _G:
             count = _gets(pipeline, session, database, lines[at:stop], stop == len(lines))
         else:
-            count = _sets(pipeline, session, database, lines[at:stop])
+            try:
+                count = _sets(pipeline, session, database, lines[at:stop])
+            except Exception as error:
+                pipeline.journal.interrupted(error)
+                raise
         at += count
         if not count or session.room < 0:
             break
@@ -166,12 +177,16 @@ def _gets(
 
 def _sets(pipeline: Core, session: Session, database: Database, lines: list[bytes]) -> int:
     """Run the ``set`` commands at the start of ``lines``; return how many were run."""
-    journal, limits, usage = pipeline.journal, pipeline.limits, database.usage
-    if journal.refusal is not None:
+    if (journal := pipeline.journal).refusal is not None:
         return 0
     shards, watchers, entries = database.shards, database.watchers, journal.batch
-    order, scheduler = database.order, pipeline.scheduler
-    is_simple = not (usage or database.scans or database.pattern_lengths or order.followers)
+    order = database.order
+    usage = database.usage
+    must_store = usage.has_quota or database.scans
+    is_simple = not (must_store or database.pattern_lengths or order.followers)
+    room = usage.memory.room if usage.memory.room < _SMALL_INT else _SMALL_INT
+    grown = 0
+    created = 0
     expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
     index = answered = journal.index
@@ -185,30 +200,31 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
         if word != b"set" or (expiring and key in expiring):
             break
         shard = shards[hash(key) & MASK]
-        old, version = shard.get(key), 0
-        if old is not None:
+        if (old := shard.get(key)) is not None and (version := old[VERSION] + 1) > 0:
             # Reuse the stored key object in the new entry: less memory, fewer cache misses.
-            version, key = old[VERSION] + 1, old[KEY]
-        if version <= 0 and (version < 0 or not 0 < len(key) <= limits.key):
+            key = old[KEY]
+            after = grown + len(value) - len(old[VALUE])  # type: ignore[arg-type]
+        elif (old is None or old[:2] == _REMOVED) and 0 < len(key) <= pipeline.limits.key:
+            version = 0
+            after = grown + KEY_MEMORY + len(key) + len(value)
+        else:
+            break
+        if after > room and after > grown:
             break
         stamp = stamp or journal.stamps.next()
         entry = (value, version, index + 1, stamp, SET, database.number, key)
-        if is_simple and key not in watchers:
+        if is_simple and not (watchers and key in watchers):
             shard[key] = entry
             if not version:
                 order.on_change(key, old, entry)
+                created += 1
         else:
-            if usage and usage.refusal((old, key, value)):
-                break
             is_watched = database.pattern_lengths or key in watchers or order.followers
             # A key may have thousands of watchers, so check the time and output limits.
-            if is_watched and (session.room < 0 or scheduler.seconds() > scheduler.deadline):
+            must_yield = is_watched and (session.room < 0 or pipeline.scheduler.turn_is_over())
+            if must_yield or not _store(database, shard, old, entry):
                 break
-            if usage or database.scans:
-                database.store(entry)
-            else:
-                shard[key] = entry
-                order.on_change(key, old, entry)
+            created += not version
             if is_watched:
                 # If the writer watches this key, its earlier answers must precede the event.
                 session.out.append(encoding.ok * (index - answered))
@@ -217,13 +233,31 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
                 pipeline.subscriptions.notify(database, entry)
         entries.append(entry)
         index = entry[INDEX]
-    count = index - journal.index
-    if count:
+        grown = after
+    if (grown or created) and not must_store:
+        usage.grow(created, grown)
+    if count := index - journal.index:
         session.out.append(encoding.ok * (index - answered))
         journal.index = database.last_index = session.needed = index
         session.answers += count
         pipeline.counters.sets += count
     return count
+
+
+def _store(
+    database: Database, shard: dict[bytes, LogEntry], old: LogEntry | None, entry: LogEntry
+) -> bool:
+    """Store an entry; return False if the quota refuses it. The usage is updated here only if the
+    database has a quota or an open view. Otherwise the caller does that once for all its lines."""
+    key = entry[KEY]
+    if database.usage.has_quota or database.scans:
+        if database.usage.refusal((old, key, entry[VALUE] or b"")):
+            return False
+        database.store(entry)
+    else:
+        shard[key] = entry
+        database.order.on_change(key, old, entry)
+    return True
 
 
 def apply_sets(
@@ -236,21 +270,28 @@ def apply_sets(
     :param last: the last index to apply.
     """
     database = by_id.get(entries[0][DATABASE])
-    if database is None or database.scans or database.pattern_lengths or database.usage is not None:
+    if database is None or database.scans or database.pattern_lengths:
         return
     shards, watchers, number = database.shards, database.watchers, database.number
     order, applied = database.order, 0
+    created = 0
+    grown = 0
     while entries and not order.followers:
-        _, _, index, _, kind, of_database, key = entries[0]
-        if index > last or kind != SET or of_database != number:
+        value, _, index, _, kind, of_database, key = entries[0]
+        if index > last or kind != SET or of_database != number or value is None:
             break
         if not key or key[0] == DOLLAR or key in watchers:
             break
         shard = shards[hash(key) & MASK]
         old = shard.get(key)
         shard[key] = entry = entries.popleft()
-        if old is None or old[VALUE] is None:
+        if old is None or (held := old[VALUE]) is None:
             order.on_change(key, old, entry)
+            created += 1
+            grown += KEY_MEMORY + len(key) + len(value)
+        else:
+            grown += len(value) - len(held)
         applied = index
     if applied:
+        database.usage.grow(created, grown)
         journal.index = database.last_index = applied

@@ -14,7 +14,8 @@ from typing import Literal
 from msgspec import MsgspecError, Raw, Struct, json
 
 from nuntwist.access.policy import Action
-from nuntwist.base.log_entry import KEY, SET, VERSION
+from nuntwist.base.limits import KEY_MEMORY
+from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION
 from nuntwist.database.database import MASK, Database
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError
@@ -61,12 +62,17 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         pipeline.journal,
         session.encoding,
     )
-    if database is None or database.usage or database.scans or journal.refusal:
+    if database is None or database.usage.has_quota or database.scans or journal.refusal:
         return at
     # A substring search is cheaper than decoding a message of another method twice.
     if type(encoding) is not JsonEncoding or b'"set"' not in lines[at]:
         return at
-    numbers, versions = _sets(pipeline, session, database, lines[at:stop])
+    before = journal.index
+    try:
+        numbers, versions = _sets(pipeline, session, database, lines[at:stop])
+    except Exception as error:
+        journal.interrupted(error, since=before)
+        raise
     if not numbers:
         return at
     database.last_index = session.needed = journal.index
@@ -94,6 +100,9 @@ def _sets(
     numbers: list[int] = []
     versions: list[bytes] = []
     kept, has_added = None, False
+    room = database.usage.memory.room
+    grown = 0
+    created = 0
     if not journal.batch:
         stamps.catch_up()
     for line in lines:
@@ -101,7 +110,7 @@ def _sets(
             message = _decode(line)
             params = message.params
             value = to_text(bytes(params.value))
-        except (MsgspecError, ValueError, RecursionError, CommandError):
+        except (MsgspecError, ValueError, RecursionError, MemoryError, CommandError):
             break
         name, once = params.key, params.once
         if not _is_ordinary(name):
@@ -113,6 +122,10 @@ def _sets(
         if version < 0 or key in expiring or len(key) > longest or not 0 < message.id < _IDS:
             break
         if policy.text is not None and not policy.allows(Action.WRITE, key):
+            break
+        held = None if old is None else old[VALUE]
+        more = KEY_MEMORY + len(key) + len(value) if held is None else len(value) - len(held)
+        if more > 0 and grown + more > room:
             break
         index, stamp = journal.index + 1, stamps.last + 1
         shown = b"%d-%x" % (index, stamp)
@@ -129,6 +142,9 @@ def _sets(
         shard[key] = entry = (value, version, index, stamp, SET, database.number, key)
         if not version or database.order.followers:
             database.order.on_change(key, old, entry)
+        grown += more
+        if held is None:
+            created += 1
         journal.batch.append(entry)
         numbers.append(message.id)
         versions.append(shown)
@@ -136,6 +152,8 @@ def _sets(
             pipeline.subscriptions.notify(database, entry)
             if pipeline.scheduler.turn_is_over():
                 break
+    if grown or created:
+        database.usage.grow(created, grown)
     if kept is not None and has_added:
         pipeline.idempotency.keep(database, session.name, kept)
     return numbers, versions

@@ -90,8 +90,12 @@ class StateMachine:
         :param kind: SET or REMOVE.
         :raise CommandError: if writes are refused.
         """
-        entry = self._journal.add(kind, database.number, key, value, version)
-        self._store(database, entry)
+        try:
+            entry = self._journal.add(kind, database.number, key, value, version)
+            self._store(database, entry)
+        except Exception as error:
+            self._journal.interrupted(error)
+            raise
         return entry
 
     def set_lifetime(
@@ -127,9 +131,13 @@ class StateMachine:
         :param database: the id of the database; None for a new one.
         :raise CommandError: writes are refused.
         """
-        entry = self._journal.add(kind, database, name, value)
-        self.apply(entry)
-        self._scheduler.open_turn()
+        try:
+            entry = self._journal.add(kind, database, name, value)
+            self.apply(entry)
+            self._scheduler.open_turn()
+        except Exception as error:
+            self._journal.interrupted(error)
+            raise
         return entry
 
     def apply(self, entry: LogEntry) -> None:

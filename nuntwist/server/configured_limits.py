@@ -1,9 +1,12 @@
-"""Derives the limits of a node from its configuration and from the limit of open files."""
+"""Derives the limits of a node from its configuration and from the limits of its process."""
 
 from __future__ import annotations
 
 import contextlib
+import os
 import resource
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from twisted.internet.selectreactor import SelectReactor
@@ -74,6 +77,41 @@ def _allowed_files(wanted: int, may_raise: bool) -> int:
     return soft
 
 
+def memory_limit(config: NodeConfig, root: Path = Path("/")) -> int:
+    """The configured memory limit, or half of the memory that each process of the node can have.
+
+    :param root: the directory that contains ``proc`` and ``sys``.
+    """
+    if config.max_memory is not None:
+        return config.max_memory
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    available = min([machine, *_cgroup_limits(root)]) // config.workers
+    # A resource limit applies to each process separately, so workers do not share it.
+    for kind in (resource.RLIMIT_DATA, resource.RLIMIT_AS):
+        soft = resource.getrlimit(kind)[0]
+        if soft != resource.RLIM_INFINITY:
+            available = min(available, soft)
+    return available // 2
+
+
+def _cgroup_limits(root: Path) -> Iterator[int]:
+    """Yield the memory limits of this process's cgroup and its ancestors, in version 1 or 2."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return
+    for line in lines:
+        _, controllers, path = line.split(":", 2)
+        if controllers and "memory" not in controllers.split(","):
+            continue
+        name = "memory.limit_in_bytes" if controllers else "memory.max"
+        group = Path(path.lstrip("/"))
+        for directory in (group, *group.parents):
+            # A container sees only a part of the hierarchy, and "max" stands for no limit.
+            with contextlib.suppress(OSError, ValueError):
+                yield int((root / "sys/fs/cgroup" / controllers / directory / name).read_text())
+
+
 def node_limits(config: NodeConfig) -> Limits:
     """The size limits and quotas that apply to commands, watches and databases."""
     return Limits(
@@ -86,6 +124,7 @@ def node_limits(config: NodeConfig) -> Limits:
         replay=config.max_oplog_bytes // 4,
         partitions=config.s3_number_of_partitions,
         quota=Quota(config.max_keys, config.max_database_size),
+        memory=memory_limit(config),
     )
 
 

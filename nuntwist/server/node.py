@@ -86,6 +86,7 @@ class Node:
     :param plugins: objects that provide the interfaces of plugins.
     :param fetch: downloads the documents of OpenID providers.
     :param dial: opens the connections of links to other sites.
+    :param fatal: ends the process when an exception has interrupted a change of the data.
     :raise StartError: if a plugin is declared wrongly.
     :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
         after recovery.
@@ -112,6 +113,7 @@ class Node:
         plugins: Sequence[Any] = (),
         fetch: Fetch = no_network,
         dial: dialer.Dial = dialer.no_network,
+        fatal: Callable[[Exception], object] | None = None,
     ) -> None:
         check_plugins(plugins)
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
@@ -119,13 +121,13 @@ class Node:
         # The databases, and the pipeline that runs, logs and answers client commands.
         limits = self.limits = limits or Limits()
         counters = self.counters = Counters()
-        catalogue = self.catalogue = Catalogue(limits.quota)
+        catalogue = self.catalogue = Catalogue(limits.quota, limits.memory)
         stamps = self.stamps = StampClock(clock)
         self.foreign_stamps = ForeignStamps(stamps, counters)
         self.registry = Registry()
         self.plugin_calls = PluginCalls(counters, clock)
         validators = Validators(filter(IWriteValidator.providedBy, plugins), self.plugin_calls)
-        journal = self.journal = Journal(oplog, stamps)
+        journal = self.journal = Journal(oplog, stamps, fatal)
         pipeline = self.pipeline = Pipeline(
             catalogue=catalogue,
             journal=journal,
@@ -183,7 +185,7 @@ class Node:
         state.feed.of_drops.append(self.snapshots.drop)
         self.buckets = TokenBuckets(clock)
         parts = state, self.links.parts.sites, self.arbitration, validators, self.buckets
-        self.writer = Writer(catalogue, *parts, stamps, limits, counters, clock)
+        self.writer = Writer(catalogue, *parts, stamps, limits, counters, clock, journal=journal)
         self.rules = RuleOperations(catalogue, self.writer, self.orders, journal, scheduler)
         self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, clock)
         address = self.info.address.encode()
@@ -308,6 +310,14 @@ class Node:
         self.journal.reset(recovery.applied, committed)
         self.stamps.observe(recovery.last_stamp)
         self.orders.sort_all(self.catalogue)
+        memory = self.catalogue.memory
+        if memory.room < 0:
+            self._logger.warn(
+                "the data needs about {used} bytes of memory, but the limit is {limit}, so writes"
+                " that add data are refused; remove keys, or raise NUN_MAX_MEMORY (0 for no limit)",
+                used=memory.used,
+                limit=memory.limit,
+            )
         return replayed
 
     def start_listeners(self) -> None:

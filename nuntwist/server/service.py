@@ -242,8 +242,8 @@ class NodeService(Service):
         """
         try:
             self._logger.critical(
-                "the log could not be written, so this process exits; every acknowledged write is in"
-                " the log. Check the disk, then start the node again: {reason}",
+                "the log could not be written, so this process exits; every acknowledged write is"
+                " in the log. Check the disk, then start the node again: {reason}",
                 reason=reason,
             )
         finally:

@@ -129,7 +129,14 @@ class Delivery:
                     session.out = []
                     self.hold(session, out)
                     continue
-            data = out[0] if len(out) == 1 else b"".join(out)
+            try:
+                data = out[0] if len(out) == 1 else b"".join(out)
+            except MemoryError:
+                # The other sessions of the batch must still get their answers.
+                out.clear()
+                self._logger.failure("closed {peer}: no memory for its answers", peer=session.peer)
+                session.connection.abort("out of memory")
+                continue
             out.clear()
             at_once, session.answers = are_few or session.answers > 0, 0
             if not (at_once and session.direct):

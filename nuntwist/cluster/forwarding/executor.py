@@ -96,7 +96,13 @@ class Executor:
         elif number in kept.answers:
             answer(session, journal.index, kept.results(number), ())
         elif number >= kept.lowest and (session, number) not in self._waiting:
-            self._run(sender, message, answer)
+            before = journal.index
+            try:
+                self._run(sender, message, answer)
+            except Exception as error:
+                # A write whose result is not stored would run again when the sender retries.
+                journal.interrupted(error, since=before)
+                raise
 
     def _run(self, sender: str, message: Forward, answer: Answer) -> None:
         sessions: dict[ClientIdentity, Session] = {}

@@ -81,8 +81,14 @@ class Installer:
         if staged.discarded:
             return
         position, counters = staged.begin.position, self.counters
-        self.journal.oplog.replace(position, staged.put_in_place)
-        told = self.swap.run(staged)
+        try:
+            self.journal.oplog.replace(position, staged.put_in_place)
+            told = self.swap.run(staged)
+        except OSError:
+            raise  # The state's file could not be renamed, so nothing has changed.
+        except Exception as error:
+            self.journal.interrupted(error)
+            raise
         counters.full_syncs += 1
         counters.full_sync_changed_watches += told
         if lost and common is not None:

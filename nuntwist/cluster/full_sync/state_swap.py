@@ -89,6 +89,7 @@ class StateSwap:
         catalogue.by_name = {
             name: catalogue.by_id[database.number] for name, database in coming.by_name.items()
         }
+        catalogue.recount_memory()
         gone = [old for number, old in old_by_id.items() if catalogue.by_id.get(number) is not old]
         for database in gone:
             replaced = database.name in catalogue.by_name

@@ -167,6 +167,9 @@ class SharedLogMember:
 
     def _crashed(self, failure: Failure) -> None:
         if self.running:
+            if isinstance(failure.value, MemoryError):
+                # A batch that is applied here may have been lost on its way to the engine.
+                self.replica.journal.interrupted(failure.value)
             _logger.failure("unexpected error in the shared log", failure=failure)
             self._leave("an unexpected error has occurred; start the node again")
 

@@ -131,6 +131,7 @@ class Expiry:
 
     def _steps(self, ending: Iterable[tuple[Database, bytes]]) -> Iterator[None]:
         for count, (database, key) in enumerate(ending, 1):
+            before = self._journal.index
             try:
                 self._end(database, key)
             except CommandError:
@@ -140,6 +141,9 @@ class Expiry:
                 if lifetime.expires:
                     heapq.heappush(self._heap, (lifetime.expires, database.number, key))
                 return
+            except Exception as error:
+                self._journal.interrupted(error, since=before)
+                raise
             if count % AT_ONCE == 0:
                 yield None
 

@@ -1,0 +1,175 @@
+"""The memory limit: its default, its estimate, and what a full node refuses and still does."""
+
+from __future__ import annotations
+
+import resource
+from pathlib import Path
+
+import pytest
+from twisted.internet.defer import execute
+from twisted.logger import capturedLogs, formatEvent
+
+from nuntwist.base.limits import INTERNAL_KEY_MEMORY, KEY_MEMORY, Limits
+from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.config import NodeConfig
+from nuntwist.database.database import SERVER_PREFIXES, SHARDS
+from nuntwist.server.configured_limits import memory_limit
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.backups import archive_of, backup, restore
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import Site
+from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.memory_set import MemorySet
+from tests.support.memory_sets.sites import World
+
+OK = "ok \n"
+FULL = "error the memory of the node is full: remove keys, or raise NUN_MAX_MEMORY \n"
+LIMIT = 50_000
+
+
+def estimate(node: MemoryNode) -> int:
+    """Return the node's estimate, after comparing it with a count of all entries."""
+    catalogue = node.node.catalogue
+    assert catalogue.memory.used == sum(
+        len(entry[KEY])
+        + len(entry[VALUE] or b"")
+        + (INTERNAL_KEY_MEMORY if entry[KEY].startswith(SERVER_PREFIXES) else KEY_MEMORY)
+        for database in catalogue.by_id.values()
+        for shard in range(SHARDS)
+        for entry in database.entries(shard)
+    )
+    return catalogue.memory.used
+
+
+def fill(node: MemoryNode, room: int) -> None:
+    size = LIMIT - room - estimate(node) - KEY_MEMORY - len("big")
+    assert node.admin("use-db d t").ask(f"set big {'x' * size}") == OK
+
+
+def node_with(room: int) -> MemoryNode:
+    node = MemoryNode(limits=Limits(memory=LIMIT))
+    node.admin("create-db d t", "create-db other t")
+    fill(node, room)
+    return node
+
+
+@pytest.mark.parametrize("command", ["set {} 1", "set-safe {} 0 1", "increment {}"])
+@pytest.mark.parametrize("watched", ["a", "unrelated"])
+def test_all_databases_share_the_limit(command: str, watched: str) -> None:
+    node = node_with(room=2 * (KEY_MEMORY + 2))
+    node.admin("use-db other t", f"watch {watched}")
+    client = node.admin("use-db other t")
+    assert client.ask("\n".join(map(command.format, "abc"))) == OK + OK + FULL
+    assert client.ask("set a 2\nset a 22") == OK + FULL
+    assert estimate(node) == LIMIT
+    metrics = node.monitoring.text().decode()
+    assert "nuntwist_memory_refusals_total 2.0" in metrics
+    assert f"nuntwist_data_memory_bytes {LIMIT}.0" in metrics
+    assert client.ask("remove a\nset a 1\nset c 1") == OK + OK + FULL
+    client.ask("drop-db d")
+    assert estimate(node) < LIMIT / 10
+
+
+def test_the_json_dialect_is_refused_only_if_a_request_adds_data() -> None:
+    node = node_with(room=KEY_MEMORY + 2)
+    page = node.page("d", "t")
+    assert kind(page.call("set", key="a", value=1, ttl_ms=1000)) == "too_large"
+    assert "version" in page.call("set", key="a", value=1)
+    assert kind(page.call("set", key="a", value=11)) == "too_large"
+    move = [{"op": "set", "key": "b", "value": 1}, {"op": "remove", "key": "a"}]
+    assert "version" in page.call("transaction", operations=move)
+    assert estimate(node) == LIMIT
+
+
+def test_visitors_leave_a_tenth_but_can_log_in_and_remove() -> None:
+    rules = '[keys."k/{n}"]\nread = "signed-in"\nwrite = "signed-in"'
+    site = Site(rules, MemoryNode(limits=Limits(memory=LIMIT)))
+    fill(site.node, room=LIMIT // 10 + KEY_MEMORY + 4)
+    visitor = site.visitor("ana")
+    assert "version" in visitor.call("set", key="k/1", value=1)
+    assert kind(visitor.call("set", key="k/1", value=11)) == "too_large"
+    site.set({"k/2": "x" * 4500})
+    assert site.visitor("bo", session="s").call("remove", key="k/1", once=1)["version"]
+    assert estimate(site.node) > LIMIT
+
+
+def test_a_node_starts_above_its_limit_and_can_be_managed() -> None:
+    disk = MemoryFiles()
+    before = MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute))
+    before.admin("create-db d t", "use-db d t", "set a 123", "snapshot true", "set b 1")
+    with capturedLogs() as events:
+        node = MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute), Limits(memory=1))
+    assert any("raise NUN_MAX_MEMORY" in formatEvent(event) for event in events)
+    assert estimate(node) == estimate(before)
+    admin = node.admin("use-db d t")
+    assert admin.ask("set a 1\nset a 12") == OK + FULL
+    for command in (
+        "get a",
+        "remove b",
+        "create-user u p",
+        "set-permissions u r *",
+        "create-db e t",
+    ):
+        assert admin.ask(command).endswith(OK), command
+
+
+@pytest.mark.parametrize("mode", ["force", "merge"])
+def test_a_restore_that_cannot_fit_is_refused(mode: str) -> None:
+    node = node_with(room=5000)
+    admin = node.admin("use-db d t")
+    too_large = archive_of("d", [("k", "x" * 5000, 0)])
+    assert "NUN_MAX_MEMORY" in restore(admin, too_large, mode)[0]
+    assert admin.ask("get big").startswith("value xxx")
+    assert estimate(node) < LIMIT - 4000
+    assert restore(admin, backup(node, "other"), mode)[-1] == "ok "
+    assert estimate(node) < LIMIT
+
+
+def test_secondaries_have_the_same_estimate_also_after_a_full_sync() -> None:
+    nodes = MemorySet(limits=Limits(memory=LIMIT))
+    nodes.run(2.0)
+    nodes.nodes[1].admin("create-db d t")
+    nodes.run(0.2)
+    client = at(nodes, 2)
+    assert answers(nodes, client, "set a 1") == OK
+    assert nodes.nodes[3].admin().ask("full-sync") == OK
+    nodes.run(2.0)
+    assert answers(nodes, client, "set a 1234") == OK
+    assert answers(nodes, client, f"set a {'x' * LIMIT}") == FULL
+    nodes.run(1.0)
+    assert len({estimate(node) for node in nodes.nodes.values()}) == 1
+
+
+def test_a_full_site_accepts_the_writes_of_its_links() -> None:
+    world = World()
+    main = world.site("main")
+    ship = world.site("ship", limits=Limits(memory=1))
+    ship.link(main)
+    main.do("set a 1")
+    world.run()
+    assert list(ship.values()) == ["a"]
+    assert "NUN_MAX_MEMORY" in ship.ask("set b 1")
+
+
+@pytest.mark.parametrize(
+    ("line", "file"),
+    [("0::/a/b", "a/memory.max"), ("4:memory:/docker/x", "memory/memory.limit_in_bytes")],
+)
+def test_the_default_is_half_of_the_lowest_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, file: str
+) -> None:
+    for name, text in {
+        "proc/self/cgroup": line,
+        "sys/fs/cgroup/a/b/memory.max": "max",
+        f"sys/fs/cgroup/{file}": "8000",
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert memory_limit(NodeConfig(), tmp_path) == 4000
+    assert memory_limit(NodeConfig(workers=4), tmp_path) == 1000
+    assert memory_limit(NodeConfig(max_memory=0), tmp_path) == 0
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (600, 600))
+    assert memory_limit(NodeConfig(workers=4), tmp_path) == 300

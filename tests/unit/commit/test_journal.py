@@ -1,0 +1,106 @@
+"""An exception ends the process if, and only if, it may have interrupted a change of the data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NoReturn
+
+import pytest
+from twisted.internet.defer import execute
+
+from nuntwist.database.key_order import KeyOrder
+from nuntwist.errors import LogFailed
+from nuntwist.links.site import Site
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.pipeline.idempotency import IdempotencyTable
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.testing import MemoryNode
+from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.memory_set import MemorySet
+from tests.support.memory_sets.sites import World
+
+
+def no_memory(*arguments: object) -> NoReturn:
+    raise MemoryError
+
+
+def ends_process(node: MemoryNode, owner: object, method: str, act: Callable[[], object]) -> bool:
+    """Whether a node asks to exit when a method raises MemoryError during ``act``."""
+    errors: list[Exception] = []
+    with pytest.MonkeyPatch.context() as patch, suppress(MemoryError):
+        patch.setattr(node.node.journal, "_fatal", errors.append)
+        patch.setattr(owner, method, no_memory)
+        act()
+    return bool(errors)
+
+
+@pytest.mark.parametrize(
+    ("owner", "method", "lines", "ends"),
+    [
+        (KeyOrder, "on_change", "set a 1", True),
+        (KeyOrder, "on_change", "set a 1\nset b 1", True),
+        (KeyOrder, "on_change", "increment a", True),
+        (FileOplog, "append", "set a 1", True),
+        (Writer, "authorise", "increment a", False),
+    ],
+)
+def test_a_classic_write(owner: type, method: str, lines: str, ends: bool) -> None:
+    node = MemoryNode(FileOplog(MemoryFiles(), 1, execute))
+    client = node.admin("create-db d t", "use-db d t")
+    assert ends_process(node, owner, method, lambda: client.ask(lines)) == ends
+
+
+@pytest.mark.parametrize(
+    ("owner", "method", "once"),
+    [(KeyOrder, "on_change", {}), (IdempotencyTable, "keep", {"once": 1})],
+)
+def test_a_json_write(owner: type, method: str, once: dict[str, int]) -> None:
+    node = MemoryNode()
+    node.admin("create-db d tok")
+    page = node.page("d", session="s")
+    assert ends_process(node, owner, method, lambda: page.call("set", key="a", value=1, **once))
+
+
+def test_an_expiry() -> None:
+    node = MemoryNode()
+    node.admin("create-db d tok")
+    node.page("d").call("set", key="a", value=1, ttl_ms=1000)
+    assert ends_process(node, StateMachine, "set_lifetime", lambda: node.clock.advance(2))
+
+
+@pytest.mark.parametrize("is_primary", [True, False])
+def test_a_forwarded_write(is_primary: bool) -> None:
+    nodes = MemorySet()
+    nodes.run(2.0)
+    nodes.nodes[1].admin("create-db d t")
+    nodes.run(0.2)
+    client = at(nodes, 2)
+    answers(nodes, client, "set first 1")
+    node = nodes.nodes[1 if is_primary else 2]
+    owner = IdempotencyTable if is_primary else node.node.catalogue.by_name[b"d"].order
+    method = "keep" if is_primary else "on_change"
+    assert ends_process(node, owner, method, lambda: answers(nodes, client, "set a 1"))
+
+
+def test_a_merge_of_a_link() -> None:
+    world = World()
+    main = world.site("main")
+    ship = world.site("ship")
+    ship.link(main)
+    world.cut(ship)
+    main.do("set a 1")
+    assert ends_process(ship.node, Site, "_store_record", world.heal)
+
+
+@pytest.mark.parametrize("method", ["_in_thread", "_write_waiting"])
+def test_a_flush(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons: list[str] = []
+    oplog = FileOplog(MemoryFiles(), 1, execute, fatal=reasons.append)
+    oplog.open()
+    monkeypatch.setattr(oplog, method, no_memory)
+    with suppress(LogFailed):
+        oplog.sync()
+    assert reasons == ["MemoryError()"]
