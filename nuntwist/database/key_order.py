@@ -251,7 +251,9 @@ class KeyOrder(Order):
             count = min(len(waiting), BATCH + max(0, len(waiting) - left), 4 * BATCH)
             self._merge(dict([waiting.popitem() for _ in range(count)]))
             left = len(waiting)
-            yield None
+            # Do not yield after the last batch, or one new key per turn would prolong the build.
+            if left:
+                yield None
 
     def _current(self) -> SortedList[bytes]:
         if self._waiting:

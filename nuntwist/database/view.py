@@ -2,7 +2,8 @@
 
 Entries are immutable, so nothing is copied in advance. For each shard that has not been read yet,
 the view keeps the entries that get replaced (copy-on-write per entry). Reading a shard returns the
-current entries up to the view's log index, plus the kept ones.
+current entries up to the view's log index, plus the kept ones. Snapshots look up keys instead of
+reading shards, because they need them in sorted order, or need only a few.
 
 The *checksum* of a state is equal on all nodes that have applied the same log entries. Each entry
 is hashed from its database, index, stamp, version, key and value. The checksum is the sum of these
@@ -13,13 +14,14 @@ databases.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 from zlib import crc32
 
-from nuntwist.base.log_entry import ADMIN_ID, INDEX, VALUE, LogEntry
+from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, VALUE, LogEntry
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import SHARDS, Database
+from nuntwist.database.database import MASK, SHARDS, Database
 
 _MASK: Final = (1 << 64) - 1
 # Odd numbers with irregular bits (from the golden ratio and the roots of 2 and 3).
@@ -38,45 +40,74 @@ class View:
     """
 
     def __init__(self, database: Database, index: int) -> None:
-        self._database, self._index = database, index
-        self._kept: list[list[LogEntry] | None] = [[] for _ in range(SHARDS)]
+        self.database = database
+        self.index = index
+        # The replaced entries by shard and key. None hides a key; see `exclude`.
+        self._kept: defaultdict[int, dict[bytes, LogEntry | None]] = defaultdict(dict)
+        self._read_shards: set[int] = set()
         database.scans.append(self)
 
     def before_replace(self, shard_number: int, old: LogEntry | None) -> None:
         """Keep an entry that is about to be replaced, if the view still needs it."""
-        if old is not None and 0 < old[INDEX] <= self._index and old[VALUE] is not None:
-            kept = self._kept[shard_number]
-            if kept is not None:
-                kept.append(old)
+        if old is None or not 0 < old[INDEX] <= self.index or old[VALUE] is None:
+            return
+        if shard_number not in self._read_shards:
+            self._kept[shard_number].setdefault(old[KEY], old)
 
     def before_clear(self, shard_number: int) -> None:
         """Keep the entries of a shard that is about to be emptied."""
-        kept = self._kept[shard_number]
-        if kept is not None:
-            kept += self._still_there(shard_number)
+        if shard_number not in self._read_shards:
+            current = {entry[KEY]: entry for entry in self._still_there(shard_number)}
+            self._kept[shard_number] = current | self._kept[shard_number]
+
+    def exclude(self, key: bytes) -> None:
+        """Leave out the entry that a key has just received, although its log index is old."""
+        self._kept[hash(key) & MASK].setdefault(key, None)
 
     def read(self, shard_number: int) -> list[LogEntry]:
-        """Return the entries of one shard. Each shard can be read only once."""
-        kept, self._kept[shard_number] = self._kept[shard_number], None
-        return self._still_there(shard_number) + (kept or [])
+        """Return the entries of one shard. The view then forgets that shard."""
+        self._read_shards.add(shard_number)
+        entries = self._still_there(shard_number)
+        if kept := self._kept.pop(shard_number, None):
+            entries = [entry for entry in entries if entry[KEY] not in kept]
+            entries += filter(None, kept.values())
+        return entries
+
+    def find_all(self, keys: Sequence[bytes]) -> list[LogEntry | None]:
+        """Return the entry of each key, or None if the key does not exist in the view."""
+        last = self.index
+        # Each loop is so short that the processor overlaps the cache misses of several keys.
+        numbers = [number & MASK for number in map(hash, keys)]
+        shards = map(self.database.shards.__getitem__, numbers)
+        found: list[Any] = list(map(dict.get, shards, keys))
+        if self._kept:
+            found = list(map(dict.get, map(self._kept.__getitem__, numbers), keys, found))
+        return [
+            entry if entry and entry[VALUE] is not None and 0 < entry[INDEX] <= last else None
+            for entry in found
+        ]
+
+    def replaced_keys(self, shard_number: int) -> list[bytes]:
+        """Return the keys of a shard that were overwritten or removed after the view was made."""
+        return list(self._kept.get(shard_number, ()))
 
     def _still_there(self, shard_number: int) -> list[LogEntry]:
-        last = self._index
+        last = self.index
         return [
             entry
-            for entry in self._database.shards[shard_number].values()
+            for entry in self.database.shards[shard_number].values()
             if 0 < entry[INDEX] <= last and entry[VALUE] is not None
         ]
 
     def move(self, database: Database) -> None:
         """Follow the contents to another ``Database`` object."""
-        self._database = database
+        self.database = database
 
     def close(self) -> None:
         """Unregister the view, and free the entries that it has kept."""
-        self._kept = [None] * SHARDS
-        if self in self._database.scans:
-            self._database.scans.remove(self)
+        self._kept.clear()
+        if self in self.database.scans:
+            self.database.scans.remove(self)
 
 
 def _entries_sum(entries: Sequence[LogEntry]) -> int:

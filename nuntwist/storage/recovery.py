@@ -8,7 +8,8 @@ leave:
 - The snapshot of a dropped database. Either the log contains the drop, or ``$admin`` no longer
   lists the database. The snapshot is removed.
 - A database created after the snapshot of ``$admin``, with or without a snapshot of its own.
-- A snapshot with keys that are newer than its index. Replay does not overwrite them.
+- A snapshot of release 1.1.0 or earlier with keys that are newer than its index. Replay does not
+  overwrite them.
 
 A new node may find snapshots without a log, such as those of a lost machine in S3. Its log then
 begins after the last log entry that they contain.

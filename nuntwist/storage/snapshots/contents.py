@@ -2,29 +2,36 @@
 
 A snapshot consists of a *base* and of *deltas*. The base has all keys. It is sorted, so that a
 starting node need not sort them, and is split into partitions of about equal numbers of keys. Each
-delta is one further partition. It has the current entry of each key that the log names since the
+delta is one further partition. It has the entry of each key that the log names since the
 snapshot before, or a tombstone if the key no longer exists. Once the deltas reach a share of the
 base's size, a new base replaces all partitions.
 
-All generators here yield after each slice of work, and the database may change in between.
+All generators here yield after each slice of work, and the database may change in between. They
+read it through a point-in-time view, so those changes are not in the snapshot.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from heapq import merge
 from itertools import chain, filterfalse, islice
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
+
+from sortedcontainers import SortedList
 
 from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE, LogEntry
 from nuntwist.database.database import (
     MASK,
     SERVER_PREFIXES,
+    SHARDS,
     TOMBSTONE_VERSION,
     Database,
     SnapshotSize,
 )
+from nuntwist.database.view import View
 from nuntwist.interfaces import IOplog, ISnapshotWriter, SnapshotHeader
 
 SLICE: Final = 1_000
@@ -70,44 +77,71 @@ def _blocks(entries: Iterable[LogEntry | None]) -> Iterator[list[LogEntry]]:
         yield block
 
 
-def _saved(database: Database, keys: Iterable[bytes]) -> Iterator[LogEntry | None]:
+def _saved(view: View, keys: Iterable[bytes]) -> Iterator[LogEntry | None]:
     """Yield the entry of each key, or None if it has none that belongs in a snapshot."""
-    left, shards = iter(keys), database.shards
-    while some := list(islice(left, SLICE)):
-        # Each loop is so short that the processor overlaps the cache misses of several keys.
-        in_shards = [shards[number & MASK] for number in map(hash, some)]
-        found: list[Any] = list(map(dict.get, in_shards, some))
-        yield from [one if one and one[VALUE] is not None and one[INDEX] else None for one in found]
+    left = iter(keys)
+    while batch := list(islice(left, SLICE)):
+        yield from view.find_all(batch)
 
 
 # -- the base --------------------------------------------------------------------------------------
 
 
-def write_base(
-    writer: ISnapshotWriter, database: Database, partitions: int, size: SnapshotSize
+def _find_removed(
+    view: View, slices: Sequence[tuple[bytes, ...]], removed: SortedList[bytes]
 ) -> Iterator[None]:
-    """Write all keys of a database in sorted order, followed by its internal keys.
+    """Find the keys of a view that had left the order of its database before they were copied.
+
+    :param slices: the sorted copy of that order.
+    :param removed: receives the keys.
+    """
+    starts = [keys[0] for keys in slices]
+    replaced = chain.from_iterable(map(view.replaced_keys, range(SHARDS)))
+    for count, key in enumerate(replaced, 1):
+        keys = slices[bisect_right(starts, key) - 1] if slices else ()
+        place = bisect_left(keys, key)
+        if keys[place : place + 1] != (key,) and not key.startswith(SERVER_PREFIXES):
+            removed.add(key)
+        if count % SLICE == 0:
+            yield None
+
+
+def _consume(slices: deque[tuple[bytes, ...]]) -> Iterator[bytes]:
+    """Return the keys of all slices, and free each slice once it is read."""
+    return chain.from_iterable(slices.popleft() for _ in range(len(slices)))
+
+
+def write_base(
+    writer: ISnapshotWriter, view: View, partitions: int, size: SnapshotSize
+) -> Iterator[None]:
+    """Write all keys of a view in sorted order, followed by its internal keys.
 
     :param size: receives the size of what was written.
     :raise StorageUnavailable: if a block could not be written.
     """
-    order, slices = database.order, deque[tuple[bytes, ...]]()
+    order = view.database.order
+    slices = deque[tuple[bytes, ...]]()
     yield from order.build()
     for keys in order.slices(order.extent(), COPIED_KEYS):
         slices.append(tuple(keys))
         if len(keys) == COPIED_KEYS:
             yield None
+    removed = SortedList[bytes]()
+    yield from _find_removed(view, slices, removed)
+    internal = deque[tuple[bytes, ...]]()
     looked_at = 0
-    for shard in database.shards:
-        slices.append(tuple([key for key in shard if key.startswith(SERVER_PREFIXES)]))
-        looked_at += len(shard)
+    for number, shard in enumerate(view.database.shards):
+        replaced = view.replaced_keys(number)
+        candidates = chain(shard, filterfalse(shard.__contains__, replaced))
+        internal.append(tuple([key for key in candidates if key.startswith(SERVER_PREFIXES)]))
+        looked_at += len(shard) + len(replaced)
         if looked_at >= SLICE:
             looked_at = 0
             yield None
-    count = sum(map(len, slices))
-    all_keys = chain.from_iterable(slices.popleft() for _ in range(len(slices)))
+    count = len(removed) + sum(map(len, slices + internal))
+    all_keys = chain(merge(_consume(slices), removed), _consume(internal))
     per_partition = count // partitions + 1
-    for block in _blocks(_saved(database, all_keys)):
+    for block in _blocks(_saved(view, all_keys)):
         size.base_bytes += _size(block)
         while block:
             partition, used = divmod(size.base_entries, per_partition)
@@ -150,10 +184,8 @@ def find_changed(
         changed.update(found)
 
 
-def read_delta(
-    database: Database, changed: ChangedKeys, blocks: list[list[LogEntry]]
-) -> Iterator[None]:
-    """Append the current entries of the changed keys to ``blocks``.
+def read_delta(view: View, changed: ChangedKeys, blocks: list[list[LogEntry]]) -> Iterator[None]:
+    """Append the entries that the changed keys have in a view to ``blocks``.
 
     The tombstone of a key is an entry with the index 0, which no logged entry has. A storage
     therefore needs to know only one kind of entry.
@@ -162,8 +194,8 @@ def read_delta(
     def entries() -> Iterator[LogEntry]:
         while changed:
             keys = changed.popitem()[1]
-            for key, entry in zip(keys, _saved(database, keys), strict=True):
-                yield entry or (b"", TOMBSTONE_VERSION, 0, 0, SET, database.number, key)
+            for key, entry in zip(keys, _saved(view, keys), strict=True):
+                yield entry or (b"", TOMBSTONE_VERSION, 0, 0, SET, view.database.number, key)
 
     for block in _blocks(entries()):
         blocks.append(block)

@@ -1,8 +1,7 @@
 """Takes snapshots of all changed databases without blocking clients.
 
-The keys of a database are read from its live shards, one slice per reactor turn, so they reflect
-slightly different moments. Replaying the log from the index at which the snapshot began makes the
-state consistent, because log entries hold resulting values rather than commands. Usually only a
+A round opens a point-in-time view of each of its databases in one reactor turn, and then reads the
+views in slices. All its snapshots therefore hold the state at the same log index. Usually only a
 delta is written, with the keys that the log names since the last snapshot
 (:mod:`nuntwist.storage.snapshots.contents`). A failed snapshot therefore leaves nothing to undo.
 
@@ -10,6 +9,10 @@ The snapshot of ``$admin`` is taken last, and only if all others succeeded. If i
 every database that existed at M therefore has a snapshot, and recovery needs no log entry before M.
 It also lists those databases, so that recovery notices a missing snapshot, and ignores the snapshot
 of a database that was dropped before M.
+
+A node that starts from a bucket has no log to bring older snapshots up to date. If the storage has
+such a copy, each round therefore includes ``$admin`` and all changed databases. No snapshot is
+removed during a round, so what is uploaded at its end is the whole node at the round's index.
 
 A snapshot cannot be rolled back, so it becomes final only when a majority of the replicas has all
 its writes. If that takes longer than ``Limits.snapshot_commit``, the snapshot is abandoned; the
@@ -34,6 +37,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database, SnapshotSize
+from nuntwist.database.view import View
 from nuntwist.errors import (
     UNCOMMITTED,
     CommandError,
@@ -42,6 +46,7 @@ from nuntwist.errors import (
     storage_unavailable,
 )
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
+from nuntwist.storage.snapshots.checks import SnapshotChecks
 from nuntwist.storage.snapshots.contents import (
     ENTRY_BYTES,
     ChangedKeys,
@@ -50,6 +55,7 @@ from nuntwist.storage.snapshots.contents import (
     read_delta,
     write_base,
 )
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 
 _T = TypeVar("_T")
 MAX_DELTAS = 1_000
@@ -70,6 +76,7 @@ class Snapshotter:
     """Takes the snapshots of a node, in rounds over its databases. Only one round runs at a time.
 
     :param commit: appends the current batch of writes to the log.
+    :ivar checks: finds damaged snapshots; None for the storage of a plugin.
     """
 
     _logger = Logger()
@@ -93,12 +100,15 @@ class Snapshotter:
         self._limits, self._counters = limits, counters
         self._lock = DeferredLock()
         self._taken_at = 0
+        self.checks: SnapshotChecks | None = None
+        if isinstance(storage, DiskStorage):
+            self.checks = SnapshotChecks(storage, journal.oplog, counters)
 
     # -- starting a round --------------------------------------------------------------------
 
     def take(self, databases: Sequence[Database], whole: bool = False) -> Deferred[None]:
-        """Take snapshots of databases. If ``$admin`` is among them, also take snapshots of all
-        other databases that have changed.
+        """Take snapshots of databases. If ``$admin`` is among them, or if the storage has a remote
+        copy, also take snapshots of all other databases that have changed.
 
         :param whole: write a new base for each of the named databases, which reclaims space.
         :return: fires with None when all are on the disk; fails with CommandError if one could not
@@ -135,6 +145,12 @@ class Snapshotter:
             return self.take([])
         return self.take([admin])
 
+    async def take_last(self) -> None:
+        """Take the snapshots of a clean stop, and replace those whose files are damaged."""
+        if self.checks is not None:
+            await self.checks.verify_at_stop()
+        await self.take_changed()
+
     def take_if_due(self) -> Deferred[None]:
         """Take snapshots if the log has grown so much that a replay would take long."""
         return self.take_changed() if self.is_due() else succeed(None)
@@ -146,7 +162,12 @@ class Snapshotter:
         committed: Deferred[Any] = journal.when_committed(journal.index)
         committed.addCallback(lambda _: journal.oplog.sync())
         # If the wait fails, the next start removes the snapshot.
-        committed.addCallbacks(lambda _: self._storage.drop(number), lambda _: None)
+        committed.addCallbacks(lambda _: self._lock.run(self._drop, number), lambda _: None)
+
+    async def _drop(self, number: int) -> None:
+        # A full sync may have brought another database with this id in the meantime.
+        if number not in self._catalogue.by_id:
+            await self._storage.drop(number)
 
     def stop_waiting(self) -> None:
         """Abandon snapshots that wait for their writes to be committed, because the node stops or
@@ -199,7 +220,9 @@ class Snapshotter:
 
     def is_due(self) -> bool:
         """Whether the log has grown so much since the last snapshots that a replay would be
-        slow."""
+        slow, or a snapshot is damaged."""
+        if self.checks is not None and self.checks.damaged:
+            return True
         appended: int = self._journal.oplog.appended
         return appended - self._taken_at >= self._limits.replay
 
@@ -232,11 +255,23 @@ class Snapshotter:
 
     async def _round(self, databases: Sequence[Database], whole: bool) -> None:
         began, counters = self._scheduler.seconds(), self._counters
+        if self.checks is not None:
+            await self.checks.list_files()
+            await self.checks.repair(self._write_bases)
         await self._take_all(databases, whole)
+        if self.checks is not None:
+            # The bucket comes last, so that an outage of S3 does not hold up the local snapshots.
+            await self.checks.list_bucket()
+            await self.checks.repair(self._write_bases)
         await self._storage.finish_round()
         counters.snapshots_taken += 1
         counters.snapshot_seconds = self._scheduler.seconds() - began
         counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
+
+    async def _write_bases(self, numbers: set[int]) -> None:
+        by_id = self._catalogue.by_id
+        databases = [by_id[number] for number in sorted(numbers & by_id.keys())]
+        await self._take_all([*databases, self._catalogue.admin], whole=True)
 
     async def _next_turn(self) -> None:
         """Yield to the reactor, so that no command is half done, then log the pending writes."""
@@ -245,33 +280,68 @@ class Snapshotter:
 
     async def _take_all(self, databases: Sequence[Database], whole: bool) -> None:
         await self._next_turn()
-        journal, admin = self._journal, self._catalogue.admin
-        start = journal.replayed_after
-        names = tuple((d.number, d.name) for d in self._catalogue.by_id.values() if d is not admin)
         named = frozenset(databases) if whole else frozenset()
-        if max(0, admin.saved_index) < journal.oplog.base:
-            # The first snapshots after a full sync must include all databases. A subset must not
-            # replace the complete copy in S3.
-            databases = [*databases, admin]
-        if admin in databases:
-            self._taken_at = journal.oplog.appended
-            databases = [*databases, *self._changed()]
-        changed = await self._find_changed(d for d in databases if d not in named)
+        headers = {database: self._header(database) for database in self._select(databases)}
+        views = {database: View(database, header.index) for database, header in headers.items()}
+        admin = self._catalogue.admin
+        if admin in views:
+            self._taken_at = self._journal.oplog.appended
+        dropped = self._storage.held.keys() - self._catalogue.by_id.keys()
         failures: list[Failure] = []
-        others = (one for one in dict.fromkeys(databases) if one is not admin and not failures)
+        others = (database for database in views if database is not admin and not failures)
 
         async def take_others() -> None:
             for database in others:
-                await self._take_one(database, start, changed.pop(database.number, None))
+                keys = changed.pop(database.number, None)
+                await self._take_one(views[database], headers[database], keys)
 
-        workers = [Deferred.fromCoroutine(take_others()) for _ in range(COMMITTING)]
-        await DeferredList([one.addErrback(failures.append) for one in workers])
-        if failures:
-            failures[0].raiseException()
-        if admin in databases:
-            await self._take_one(admin, start, names=names)
-            await self._next_turn()
-            await journal.log.covered(self.covered())
+        try:
+            changed = await self._find_changed(d for d in views if d not in named)
+            workers = [Deferred.fromCoroutine(take_others()) for _ in range(COMMITTING)]
+            await DeferredList([worker.addErrback(failures.append) for worker in workers])
+            if failures:
+                failures[0].raiseException()
+            if admin in views:
+                await self._take_one(views[admin], headers[admin], changed=None)
+                # These drops are committed now. Their data must not be uploaded again.
+                for number in sorted(dropped):
+                    await self._storage.drop(number)
+                await self._next_turn()
+                await self._journal.log.covered(self.covered())
+        finally:
+            for view in views.values():
+                view.close()
+
+    def _select(self, requested: Sequence[Database]) -> list[Database]:
+        """Return the databases of a round that begins now. A database may occur twice."""
+        admin = self._catalogue.admin
+        by_id = self._catalogue.by_id
+        existing = [database for database in requested if by_id.get(database.number) is database]
+        covered = max(0, admin.saved_index)
+        # After a full sync, the log cannot complete a subset of the snapshots. Nor can it ever
+        # complete a remote copy.
+        is_copied = getattr(self._storage, "has_remote_copy", False)
+        needed = self._journal.index if is_copied else self._journal.oplog.base
+        if admin in existing or covered < needed:
+            return [*existing, *self._changed(), admin]
+        return existing
+
+    def _header(self, database: Database) -> SnapshotHeader:
+        """Describe a database as it is now. Every applied write must be in the log."""
+        journal = self._journal
+        names = None
+        if database is self._catalogue.admin:
+            databases = self._catalogue.by_id.values()
+            names = tuple((d.number, d.name) for d in databases if d is not database)
+        return SnapshotHeader(
+            database_id=database.number,
+            name=database.name,
+            strategy=database.strategy,
+            index=journal.index,
+            epoch=journal.epoch,
+            stamp=journal.stamps.catch_up(),
+            databases=names,
+        )
 
     def _room(self, database: Database) -> float:
         """Return the bytes that the next delta of a database may have; 0 if it needs a base."""
@@ -321,63 +391,40 @@ class Snapshotter:
         return changed
 
     async def _take_one(
-        self,
-        database: Database,
-        start: int,
-        changed: ChangedKeys | None = None,
-        names: tuple[tuple[int, bytes], ...] | None = None,
+        self, view: View, header: SnapshotHeader, changed: ChangedKeys | None
     ) -> None:
-        """Take the snapshot of one database.
+        """Take the snapshot of one database, even if it was dropped after the round began.
 
-        :param start: the log index at which the round began.
         :param changed: the keys that have changed before the round began; None to write a base.
-        :param names: the other databases at ``start``, if this is ``$admin``.
         """
         await self._next_turn()
-        if self._is_dropped(database):
-            return
-        journal = self._journal
-        header = SnapshotHeader(
-            database_id=database.number,
-            name=database.name,
-            strategy=database.strategy,
-            index=journal.replayed_after if changed is None and names is None else start,
-            epoch=journal.epoch,
-            stamp=journal.stamps.catch_up(),
-            databases=names,
-        )
-        try:
-            size = None if changed is None else await self._write_delta(database, header, changed)
-            size = size or await self._write_base(database, header)
-        except Exception:
-            if not self._is_dropped(database):
-                raise
-        else:
-            database.saved_index, database.saved_stamp = header.index, header.stamp
-            database.saved_size = size
-        if self._is_dropped(database):
-            self.drop(database.number)
+        size = None if changed is None else await self._write_delta(view, header, changed)
+        size = size or await self._write_base(view, header)
+        database = view.database
+        database.saved_index = header.index
+        database.saved_stamp = header.stamp
+        database.saved_size = size
 
-    def _is_dropped(self, database: Database) -> bool:
-        return self._catalogue.by_id.get(database.number) is not database
-
-    async def _write_base(self, database: Database, header: SnapshotHeader) -> SnapshotSize:
+    async def _write_base(self, view: View, header: SnapshotHeader) -> SnapshotSize:
+        database = view.database
         limits, size = self._limits, SnapshotSize()
         partitions = limits.partitions if database.key_count() >= limits.one_partition else 1
         writer = self._storage.begin(replace(header, partitions=partitions), None)
-        await self._write(writer, write_base(writer, database, partitions, size))
+        await self._write(writer, view, write_base(writer, view, partitions, size))
         return size
 
     async def _write_delta(
-        self, database: Database, header: SnapshotHeader, changed: ChangedKeys
+        self, view: View, header: SnapshotHeader, changed: ChangedKeys
     ) -> SnapshotSize | None:
         """Add a delta to the snapshot, and return its new size; None if a base is due instead."""
-        size, cost = database.saved_size, 0
+        database = view.database
+        size = database.saved_size
+        cost = 0
         blocks: list[list[LogEntry]] = []
 
         def read() -> Iterator[None]:
             nonlocal cost
-            for _ in read_delta(database, changed, blocks):
+            for _ in read_delta(view, changed, blocks):
                 cost += delta_cost(blocks[-1], size)
                 if cost >= self._room(database):
                     return
@@ -395,17 +442,16 @@ class Snapshotter:
         except ValueError:
             # A storage that was made for release 1.0.0 cannot add a partition.
             return None
-        await self._write(writer, map(partial(writer.write, number), blocks))
+        await self._write(writer, view, map(partial(writer.write, number), blocks))
         return replace(size, delta_bytes=size.delta_bytes + cost)
 
-    async def _write(self, writer: ISnapshotWriter, steps: Iterator[None]) -> None:
+    async def _write(self, writer: ISnapshotWriter, view: View, steps: Iterator[None]) -> None:
         journal = self._journal
         try:
             await self._scheduler.work(steps)
-            self._commit()
-            end = journal.index
+            view.close()
             await journal.oplog.sync()
-            await self._committed(end)
+            await self._committed(view.index)
         except Exception:
             writer.abort()
             raise

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Any
 
 import pytest
 
-from nuntwist.base.limits import Quota
 from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
 from nuntwist.database.database import SESSION_PREFIX, Database, SnapshotSize, local_entry
 from nuntwist.database.ranges import EVERYTHING
+from nuntwist.database.view import View
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.snapshots.contents import SLICE, Loader, delta_cost, read_delta, write_base
 
@@ -27,7 +27,6 @@ def numbered(count: int, value: bytes = b"v") -> list[LogEntry]:
 
 def holding(entries: Sequence[LogEntry]) -> Database:
     database = Database(7, b"d", b"none")
-    database.usage = Quota(10**6, 10**9).usage()
     for one in entries:
         database.store(one)
     return database
@@ -55,7 +54,7 @@ class Writer:
 
 def base_of(database: Database, partitions: int = 1) -> Any:
     writer: Any = Writer()
-    list(write_base(writer, database, partitions, SnapshotSize()))
+    list(write_base(writer, View(database, 1), partitions, SnapshotSize()))
     return writer
 
 
@@ -73,23 +72,30 @@ def test_a_base_is_sorted_and_evenly_split(partitions: int) -> None:
     assert base_of(holding([]), partitions).parts == {}
 
 
-def test_a_base_has_each_lasting_key_once_while_others_come_and_go() -> None:
+@pytest.mark.parametrize("is_dropped", [False, True])
+@pytest.mark.parametrize("has_order", [False, True])
+def test_a_base_ignores_what_happens_while_it_is_written(is_dropped: bool, has_order: bool) -> None:
     entries = numbered(25_000)
-    database = holding(entries)
+    internal = entry(SESSION_PREFIX + b"s")
+    database = holding([*entries, internal])
+    if not has_order:
+        database.order.discard()
     writer: Any = Writer()
-    gone = set()
-    for step, _ in enumerate(write_base(writer, database, 4, SnapshotSize())):
-        gone.add(key := b"k%d" % (step * 211))
-        remove(database, key)
-        database.store(entry(b"k%d-new" % (step * 97)))
-    keys = [one[KEY] for one in writer.entries()]
-    assert keys == sorted(set(keys))
-    assert {one[KEY] for one in entries} - gone <= set(keys)
+    freeing = database.free()
+    for step, _ in enumerate(write_base(writer, View(database, 1), 4, SnapshotSize())):
+        if is_dropped:
+            list(islice(freeing, 40))
+            continue
+        for key in (internal[KEY], b"k%d" % (step * 211), b"k%d" % (9_999 - step)):
+            remove(database, key)
+        for key in (b"k%d-new" % (step * 97), b"k%d" % (step * 101), b"k%d" % (10_002 - step)):
+            database.store((b"later", 1, 2, 2, SET, 7, key))
+    assert writer.entries() == [*sorted(entries), internal]
 
 
 def test_long_values_are_written_a_few_in_each_step() -> None:
     writer: Any = Writer()
-    steps = write_base(writer, holding(numbered(30, bytes(1 << 20))), 4, SnapshotSize())
+    steps = write_base(writer, View(holding(numbered(30, bytes(1 << 20))), 1), 4, SnapshotSize())
     counts = [0, *(len(writer.entries()) for _ in steps)]
     assert counts[-1] == 30
     assert max(later - earlier for earlier, later in pairwise(counts)) <= 3
@@ -116,7 +122,7 @@ def test_loading_gives_the_keys_their_order_and_their_indexes(batch: int, is_sor
         for key in written:
             database.store(entry(key, b""))
         blocks: list[list[LogEntry]] = []
-        list(read_delta(database, defaultdict(set, {0: {*removed, *written}}), blocks))
+        list(read_delta(View(database, 1), defaultdict(set, {0: {*removed, *written}}), blocks))
         entries += blocks[0]
     loaded = holding([])
     loader = Loader(loaded, header)
@@ -127,7 +133,5 @@ def test_loading_gives_the_keys_their_order_and_their_indexes(batch: int, is_sor
     assert loaded.order.is_complete
     assert loaded.order.scan(EVERYTHING, 99) == database.order.scan(EVERYTHING, 99)
     assert (loaded.sessions, loaded.permissions) == ({}, {})
-    assert loaded.usage
-    assert database.usage
     assert (loaded.usage.keys, loaded.usage.size) == (database.usage.keys, database.usage.size)
     assert loaded.saved_size.is_sorted is is_sorted
