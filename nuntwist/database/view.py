@@ -58,7 +58,7 @@ class View:
         """Keep the entries of a shard that is about to be emptied."""
         if shard_number not in self._read_shards:
             current = {entry[KEY]: entry for entry in self._still_there(shard_number)}
-            self._kept[shard_number] = current | self._kept[shard_number]
+            self._kept[shard_number] = {**current, **self._kept[shard_number]}
 
     def exclude(self, key: bytes) -> None:
         """Leave out the entry that a key has just received, although its log index is old."""

@@ -1,0 +1,102 @@
+"""At any moment, a node that starts from a bucket gets the state at one log index."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+from typing import Any
+
+import pytest
+from twisted.internet.defer import execute
+
+from nuntwist.base.limits import Limits
+from nuntwist.database.catalogue import STAGED
+from nuntwist.server.node import Node
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix
+from nuntwist.testing import MemoryNode, MemoryOplog
+from tests.support.cases import seeds
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.restarts import state
+
+
+class Bucket(Prefix):
+    """A bucket in memory, which records its objects after each request that changes them."""
+
+    def __init__(self, objects: dict[str, bytes]) -> None:
+        super().__init__(client=None, bucket="bucket", prefix="")
+        self.objects = objects
+        self.history: list[dict[str, bytes]] = []
+
+    def get(self, name: str) -> tuple[bytes, str] | None:
+        return (self.objects[name], "tag") if name in self.objects else None
+
+    def names(self) -> set[str]:
+        return self.objects.keys() - {"manifest"}
+
+    def put(self, name: str, file: Any, **condition: str) -> str:
+        self.objects[name] = file.read()
+        self.history.append(dict(self.objects))
+        return "tag"
+
+    def remove(self, names: Any) -> None:
+        for name in names:
+            del self.objects[name]
+        self.history.append(dict(self.objects))
+
+
+def start(bucket: Bucket, threads: Any = execute) -> MemoryNode:
+    files = MemoryFiles()
+    copy = BucketCopy(files, is_new=True, source=bucket, target=bucket, inflight=1)
+    limits = Limits(deltas=50.0, delta_file=0)
+    return MemoryNode(MemoryOplog(), DiskStorage(files, threads, copy), limits)
+
+
+def named_state(node: MemoryNode) -> Any:
+    return {name: keys for name, keys in state(node).items() if not name.startswith(STAGED)}
+
+
+@pytest.mark.parametrize("seed", seeds(3))
+def test_a_bucket_holds_the_state_at_one_index(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.testing.Node", partial(Node, is_new=True))
+    chance = random.Random(seed)
+    bucket = Bucket({})
+    threads = Threads()
+    node = start(bucket, threads)
+    node.admin(*(f"create-db {name} tok" for name in "abcd"))
+    archives = {name: backup(node, name) for name in "abcd"}
+    model = {}
+    threads.hold = True
+    for step in range(120):
+        name = chance.choice("abcd")
+        if name.encode() not in node.node.catalogue.by_name:
+            node.admin(f"create-db {name} tok")
+        elif chance.random() < 0.08:
+            node.admin(f"drop-db {name}")
+        elif chance.random() < 0.1:
+            assert restore(node.admin(), archives[name], "force")[-1] == "ok "
+        else:
+            added, removed = chance.sample(range(6), 2)
+            operations = [
+                {"op": "set", "key": "balance", "value": step},
+                {"op": "set", "key": f"receipts/{added}", "value": step, "ttl_ms": 60_000},
+                {"op": "remove", "key": f"receipts/{removed}"},
+            ]
+            page = node.page(name, session=f"session-{step}")
+            assert "code" not in page.call("transaction", operations=operations, once=1)
+        model[node.oplog.last.index] = named_state(node)
+        if not threads.busy:
+            node.admin(f"snapshot {chance.choice(('true', 'false'))} {chance.choice('abcd')}")
+        for _ in range(chance.randrange(5)):
+            if threads.busy:
+                threads.run_one()
+                node.settle()
+    indexes = set()
+    for objects in bucket.history:
+        if "manifest" in objects:
+            started = start(Bucket(objects))
+            indexes.add(started.oplog.base)
+            assert named_state(started) == model[started.oplog.base]
+    assert len(indexes) > 3
