@@ -217,6 +217,11 @@ class Database:
             self._index_special(key, old, entry[VALUE])
         return old
 
+    def before_replace(self, key: bytes, old: LogEntry | None) -> None:
+        """Let the open scans keep an entry that a fast path replaces without :meth:`store`."""
+        for scan in self.scans:
+            scan.before_replace(hash(key) & MASK, old)
+
     def load(self, entries: Sequence[LogEntry]) -> None:
         """Add entries of a snapshot or a full sync to a database that no client uses yet."""
         shards = self.shards

@@ -203,6 +203,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
         if (old := shard.get(key)) is not None and (version := old[VERSION] + 1) > 0:
             # Reuse the stored key object in the new entry: less memory, fewer cache misses.
             key = old[KEY]
+            # Only a tombstone has no value, and its version is negative.
             after = grown + len(value) - len(old[VALUE])  # type: ignore[arg-type]
         elif (old is None or old[:2] == _REMOVED) and 0 < len(key) <= pipeline.limits.key:
             version = 0
@@ -270,7 +271,7 @@ def apply_sets(
     :param last: the last index to apply.
     """
     database = by_id.get(entries[0][DATABASE])
-    if database is None or database.scans or database.pattern_lengths:
+    if database is None or database.pattern_lengths:
         return
     shards, watchers, number = database.shards, database.watchers, database.number
     order, applied = database.order, 0
@@ -284,6 +285,8 @@ def apply_sets(
             break
         shard = shards[hash(key) & MASK]
         old = shard.get(key)
+        if database.scans:
+            database.before_replace(key, old)
         shard[key] = entry = entries.popleft()
         if old is None or (held := old[VALUE]) is None:
             order.on_change(key, old, entry)

@@ -62,7 +62,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         pipeline.journal,
         session.encoding,
     )
-    if database is None or database.usage.has_quota or database.scans or journal.refusal:
+    if database is None or database.usage.has_quota or journal.refusal:
         return at
     # A substring search is cheaper than decoding a message of another method twice.
     if type(encoding) is not JsonEncoding or b'"set"' not in lines[at]:
@@ -139,6 +139,8 @@ def _sets(
             kept.add(once, max(params.answered, once - UNANSWERED) + 1, _KEPT % shown)
             has_added = True
         journal.index, stamps.last = index, stamp
+        if database.scans:
+            database.before_replace(key, old)
         shard[key] = entry = (value, version, index, stamp, SET, database.number, key)
         if not version or database.order.followers:
             database.order.on_change(key, old, entry)
