@@ -30,7 +30,8 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FarNodes]:
         nodes.admin(primary, "create-db d t newer", "create-db n t none").close()
         yield nodes
         for process in nodes.processes:
-            no_trace_of_trouble(process.log)
+            # A node must report a partition that lasts, and a slow machine makes each one longer.
+            no_trace_of_trouble(process.log, allowed=["no majority, so writes are refused"])
 
 
 @pytest.fixture
