@@ -247,6 +247,10 @@ class PolicySettings:
     has_credentials: bool = True
 
 
+def _no_headers(name: bytes) -> None:
+    """Look up a header of a TCP client, which has none."""
+
+
 class ConnectionPolicy:
     """The limits, timeouts and event counters that the TCP, WebSocket and HTTP servers share.
 
@@ -304,7 +308,7 @@ class ConnectionPolicy:
     def admits_admin(
         self,
         transport: Any,
-        headers: Callable[[bytes], Sequence[bytes] | None] = lambda name: None,
+        headers: Callable[[bytes], Sequence[bytes] | None] = _no_headers,
         version: bytes = b"",
     ) -> bool:
         """Whether a client may log in with the admin's password.
