@@ -223,7 +223,7 @@ def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
 def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]) -> Ranges | None:
     if not all(map(_PATTERN.fullmatch, patterns)):
         raise click.BadParameter("give a key, or a prefix and *, that does not begin with $")
-    found = [part for pattern in patterns for part in matched_by(os.fsencode(pattern))]
+    found = [part for pattern in patterns for part in matched_by(pattern.encode())]
     return union(found) if patterns else None
 
 
@@ -305,7 +305,7 @@ def restore(
                 ranges=ranges,
                 new_name=None if new_name is None else new_name.encode(),
             )
-            _send_selection(node, mode, selection, selection.archive(contents.head, archive))
+            _send_selection(node, mode, selection, head=contents.head, archive=archive)
         else:
             send(node, mode, archive, contents.counts, names)
 
@@ -339,7 +339,7 @@ def _restore_mode(mode: str, *, missing: bool, has_pattern: bool, with_credentia
 
 
 def _send_selection(
-    node: RemoteNode, mode: str, selection: Selection, pieces: Iterable[bytes]
+    node: RemoteNode, mode: str, selection: Selection, head: Head, archive: IO[bytes]
 ) -> None:
     if selection.new_name is not None:
         names = [selection.new_name.decode()]
@@ -352,7 +352,12 @@ def _send_selection(
             )
     with tempfile.TemporaryFile() as file:
         with interruptible(INTERRUPTED), file_errors("a temporary file"):
-            file.writelines(pieces)
+            if selection.ranges is not None and selection.is_empty(head, archive):
+                raise CliError(
+                    "--pattern matches no key in the backup, so nothing was changed. A prefix needs"
+                    " * at its end, and the backup must be older than the removal of the keys."
+                )
+            file.writelines(selection.archive(head, archive))
             file.seek(0)
         send(node, mode, file, names)
     if selection.new_name is not None:

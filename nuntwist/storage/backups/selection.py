@@ -48,6 +48,12 @@ class Selection:
             [self._entries(database.name, first_pass, second_pass) for database in wanted],
         )
 
+    def is_empty(self, head: Head, file: IO[bytes]) -> bool:
+        """Whether no key is selected. The arguments and errors are those of :meth:`archive`."""
+        reading = _Pass(file)
+        names = [database.name for database in head.databases if database.name in self.names]
+        return not any(self._wants(entry[KEY]) for name in names for entry in reading.entries(name))
+
     def _entries(self, name: bytes, first_pass: _Pass, second_pass: _Pass) -> Iterator[LogEntry]:
         for entry in first_pass.entries(name):
             key = entry[KEY]

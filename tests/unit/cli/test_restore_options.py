@@ -204,3 +204,13 @@ def test_an_older_node_ignores_no_option(
 def test_wrong_options(run: Run, net: Network, options: str, reason: str) -> None:
     assert reason in run(*RESTORE, *options.split()).err
     assert not net.bodies
+
+
+@pytest.mark.parametrize("options", ["--merge", "--merge --missing", "--as e --force"])
+def test_a_pattern_that_selects_nothing_is_refused(run: Run, site: Site, options: str) -> None:
+    administer(site, "use-db e t", "set order/1 1")
+    run(*BACKUP)
+    command = (*RESTORE, "--db", "d", *options.split(), "--pattern")
+    is_refused(run(*command, "order/*"), "matches no key")
+    is_refused(run(*command, "orders/*", "--pattern", "\udcff"), "not valid UTF-8")
+    assert values(site, "e") == {"order/1": 1}
