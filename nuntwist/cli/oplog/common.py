@@ -81,7 +81,8 @@ def open_directory(
         # Standard output was closed, which is not an error of the data directory.
         raise
     except OSError as error:
-        path = os.path.basename(error.filename or "") or directory
+        failed = os.path.basename(error.filename or "")
+        path = os.path.join(directory, failed) if failed else directory
         raise CliError(f"{shown(path)} cannot be read or written: {error.strerror}.") from None
 
 

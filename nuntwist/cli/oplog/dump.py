@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from nuntwist.base.log_entry import (
     PUBLISH,
     REMOVE,
     SET,
+    STAMP,
 )
 from nuntwist.cli.oplog.common import (
     NUMBER,
@@ -28,7 +30,7 @@ from nuntwist.cli.oplog.common import (
     open_directory,
     time_text,
 )
-from nuntwist.cli.output import CliError, complain, say, shown
+from nuntwist.cli.output import CliError, complain, remark, say, shown
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.database import is_secret
 from nuntwist.database.ranges import Ranges, matched_by
@@ -38,9 +40,10 @@ from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.inspect import (
     Logged,
     Moment,
+    read_batches,
     read_entries,
 )
-from nuntwist.storage.oplog.segment import Segment
+from nuntwist.storage.oplog.segment import Segment, segments_in
 
 HIDDEN: Final = b"<hidden>"
 
@@ -89,12 +92,30 @@ def dump(
             since=since,
             until=until,
         )
+        if since and not file:
+            _warn_if_shortened(files, since)
         try:
             for logged in islice(found, count):
                 say(line_of(logged))
         except CorruptData as damage:
             return complain(f"{damage}; the entries before it were printed.")
     return 0
+
+
+def _warn_if_shortened(files: Files, since: Moment) -> None:
+    """Warn if the log begins after ``since``, or no output would suggest that nothing happened."""
+    first = segments_in(files)[0].first
+    if first == 1 or (since.index is not None and since.index >= first):
+        return
+    place = str(first)
+    # The dump itself reports damage.
+    with suppress(CorruptData):
+        if batch := next(read_batches(files), None):
+            stamp = batch.entries[0][STAMP]
+            if not since.is_before(first, stamp):
+                return
+            place += f" ({time_text(stamp)})"
+    remark(f"The log no longer has the entries before {place}, so earlier writes are not shown.")
 
 
 def _is_reversed(since: Moment, until: Moment) -> bool:

@@ -395,8 +395,8 @@ def test_a_file_that_cannot_be_read_is_one_sentence(
         told = run(*words)
         assert told.status == 1
         assert told.err in (
-            f"{ONE} cannot be read or written: Permission denied.\n",
-            "oplog.base cannot be read or written: Permission denied.\n",
+            f"{directory}/{ONE} cannot be read or written: Permission denied.\n",
+            f"{directory}/oplog.base cannot be read or written: Permission denied.\n",
         )
 
 

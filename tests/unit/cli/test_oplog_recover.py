@@ -234,3 +234,24 @@ def test_the_filters_of_dump(run: Run, node: MemoryNode) -> None:
     is_refused(run("oplog", "dump", "--db", "typo"), "names a database typo")
     is_refused(run("oplog", "dump", "--pattern", "*/1"), "only at its end")
     is_refused(run("oplog", "dump", "--since", "2", "--until", "1"), "is after --until")
+
+
+def test_dump_says_when_the_log_does_not_reach_back_to_since(run: Run, node: MemoryNode) -> None:
+    def warning(since: object) -> str:
+        return run("oplog", "dump", "--since", str(since)).err
+
+    early = "2025-01-01T00:00Z"
+    write(node, "set k 1", "remove k")
+    assert warning(early) == ""
+    index = write(node, "oplog-clean")
+    assert f"no longer has the entries before {index + 1}," in warning(early)
+    assert warning(index + 1) == ""
+    write(node, "set l 1")
+    for since in (early, index):
+        assert f"before {index + 1} (2026-01-01T00:04:00.000Z)," in warning(since)
+    assert warning(index + 1) == warning(LATER) == ""
+
+
+def test_dump_says_where_it_has_looked_for_a_file(run: Run, node: MemoryNode) -> None:
+    Path("copy.op").touch()
+    is_refused(run("oplog", "dump", "copy.op"), "dbs/copy.op cannot be read")
