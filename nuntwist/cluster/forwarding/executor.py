@@ -16,9 +16,10 @@ request again.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
 from nuntwist.base.limits import Limits
@@ -28,9 +29,10 @@ from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.errors import CommandError, Details, Error, ErrorKind
+from nuntwist.errors import CommandError, Details, Error, ErrorKind, NuntwistError
 from nuntwist.pipeline.dispatch import Dispatcher, error_of
 from nuntwist.pipeline.idempotency import IdempotencyTable, SavedAnswers, encode_results
+from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
@@ -118,7 +120,7 @@ class Executor:
             if (session := sessions.get(identity)) is None:
                 session = sessions[identity] = self._session_of(sender, identity)
             call = self._checker.decode(data, len(message.items) == 1)
-            outcome = NOT_KNOWN if call is None else self._dispatcher.outcome(session, call)
+            outcome = NOT_KNOWN if call is None else self._outcome(session, call)
             if isinstance(outcome, Deferred):
                 self._wait(session, outcome, message, answer)
                 return
@@ -136,6 +138,16 @@ class Executor:
             spent.append(round((now - began) * 1e6))
         has_changed = self._journal.index > before
         self._answer(message, answer, results, to_keep if has_changed else (), spent)
+
+    def _outcome(self, session: Session, call: Call) -> Any:
+        """Run one call. An unexpected exception fails only this call, so that the results of the
+        earlier ones are still stored. If it has interrupted a change, the dispatcher exits."""
+        try:
+            return self._dispatcher.outcome(session, call)
+        except NuntwistError:
+            raise
+        except Exception:
+            return error_of(Failure())
 
     def _wait(
         self, session: Session, outcome: Deferred[WriteResult], message: Forward, answer: Answer

@@ -8,6 +8,7 @@ from typing import NoReturn
 
 import pytest
 from twisted.internet.defer import execute
+from twisted.logger import capturedLogs
 
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.errors import LogFailed
@@ -104,3 +105,22 @@ def test_a_flush(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with suppress(LogFailed):
         oplog.sync()
     assert reasons == ["MemoryError()"]
+
+
+def test_a_forwarded_call_that_fails_before_its_change_fails_alone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    nodes = MemorySet()
+    nodes.run(2.0)
+    nodes.nodes[1].admin("create-db d t")
+    nodes.run(0.2)
+    client = at(nodes, 2)
+    errors: list[Exception] = []
+    monkeypatch.setattr(nodes.nodes[1].node.journal, "_fatal", errors.append)
+    monkeypatch.setattr(Writer, "check_size", lambda _, value: value == b"big" and no_memory())
+    with capturedLogs() as events:
+        heard = answers(nodes, client, "increment a\nset b big\nincrement a")
+    assert not errors
+    assert heard == "ok \nerror internal error: see the log of the node \nok \n"
+    assert sum("log_failure" in event for event in events) == 1
+    assert answers(nodes, client, "get a") == "value 2\nok \n"
