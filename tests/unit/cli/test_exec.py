@@ -199,7 +199,7 @@ def test_exec_as_a_user_has_the_rights_of_that_user(run: Run) -> None:
         ("import --nundb-dir x --token t", "--token needs exactly one --db"),
         ("oplog", "Missing command; see nun-db oplog --help."),
         ("oplog dump --from 0", "0 is not in the range x>=1"),
-        ("oplog dump --db shop", "'shop' is not a valid integer"),
+        ("oplog dump --from x", "'x' is not a valid integer"),
     ],
 )
 def test_wrong_usage_is_one_sentence(run: Run, net: Network, words: str, part: str) -> None:

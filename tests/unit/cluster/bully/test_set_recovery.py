@@ -134,10 +134,14 @@ def test_a_node_whose_admission_a_failover_has_cut_off_joins_again() -> None:
     nodes.start(1)
     nodes.until(nodes.primaries)
     nodes.start(2, 3)
-    nodes.run(3.0)
+    # At this moment, the new node reaches the primary before the others elect a new one.
+    nodes.run(3.25)
     nodes.network.cut |= {(1, 2), (1, 3)}
     nodes.start(4)
     nodes.until(lambda: nodes.nodes[4].member.peers.is_member)
+    # The new node must have an entry that the next primary lacks.
+    logs = {number: node.node.journal.oplog for number, node in nodes.nodes.items()}
+    nodes.until(lambda: logs[4].last.index > logs[2].last.index)
     nodes.nodes[1].crash()
     while not nodes.nodes[4].node.counters.tails_cut:
         assert nodes.clock.seconds() < 20.0

@@ -14,6 +14,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import BOUNDS, EVENTS, Counters, Histogram
 from nuntwist.net.http.monitoring import (
     Monitoring,
+    host_metrics,
     worker_metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
@@ -84,7 +85,8 @@ def test_the_documents_name_metrics_that_are() -> None:
     named = set(re.findall(r"\b(?:nuntwist|process)_[a-z_]+[a-z]\b", page))
     assert len(named) > 15
     of_workers = {sample.name for one in worker_metrics(True, 0) for sample in one.samples}
-    assert named <= shown | appear_later | of_workers
+    of_host = {family.name for family in host_metrics("/", {})}
+    assert named <= shown | appear_later | of_workers | of_host
 
 
 def test_figures_follow_what_clients_do() -> None:
