@@ -1,0 +1,228 @@
+"""Chromium, Firefox and WebKit, driven through WebDriver.
+
+Playwright drives only its own builds of Firefox and WebKit, so these tests use Selenium and the
+builds of the system. A test takes the fixture ``any_browser`` and runs once in each browser::
+
+    origin = any_browser.serve({"page.html": html})
+    tab = any_browser.open(f"{origin}/page.html")
+    tab.wait_for("window.db?.status === 'online'")
+    assert tab.evaluate("db.get(args[0])", "title") == "new"
+
+``-k firefox`` selects one browser.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+from selenium import webdriver
+from selenium.common.exceptions import WebDriverException
+from selenium.webdriver.common.by import By
+from selenium.webdriver.remote.webdriver import WebDriver
+from selenium.webdriver.remote.webelement import WebElement
+from selenium.webdriver.support.wait import WebDriverWait
+
+from tests.support.browsers.browser import BROWSER_OPTIONS, SECONDS
+from tests.support.browsers.network import serving
+from tests.support.processes.ports import free_ports
+
+# The page's own eval runs the code, because Firefox gives WebDriver's scripts other globals.
+# Values travel as JSON, because each driver converts objects in its own way.
+_RUN = """
+const [body, args, done] = arguments;
+window.eval(`(async (args) => { ${body}\\n})(${args})`).then(
+  (value) => JSON.stringify({ value }),
+).then(done, (error) => done(JSON.stringify({ error: `${error}\\n${error?.stack}` })));
+"""
+
+_served_origins: set[str] = set()
+
+
+class PageError(Exception):
+    """A script threw an exception in the page."""
+
+
+class Tab:
+    """A tab of a browser. Each call brings it to the front."""
+
+    def __init__(self, driver: WebDriver, handle: str) -> None:
+        self._driver = driver
+        self._handle = handle
+
+    @property
+    def driver(self) -> WebDriver:
+        """Selenium's driver, switched to this tab."""
+        self._driver.switch_to.window(self._handle)
+        return self._driver
+
+    def run(self, body: str, *args: object) -> Any:
+        """Run the body of an async function, which sees ``args``, and return its result.
+
+        Raises:
+            PageError: If the function throws.
+        """
+        outcome = json.loads(self.driver.execute_async_script(_RUN, body, json.dumps(args)))
+        if "error" in outcome:
+            raise PageError(outcome["error"])
+        return outcome.get("value")
+
+    def evaluate(self, expression: str, *args: object) -> Any:
+        """Return the awaited value of an expression, as `run` does for statements."""
+        return self.run(f"return ({expression});", *args)
+
+    def wait_for(self, expression: str, *args: object) -> Any:
+        """Return the value of an expression once it is true. Errors count as false until then."""
+        deadline = time.monotonic() + SECONDS
+        while True:
+            try:
+                if last := self.evaluate(expression, *args):
+                    return last
+            except (PageError, WebDriverException) as error:
+                last = error
+            assert time.monotonic() < deadline, f"{expression} is still {last!r}"
+            time.sleep(0.05)
+
+    def find(self, selector: str) -> WebElement:
+        """Return the first element that matches a CSS selector, once it is displayed."""
+        self.wait_for("document.querySelector(args[0]).getClientRects().length", selector)
+        return self.driver.find_element(By.CSS_SELECTOR, selector)
+
+    def goto(self, url: str) -> None:
+        """Load another page."""
+        self.driver.get(url)
+
+    def reload(self) -> None:
+        """Load the page again. WebDriver's own command would bypass Firefox's service workers."""
+        self.driver.execute_script("window.isReplaced = true; location.reload();")
+        loaded = "return !window.isReplaced && document.readyState === 'complete';"
+        waiting = WebDriverWait(
+            self.driver, SECONDS, poll_frequency=0.05, ignored_exceptions=[WebDriverException]
+        )
+        waiting.until(lambda driver: driver.execute_script(loaded))
+
+    def close(self) -> None:
+        """Close the tab."""
+        self.driver.close()
+
+
+class Browser:
+    """One test's use of a browser, whose ``name`` is chromium, firefox or webkit."""
+
+    def __init__(self, name: str, driver: WebDriver) -> None:
+        self.name = name
+        self._driver = driver
+        # A browser ends with its last tab, so the first one stays open and empty.
+        self._blank = driver.current_window_handle
+        self._servers = ExitStack()
+
+    def serve(self, files: Mapping[str, str]) -> str:
+        """Serve files by name until the test ends, and return an origin whose storage is empty."""
+        while True:
+            origin = self._servers.enter_context(serving(files))
+            if origin not in _served_origins:
+                _served_origins.add(origin)
+                return origin
+
+    def open(self, url: str) -> Tab:
+        """Load a page in a new tab."""
+        self._driver.switch_to.window(self._blank)
+        self._driver.switch_to.new_window("tab")
+        tab = Tab(self._driver, self._driver.current_window_handle)
+        tab.goto(url)
+        return tab
+
+    def close(self) -> None:
+        """Close the test's tabs and servers."""
+        with self._servers:
+            for handle in set(self._driver.window_handles) - {self._blank}:
+                Tab(self._driver, handle).close()
+            self._driver.switch_to.window(self._blank)
+
+
+def _program(*names: str) -> str:
+    """Find a program by any of its names, so that Selenium never tries to download one."""
+    for name in names:
+        if found := shutil.which(name):
+            return found
+    stop = pytest.fail if os.environ.get("NUNTWIST_NEEDS_BROWSERS") == "1" else pytest.skip
+    stop(f"{names[0]} is not installed")
+
+
+def _start_chromium() -> WebDriver:
+    options = webdriver.ChromeOptions()
+    options.binary_location = _program("chromium")
+    for option in BROWSER_OPTIONS:
+        options.add_argument(option)
+    service = webdriver.ChromeService(_program("chromedriver"), port=free_ports(1)[0])
+    return webdriver.Chrome(options=options, service=service)
+
+
+def _start_firefox() -> WebDriver:
+    options = webdriver.FirefoxOptions()
+    options.binary_location = _program("firefox-esr", "firefox")
+    options.add_argument("-headless")
+    service = webdriver.FirefoxService(_program("geckodriver"), port=free_ports(1)[0])
+    return webdriver.Firefox(options=options, service=service)
+
+
+def _start_webkit(cleanup: ExitStack) -> WebDriver:
+    options = webdriver.WebKitGTKOptions()
+    installed = Path("/usr/lib").glob("*/webkit2gtk-4.1/MiniBrowser")
+    options.binary_location = _program("MiniBrowser", *map(str, installed))
+    options.add_argument("--automation")
+    # WebKitGTK has no headless mode. Xvfb chooses a free display and prints its number.
+    command = [_program("Xvfb"), "-displayfd", "1", "-nolisten", "tcp"]
+    screen = cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+    cleanup.callback(screen.terminate)
+    assert screen.stdout is not None
+    variables = {
+        "DISPLAY": f":{int(screen.stdout.readline())}",
+        "WEBKIT_DISABLE_COMPOSITING_MODE": "1",
+    }
+    service = webdriver.WebKitGTKService(
+        _program("WebKitWebDriver"), port=free_ports(1)[0], env=os.environ | variables
+    )
+    return webdriver.WebKitGTK(options=options, service=service)
+
+
+@pytest.fixture(scope="session")
+def start_browser() -> Iterator[Callable[[str], WebDriver]]:
+    """A function that starts the browser of a name once, for all tests of this process."""
+    with ExitStack() as cleanup:
+        starters: dict[str, Callable[[], WebDriver]] = {
+            "chromium": _start_chromium,
+            "firefox": _start_firefox,
+            "webkit": lambda: _start_webkit(cleanup),
+        }
+
+        @cache
+        def start(name: str) -> WebDriver:
+            driver = cleanup.enter_context(starters[name]())
+            driver.set_script_timeout(SECONDS)
+            driver.set_page_load_timeout(SECONDS)
+            return driver
+
+        yield start
+
+
+@pytest.fixture(
+    params=[
+        pytest.param(name, marks=pytest.mark.browser) for name in ("chromium", "firefox", "webkit")
+    ]
+)
+def any_browser(
+    request: pytest.FixtureRequest, start_browser: Callable[[str], WebDriver]
+) -> Iterator[Browser]:
+    """Each of the three browsers in turn."""
+    with closing(Browser(request.param, start_browser(request.param))) as browser:
+        yield browser
