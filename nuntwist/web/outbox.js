@@ -3,183 +3,182 @@
 // Each record belongs to one page, its holder, which has a Web Lock while it has records. A page
 // adopts the records of a holder without a lock by moving them to its own name, in one transaction.
 // A page marks a record as sent only if the record still has its name, so no write is sent under
-// two sequence numbers.
+// two sequence numbers. storage.js explains the journal and the receipts.
+
+import { insertRecord, journal, pruneReceipts, readRecord, receiptOf } from "./storage.js";
+import { transact, unlessStalled, withRetry } from "./storage.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { Call, Request } from "./requests.js" */
-/** The key of a record: the database and user, a time that orders the writes, the holder, and a
- * number that orders the holder's writes of one millisecond.
- * @typedef {[owner: string, stamp: number, holder: string, serial: number]} RecordKey */
-/** A stored write. It may be sent only while `state` is `sent`. `marking` means that the
- * transaction which records this state has not committed yet.
- * @typedef {{key: RecordKey, state: "unsent" | "marking" | "sent"}} Stored */
+/** @import { RecordKey } from "./storage.js" */
+/** A stored write.
+ * @typedef {object} Stored
+ * @property {RecordKey} key
+ * @property {Call} call
+ * @property {"unsent" | "marking" | "sent" | "dropping" | "deleted"} state A write that is `marking`
+ *   is sent when its mark is stored. If that fails it is `dropping`, and is sent when its record is
+ *   deleted.
+ * @property {number} version It counts the changes, so that a commit can tell if it has the last.
+ * @property {boolean} [isTried] Whether IndexedDB may have the record.
+ * @property {boolean} [isCommitted] Whether IndexedDB has confirmed the record.
+ * @property {boolean} [isJournaled] Whether the journal has ever had a change of the record. */
 /** The callbacks of an outbox.
  * @typedef {object} OutboxEvents
- * @property {(calls: Call[], isFirst: boolean) => void} onAdopted Writes of other pages are now
- *   this page's. With `isFirst` they precede the page's own writes.
+ * @property {(calls: Call[]) => void} onAdopted Writes of other pages are now this page's.
  * @property {() => void} onReady Writes that had to wait for the storage may be sent.
- * @property {() => void} onTaken Another page has adopted this page's writes.
- * @property {(reason: any) => void} onFailure New writes cannot be stored any more. */
+ * @property {() => void} onTaken Another page has adopted this page's writes, or may have.
+ * @property {(reason: any) => void} onFailure New writes may not survive the page. */
 
-const WRITES = "writes";
-/** If IndexedDB does not open within this time, the page continues without it. */
-const OPEN_STORAGE_MS = 5_000;
-
-/** @param {IDBRequest} request @returns {Promise<any>} */
-const resultOf = (request) =>
-  new Promise((resolve, reject) => {
-    request.onsuccess = () => resolve(request.result);
-    request.onerror = () => reject(request.error);
-  });
-
-/** The open database, which all sessions of the page share. @type {IDBDatabase} */
-let outboxes;
-/** @type {Promise<void> | undefined} */
-let opening;
-
-const openOutboxes = () =>
-  (opening ??= new Promise((resolve, reject) => {
-    const request = indexedDB.open("nuntwist outbox");
-    request.onupgradeneeded = () => request.result.createObjectStore(WRITES);
-    setTimeout(reject, OPEN_STORAGE_MS, "IndexedDB does not open");
-    resultOf(request).then((database) => {
-      outboxes = database;
-      database.onversionchange = () => database.close();
-      resolve();
-    }, reject);
-  }));
-
-/** Run a transaction, which begins at once. The promise is fulfilled when it has committed.
- * @param {(store: IDBObjectStore) => void} run
- * @param {IDBTransactionDurability} [durability] @returns {Promise<unknown>} */
-const transact = (run, durability) =>
-  new Promise((resolve, reject) => {
-    const transaction = outboxes.transaction(WRITES, "readwrite", { durability });
-    transaction.oncomplete = resolve;
-    transaction.onabort = () => reject(transaction.error);
-    run(transaction.objectStore(WRITES));
-  });
+/** The pause before IndexedDB is tried again after a failure. It doubles up to the maximum. */
+const RETRY_STORAGE_MS = 500;
+const MAX_RETRY_STORAGE_MS = 30_000;
 
 /** Whether this environment has what an outbox needs. */
 export const hasStorage = () => !!(globalThis.indexedDB && globalThis.navigator?.locks);
 
+/** Whether a write waits for the storage before it is sent. @param {Stored} stored */
+const awaitsStorage = ({ state }) => state === "marking" || state === "dropping";
+
+/** @param {Stored} stored */
+const needsDeletion = ({ state }) => state === "deleted" || state === "dropping";
+
 /** The stored writes of one session. */
 export class Outbox {
-  /** Whether the page must not send, because the stored writes are still being read. */
-  isLoading = false;
-  /** It is fulfilled when the writes that the session adopts at its start have been passed on.
-   * @type {Promise<unknown>} */
-  loaded = Promise.resolve();
+  /** It is fulfilled when the adoptions in progress have ended, with whether the last has failed.
+   * @type {Promise<boolean>} */
+  loaded = Promise.resolve(false);
 
-  #scope;
+  #users;
   #connection;
   #events;
-  /** Whether new writes are stored. */
+  /** Whether writes are stored. */
   #isDurable;
   /** The database and user, as in a record's key. It is empty until the user is known. */
   #owner = "";
   #stamp = 0;
+  /** The stamp of the last write that has a sequence number. No adopted write may precede it. */
+  #numberedStamp = 0;
   #serial = 0;
-  /** Whether the page has yet to learn if its writes were adopted while it was away. */
-  #isUnsure = false;
+  /** The number of unfinished calls of `#load`. */
+  #loading = 0;
   /** The stored writes, by their `params`, which a call and its request share.
    * @type {Map<object, Stored>} */
   #stored = new Map();
-  /** What the next `#flush` adds, rewrites and deletes. @type {Set<Request>} */
+  /** The writes that have no key yet. @type {Set<Request>} */
   #added = new Set();
-  /** @type {Set<Request>} */
+  /** The writes whose last change IndexedDB has not committed. @type {Set<Stored>} */
+  #unsaved = new Set();
+  /** Those of them that have changed since the last `#flush`. @type {Set<Stored>} */
   #changed = new Set();
-  /** @type {RecordKey[]} */
-  #deleted = [];
   #willFlush = false;
-  /** The number of transactions in progress that need the lock. */
-  #busy = 0;
-  /** Whether the page is frozen or left. */
+  /** While IndexedDB fails, the timer of the next attempt. Changes go to the journal meanwhile.
+   * @type {any} */
+  #retry;
+  #retryMs = RETRY_STORAGE_MS;
+  /** Whether the page moves records to its name, for which it needs the lock. */
+  #isAdopting = false;
+  /** Whether the page is frozen or left, and whether it has ever been. */
   #isAway = false;
+  #wasAway = false;
+  /** Whether the page has yet to learn if its writes were adopted while it was away. */
+  #isUnsure = false;
   /** Releases the lock. @type {((value?: any) => void) | undefined} */
   #unlock;
 
-  /** @param {string} scope Distinguishes the databases that one origin uses.
+  /** @param {import("./users.js").Users} users
    * @param {boolean} isDurable false if writes wait only in memory
    * @param {Connection} connection @param {OutboxEvents} events */
-  constructor(scope, isDurable, connection, events) {
-    this.#scope = scope;
+  constructor(users, isDurable, connection, events) {
+    this.#users = users;
     this.#isDurable = isDurable;
     this.#connection = connection;
     this.#events = events;
     if (!isDurable) return;
-    // `adopt` reports a failure.
-    openOutboxes().then(
-      () => this.#flush(),
-      () => {},
-    );
-    for (const type of ["pagehide", "freeze"]) {
-      connection.on(type, () => {
-        this.#isAway = true;
-        this.#flush();
-      });
-    }
+    for (const type of ["pagehide", "freeze"]) connection.on(type, () => this.leave());
     for (const type of ["pageshow", "resume"]) connection.on(type, () => this.#reclaim());
     this.adopt();
+  }
+
+  /** Whether the page must not send, because the stored writes are still being read. */
+  get isLoading() {
+    return this.#loading > 0;
+  }
+
+  /** The stamp of a new request: the time of this device, except that it never goes back. */
+  nextStamp() {
+    this.#stamp = Math.max(Date.now(), this.#stamp);
+    return this.#stamp;
   }
 
   /** Adopt the writes that pages of the same user have left, if the user is known. */
   adopt() {
     const { owner } = this.#connection;
     if (owner === undefined || !this.#isDurable) return;
-    const isFirst = !this.#owner;
-    this.#owner = this.#scope + JSON.stringify(owner);
-    const adoption = this.loaded
-      .then(() => this.#takeOrphans(isFirst ? "first" : "last"))
-      .then((calls) => this.#connection.ended || this.#events.onAdopted(calls, isFirst));
-    if (isFirst) this.loaded = this.#load(adoption);
-    else adoption.catch((error) => this.#fail(error));
+    this.#owner = this.#users.scope + JSON.stringify(owner);
+    this.#flushSoon();
+    // Adopted writes precede all later requests, even if the clock was set back.
+    const latest = this.nextStamp() - 1;
+    const isQueued = this.isLoading;
+    this.#load(async (hasFailed) => {
+      // Do not wait twice in a row for a storage that hangs.
+      if (isQueued && hasFailed) return;
+      const calls = await withRetry(() => this.#takeOrphans(latest));
+      if (!this.#connection.ended) this.#events.onAdopted(calls);
+    });
   }
 
   /** Store a write at the end of this task. @param {Request} request */
   add(request) {
-    if (this.#isDurable) this.#flushSoon(this.#added, request);
+    if (!this.#isDurable || this.#users.isTemporary) return;
+    this.#added.add(request);
+    this.#flushSoon();
   }
 
-  /** Whether a write has a record. @param {Request} request */
+  /** Whether a later page may find a write. @param {Call} call */
   has({ params }) {
-    return this.#stored.has(params);
+    const stored = this.#stored.get(params);
+    return !!stored && (stored.isTried || stored.isJournaled || !this.#retry);
   }
 
-  /** Whether a write may be sent now. If it is stored as unsent, it is marked as sent first, and
+  /** Whether a request may be sent now. If it is stored as unsent, it is marked as sent first, and
    * `onReady` follows. @param {Request} request */
   maySend(request) {
+    if (request.method !== "get")
+      this.#numberedStamp = Math.max(this.#numberedStamp, request.stamp);
     const stored = this.#stored.get(request.params);
-    if (stored?.state === "unsent") {
-      stored.state = "marking";
-      this.#flushSoon(this.#changed, request);
-    }
-    return stored?.state !== "marking";
+    if (!stored) return true;
+    stored.call = request;
+    // A page that is being left may store the mark and never send the write, which would expire.
+    if (stored.state === "unsent" && !this.#isAway) this.#change(stored, "marking");
+    return stored.state === "sent";
   }
 
   /** Record that the node has not run a write, so that the write does not expire.
    * @param {Request} request */
-  markUnsent(request) {
-    const stored = this.#stored.get(request.params);
-    if (!stored) return;
-    stored.state = "unsent";
-    this.#flushSoon(this.#changed, request);
+  markUnsent({ params }) {
+    const stored = this.#stored.get(params);
+    if (stored) this.#change(stored, "unsent");
   }
 
   /** Delete the record of a write that is answered or abandoned. @param {Request} request */
   remove(request) {
     this.#added.delete(request);
     const stored = this.#stored.get(request.params);
-    if (!stored) return;
-    this.#stored.delete(request.params);
-    this.#deleted.push(stored.key);
-    this.#flushSoon(this.#changed, request);
+    if (stored) this.#change(stored, "deleted");
   }
 
-  /** Leave the stored writes to a later session, after the connection has ended. */
-  close() {
+  /** Let other sessions adopt the writes, because the page is left or the connection has ended. */
+  leave() {
+    // A write that was marked and not sent must not expire.
+    for (const stored of this.#stored.values()) {
+      if (stored.state !== "unsent" && !stored.call.sent) this.#change(stored, "unsent");
+    }
+    this.#isAway = true;
+    this.#wasAway = true;
+    for (const stored of this.#unsaved) this.#journal(stored);
+    // After `onTaken`, the next session repeats the writes that were made since the page's return.
+    if (this.#isUnsure && this.#connection.ended) this.#added.clear();
     this.#flush();
-    this.#added.clear();
   }
 
   /** Delete this session's writes, and those that other pages of the user have left.
@@ -187,72 +186,125 @@ export class Outbox {
   async discard() {
     // The promises of an ended session have said that its writes stay, so these are returned too.
     if (!this.#connection.ended) {
-      for (const { key } of this.#stored.values()) this.#deleted.push(key);
+      for (const stored of this.#stored.values()) this.#change(stored, "deleted");
     }
     this.#stored.clear();
     this.#added.clear();
-    this.#flush();
-    return this.#owner ? this.#takeOrphans().catch(() => []) : [];
+    if (!this.#owner) return [];
+    await this.loaded;
+    this.#unsaved.clear();
+    return withRetry(() => this.#takeOrphans())
+      .catch(() => this.#discardJournal())
+      .catch(() => []);
   }
 
-  /** Hold back all requests until a promise settles. @param {Promise<unknown>} reading */
-  async #load(reading) {
-    this.isLoading = true;
-    await reading.catch((error) => this.#fail(error));
-    this.isLoading = this.#isUnsure = false;
-    // Writes that can be sent now are stored as sent, which saves marking them.
+  /** Without IndexedDB, delete the writes that other pages have left in the journal. Marks and
+   * deletions must stay, or their records would run a second time. */
+  async #discardJournal() {
+    const calls = [];
+    for (const key of await this.#orphansAmong([])) {
+      const change = journal.read(key);
+      if (change?.params && journal.write(key, null)) calls.push(/** @type {Call} */ (change));
+    }
+    return calls;
+  }
+
+  /** Run a step after the earlier ones, and hold back all requests until it has ended.
+   * @param {(hasFailed: boolean) => Promise<void>} step */
+  async #load(step) {
+    this.#loading++;
+    this.loaded = this.loaded.then(step).then(
+      () => false,
+      (error) => {
+        this.#fail(error);
+        return true;
+      },
+    );
+    await this.loaded;
+    this.#loading--;
+    this.#isAdopting = false;
     this.#events.onReady();
     this.#flush();
   }
 
-  /** Take the records whose holder has no lock, oldest first.
-   * @param {"first" | "last"} [place] where they go among this page's records; without a place,
-   *   they are deleted
-   * @returns {Promise<Call[]>} */
-  async #takeOrphans(place) {
-    await openOutboxes();
-    const range = IDBKeyRange.bound([this.#owner], [this.#owner, []]);
-    /** @type {RecordKey[]} */
-    const keys = await resultOf(outboxes.transaction(WRITES).objectStore(WRITES).getAllKeys(range));
-    if (!keys.length) return [];
+  /** Of some keys and those in the journal, the ones that no open page uses, oldest first.
+   * @param {RecordKey[]} recordKeys */
+  async #orphansAmong(recordKeys) {
+    const all = [...recordKeys, ...journal.keys().filter(([owner]) => owner === this.#owner)];
+    if (!all.length) return [];
+    const keys = new Map(all.map((key) => [`${key}`, key]));
+    for (const { key } of [...this.#stored.values(), ...this.#unsaved]) keys.delete(`${key}`);
     // The keys are read before the locks. A page that is alive has either its lock now, or has
     // deleted these records.
-    const { held = [], pending = [] } = await navigator.locks.query();
+    const { held = [], pending = [] } = await unlessStalled(navigator.locks.query());
     const alive = new Set([...held, ...pending].map(({ name }) => name));
-    // A deletion includes the records with this page's name, which it may just have adopted.
-    const orphans = keys.filter(([, , one]) => (one === this.#holder ? !place : !alive.has(one)));
-    if (!orphans.length || (place && this.#connection.ended)) return [];
-    /** @type {[Call, RecordKey][]} */
+    // An adoption that seemed to fail may have moved records to this page's name.
+    alive.delete(this.#holder);
+    return [...keys.values()]
+      .filter(([, , holder]) => !alive.has(holder))
+      .sort((left, right) => left[1] - right[1] || left[3] - right[3]);
+  }
+
+  /** Take the records that no open page uses, with their changes in the journal, oldest first.
+   * @param {number} [latest] the limit of their stamps; without one, they are deleted
+   * @returns {Promise<Call[]>} */
+  async #takeOrphans(latest) {
+    const range = IDBKeyRange.bound([this.#owner], [this.#owner, []]);
+    /** @type {IDBRequest | undefined} */
+    let listing;
+    await transact((store) => (listing = store.getAllKeys(range)), { mode: "readonly" });
+    const orphans = await this.#orphansAmong(listing?.result);
+    if (!orphans.length || (latest && this.#connection.ended)) return [];
+    /** @type {Stored[]} */
     const taken = [];
-    await this.#locked((store) => {
-      for (const old of orphans) {
-        store.get(old).onsuccess = (/** @type {any} */ { target: { result: call } }) => {
-          // Another page may have been faster.
-          if (!call) return;
-          this.#stamp = Math.max(this.#stamp, old[1]);
-          const key = this.#nextKey(place === "first" ? old[1] : undefined);
-          store.delete(old);
-          if (place) store.put(call, key);
-          taken.push([call, key]);
-        };
-      }
-    });
-    for (const [{ params, sent }, key] of place ? taken : []) {
-      this.#stored.set(params, { key, state: sent ? "sent" : "unsent" });
+    /** @param {IDBObjectStore} store @param {RecordKey} old */
+    const take = (store, old) =>
+      readRecord(store, old, (record, hasReceipt) => {
+        const change = journal.read(old);
+        store.delete(old);
+        // Another page may have been faster.
+        if (change === null || (!record && (hasReceipt || !change?.params))) return;
+        if (!hasReceipt) store.add(0, receiptOf(old));
+        const stamp = Math.max(Math.min(old[1], latest ?? 0), this.#numberedStamp);
+        const isChanged = change && (change.version ?? 0) >= (record?.version ?? 0);
+        const { method, params, time } = { ...change, ...record };
+        const { session, once, sent } = { ...(isChanged ? change : record) };
+        const mark = sent && { session, once, sent };
+        const call = /** @type {Call} */ ({ method, params, time, stamp, ...mark });
+        const stored = { ...this.#newStored(call), isTried: true, isCommitted: true };
+        if (latest) insertRecord(store, stored.key, call);
+        taken.push(stored);
+      });
+    this.#isAdopting = true;
+    this.#updateLock();
+    await transact(
+      (store) => {
+        for (const old of orphans) take(store, old);
+        pruneReceipts(store);
+      },
+      { durability: "strict" },
+    );
+    orphans.forEach(journal.remove);
+    if (!this.#connection.ended) {
+      for (const stored of taken) this.#stored.set(stored.call.params, stored);
     }
-    return taken.map(([call]) => call);
+    return taken.map(({ call }) => call);
   }
 
   /** After a freeze, check that no other page has adopted the writes. */
   #reclaim() {
     if (!this.#isAway) return;
     this.#isAway = false;
+    this.#updateLock();
     // A page adopts all records of a holder at once, so one record tells.
-    const [first] = this.#stored.values();
-    if (!first) return;
+    const first = [...this.#stored.values()].find(({ call }) => this.has(call));
+    if (!first) return this.#events.onReady();
     this.#isUnsure = true;
-    const check = this.#locked((store) => this.#ifOwn(store, first.key, () => {}));
-    this.#load(check);
+    this.#load(async () => {
+      // If IndexedDB cannot tell, sending the writes could run them twice.
+      await this.#save(new Set([first, ...this.#unsaved])).catch(this.#events.onTaken);
+      this.#isUnsure = false;
+    });
   }
 
   /** The name of this page in keys, and of its lock. */
@@ -260,114 +312,186 @@ export class Outbox {
     return `nuntwist ${this.#connection.id}`;
   }
 
-  /** @param {number} [stamp] By default, the key follows all earlier ones. @returns {RecordKey} */
-  #nextKey(stamp = (this.#stamp = Math.max(Date.now(), this.#stamp))) {
-    return [this.#owner, stamp, this.#holder, this.#serial++];
+  /** @param {Call} call @returns {Stored} */
+  #newStored(call) {
+    /** @type {RecordKey} */
+    const key = [this.#owner, call.stamp ?? 0, this.#holder, this.#serial++];
+    return { key, call, state: call.sent ? "sent" : "unsent", version: 0 };
   }
 
-  /** @param {Set<Request>} requests @param {Request} request */
-  #flushSoon(requests, request) {
-    requests.add(request);
+  /** @param {Stored} stored @param {Stored["state"]} state */
+  #change(stored, state) {
+    stored.state = state;
+    stored.version++;
+    if (state === "deleted") this.#stored.delete(stored.call.params);
+    this.#unsaved.add(stored);
+    this.#changed.add(stored);
+    this.#flushSoon();
+  }
+
+  #flushSoon() {
+    // A page that is being left may not run its microtasks.
+    if (this.#isAway) return this.#flush();
     if (!this.#willFlush) queueMicrotask(() => this.#flush());
     this.#willFlush = true;
   }
 
   #flush() {
     this.#willFlush = false;
-    if (this.#owner && outboxes && !this.#isUnsure) this.#addAndDelete();
-    else if (this.#deleted.length) this.#addAndDelete([]);
-    this.#rewrite();
-    this.#updateLock();
-  }
-
-  /** @param {Request[]} [added] */
-  #addAndDelete(added = [...this.#added]) {
-    const deleted = this.#deleted.splice(0);
-    if (!added.length && !deleted.length) return;
-    for (const request of added) {
+    const canAdd = this.#owner && (this.#isAway || !this.#isUnsure);
+    for (const request of canAdd ? this.#added : []) {
+      const stored = this.#newStored(request);
       this.#added.delete(request);
-      const state = request.sent ? "sent" : "unsent";
-      this.#stored.set(request.params, { key: this.#nextKey(), state });
+      this.#stored.set(request.params, stored);
+      this.#unsaved.add(stored);
+      this.#changed.add(stored);
     }
-    this.#locked((store) => {
-      for (const key of deleted) store.delete(key);
-      for (const request of added) store.put(...this.#recordOf(request));
-      // An explicit commit completes even if the page is unloaded now.
-      store.transaction.commit();
-    }).catch((error) => {
-      // The deletions have failed with the rest, and may succeed on a full disk by themselves.
-      if (added.length) this.#deleted = this.#deleted.concat(deleted);
-      this.#fail(error, added);
-    });
-  }
-
-  #rewrite() {
-    const changed = [...this.#changed].filter((request) => this.has(request));
-    this.#changed.clear();
-    if (!changed.length) return;
-    const marked = changed
-      .map(({ params }) => /** @type {Stored} */ (this.#stored.get(params)))
-      .filter(({ state }) => state === "marking");
-    // If a loss of power undid the mark, the write would run a second time.
-    this.#locked((store) => {
-      for (const request of changed) {
-        const [record, key] = this.#recordOf(request);
-        this.#ifOwn(store, key, () => store.put(record, key));
-      }
-    }, "strict").then(
-      () => {
-        for (const stored of marked) stored.state = "sent";
-        this.#events.onReady();
-      },
-      (error) => this.#fail(error, changed),
-    );
-  }
-
-  /** What is stored of a write, and its key. @param {Request} request
-   * @returns {[Call, RecordKey]} */
-  #recordOf({ method, params, time, session = this.#connection.secret, once, sent = Date.now() }) {
-    const { key, state } = /** @type {Stored} */ (this.#stored.get(params));
-    return [{ method, params, time, ...(state !== "unsent" && { session, once, sent }) }, key];
-  }
-
-  /** Call a function within a transaction, if this page still has the record.
-   * @param {IDBObjectStore} store @param {RecordKey} key @param {() => void} call */
-  #ifOwn(store, key, call) {
-    const request = store.getKey(key);
-    request.onsuccess = () => (request.result ? call() : this.#events.onTaken());
-  }
-
-  /** Run a transaction with the lock requested before it. It does not wait for the lock, because a
-   * page that is being left has no time for that.
-   * @param {(store: IDBObjectStore) => void} run @param {IDBTransactionDurability} [durability] */
-  #locked(run, durability) {
-    this.#busy++;
+    const changed = this.#changed;
+    this.#changed = new Set();
     this.#updateLock();
-    return transact(run, durability).finally(() => {
-      this.#busy--;
-      // A later task, so that the caller has recorded the result of the transaction.
-      setTimeout(() => this.#updateLock());
-    });
+    if (!changed.size) return;
+    if (this.#retry || this.#isAway) this.#fallBack(changed);
+    if (!this.#retry) this.#save(changed).catch((error) => this.#fail(error));
   }
 
+  /** Write the present state of some writes to IndexedDB. @param {Set<Stored>} writes */
+  async #save(writes) {
+    const versions = new Map([...writes].map((stored) => [stored, stored.version]));
+    const batch = [...writes];
+    // If a loss of power undid a mark, the write would run a second time.
+    const isStrict = batch.some((stored) => awaitsStorage(stored) || stored.isJournaled);
+    /** @param {IDBObjectStore} store */
+    const run = (store) => {
+      const areIssued = batch.map((stored) => this.#write(store, stored));
+      // An explicit commit does not need the page, which may be unloaded now.
+      if (areIssued.every(Boolean)) store.transaction.commit();
+    };
+    await withRetry(() => transact(run, { durability: isStrict ? "strict" : "default" }));
+    for (const [stored, version] of versions) {
+      stored.isCommitted = true;
+      if (stored.version !== version) continue;
+      this.#unsaved.delete(stored);
+      if (stored.isJournaled) journal.remove(stored.key);
+      this.#release(stored);
+    }
+    this.#updateLock();
+    if (isStrict) this.#events.onReady();
+  }
+
+  /** Write one record; returns false if it must first be read, to see that this page still has it.
+   * @param {IDBObjectStore} store @param {Stored} stored */
+  #write(store, stored) {
+    const { key, state, isTried, isJournaled } = stored;
+    if (state === "deleted") {
+      store.delete(key);
+      if (!isJournaled) store.delete(receiptOf(key));
+      return true;
+    }
+    const record = this.#recordOf(stored);
+    stored.isTried = true;
+    if (!isTried && state !== "dropping") {
+      insertRecord(store, key, record);
+      return true;
+    }
+    readRecord(store, key, (found, hasReceipt) => {
+      const isMissed = stored.isCommitted || (isJournaled && journal.read(key) === undefined);
+      // A record that is missing without a receipt was never committed, or the user has cleared the
+      // site's data. But the receipt may also have expired while the page was away.
+      const isTaken = !found && (hasReceipt || (this.#wasAway && isMissed));
+      if (stored.state === "deleted") store.delete(key);
+      else if (isTaken) this.#events.onTaken();
+      else if (state === "dropping") {
+        store.delete(key);
+        store.delete(receiptOf(key));
+      } else if (found) store.put(record, key);
+      else insertRecord(store, key, record);
+    });
+    return false;
+  }
+
+  /** What is stored of a write. @param {Stored} stored */
+  #recordOf({ call, state, version }) {
+    const { method, params, time, once } = call;
+    const { session = this.#connection.secret, sent = Date.now() } = call;
+    return { method, params, time, version, ...(state !== "unsent" && { session, once, sent }) };
+  }
+
+  /** Write the present state of a write to the journal; returns whether that has succeeded.
+   * @param {Stored} stored */
+  #journal(stored) {
+    const { method, params, time, ...mark } = this.#recordOf(stored);
+    const change = stored.isCommitted ? mark : { method, params, time, ...mark };
+    const isGone = needsDeletion(stored);
+    if (isGone && !stored.isTried) {
+      // IndexedDB has nothing to delete, so a long failure does not fill the journal.
+      journal.remove(stored.key);
+      this.#unsaved.delete(stored);
+      return true;
+    }
+    const isWritten = journal.write(stored.key, isGone ? null : change);
+    stored.isJournaled ||= isWritten;
+    return isWritten;
+  }
+
+  /** Keep changes in the journal, and send the writes that have waited for them. A write whose
+   * record can be neither marked nor deleted must wait, because a later page would run it again.
+   * @param {Set<Stored>} writes */
+  #fallBack(writes) {
+    for (const stored of writes) {
+      if (this.#journal(stored)) this.#release(stored);
+      else if (stored.state === "marking") this.#change(stored, "dropping");
+    }
+    if (!this.#isAway) this.#events.onReady();
+  }
+
+  /** Let a write be sent, now that its mark or its deletion is stored. @param {Stored} stored */
+  #release(stored) {
+    if (stored.state === "marking") {
+      if (this.#connection.canWrite) stored.state = "sent";
+      else this.#change(stored, "unsent");
+    }
+    if (stored.state !== "dropping") return;
+    stored.state = "deleted";
+    this.#stored.delete(stored.call.params);
+  }
+
+  /** Request or release the lock. Nothing waits for it: a page that is left has no time for that. */
   #updateLock() {
-    const isNeeded = this.#busy + this.#stored.size && !this.#isAway && !this.#connection.ended;
-    if (!isNeeded) {
+    const hasRecords = this.#isAdopting || this.#stored.size || this.#unsaved.size;
+    if (!hasRecords || this.#isAway) {
       this.#unlock?.();
       this.#unlock = undefined;
     } else if (!this.#unlock) {
       const released = new Promise((resolve) => (this.#unlock = resolve));
-      navigator.locks.request(this.#holder, () => released).catch((error) => this.#fail(error));
+      navigator.locks.request(this.#holder, () => released).catch(this.#events.onFailure);
     }
   }
 
-  /** Store no more writes, and continue with some stored ones in memory.
-   * @param {any} reason @param {Request[]} [requests] */
-  #fail(reason, requests = []) {
-    this.#isDurable = false;
-    this.#added.clear();
-    for (const request of requests) this.remove(request);
-    this.#events.onFailure(reason);
-    this.#events.onReady();
+  /** Use the journal until IndexedDB works again. @param {any} reason */
+  #fail(reason) {
+    if (this.#connection.ended) return;
+    // Browsers abort the transactions of a page that enters the back/forward cache.
+    if (!this.#isAway) this.#events.onFailure(reason);
+    if (this.#retry) return;
+    this.#retry = setTimeout(() => this.#recover(), this.#retryMs);
+    this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_STORAGE_MS);
+    this.#fallBack(this.#unsaved);
+  }
+
+  /** Try to bring IndexedDB up to date, and repeat the adoption that may have failed. */
+  async #recover() {
+    if (this.#connection.ended) return;
+    try {
+      // Deletions go first, because they can succeed on a full disk.
+      const gone = [...this.#unsaved].filter(needsDeletion);
+      await this.#save(new Set(gone));
+      await this.#save(this.#unsaved);
+    } catch (error) {
+      this.#retry = undefined;
+      return this.#fail(error);
+    }
+    this.#retry = undefined;
+    this.#changed = new Set(this.#unsaved);
+    this.adopt();
   }
 }

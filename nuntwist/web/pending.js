@@ -1,19 +1,20 @@
 // Optimistic updates: the page's unanswered writes, applied on top of the node's state.
 
-import { failure } from "./errors.js";
+import { abortReason, failure } from "./errors.js";
 import { fieldAt } from "./order.js";
-import { checkRoom } from "./requests.js";
-import { copyOf, isObject, merged, REMOVE, rounded } from "./values.js";
+import { byStamp, checkRoom } from "./requests.js";
+import { cloneOf, copyOf, isObject, merged, REMOVE, rounded } from "./values.js";
 
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
 /** @import { State } from "./state.js" */
 /** An operation with the time of its call, on the node's clock. The default is the present time.
- * @typedef {Operation & {time?: number}} Timed */
+ * `stamp` is that of the call.
+ * @typedef {Operation & {time?: number, stamp?: number}} Timed */
 /** The pending operations of one key, in order. They apply to `base`, the node's value. `base` does
  * not follow the node while there are pending `increments`, which the node's value may include, or
  * while the key is not watched.
- * @typedef {{operations: Set<Operation>, increments: number, base: any}} Overlay */
+ * @typedef {{operations: Set<Timed>, increments: number, base: any}} Overlay */
 
 /** This stands for the value of a key that was not watched when it was written. */
 const UNKNOWN = Symbol();
@@ -131,11 +132,13 @@ export class Pending {
     this.#onChange(this.#writes.size);
   }
 
-  /** Apply writes optimistically, before those that are pending. @param {Operation[][]} writes */
-  addFirst(writes) {
-    const later = [...this.#writes];
-    for (const write of later) this.drop(write);
-    for (const write of [...writes, ...later]) this.add(write);
+  /** Apply adopted writes optimistically, in the order in which they and the pending ones are sent.
+   * @param {Timed[][]} writes */
+  merge(writes) {
+    for (const write of writes) this.add(write);
+    for (const overlay of this.#overlays.values()) {
+      overlay.operations = new Set([...overlay.operations].sort(byStamp));
+    }
   }
 
   /** Apply the pending increments of some keys to the values that have come from the cache.
@@ -251,12 +254,12 @@ export class Updates {
    * @returns {Promise<any>} */
   async run(key, change, options) {
     const { signal } = options;
-    signal?.throwIfAborted();
+    if (signal?.aborted) throw abortReason(signal);
     checkRoom(this.#pending.size);
     const queue = this.#queues.get(key) ?? { guesses: new Set() };
     /** The optimistic result. Until it is computed it is a `check`, which changes nothing.
-     * @type {Operation} */
-    const guess = { op: "check", key };
+     * @type {Timed} */
+    const guess = { op: "check", key, stamp: this.#requests.nextStamp() };
     const write = [guess];
     this.#queues.set(key, queue);
     queue.guesses.add(guess);
@@ -287,7 +290,7 @@ export class Updates {
       turn.then(resolve, reject);
       signal?.addEventListener("abort", () => {
         finish();
-        reject(signal.reason);
+        reject(abortReason(signal));
       });
     });
   }
@@ -301,7 +304,7 @@ export class Updates {
     let last;
     /** @param {any} value */
     const compute = async (value) => {
-      let next = change(structuredClone(value));
+      let next = change(cloneOf(value));
       // Await only a promise, so that the next update in the same task sees this result.
       if (next?.then) next = await next;
       const op = next === undefined ? "check" : next === REMOVE ? "remove" : "set";

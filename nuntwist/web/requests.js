@@ -1,7 +1,6 @@
 // Requests that survive a reconnect. Writes have sequence numbers, so they run once and in order.
 
-import { failure, NuntwistError } from "./errors.js";
-import { random } from "./values.js";
+import { abortReason, failure, NuntwistError } from "./errors.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { Outbox } from "./outbox.js" */
@@ -16,6 +15,8 @@ import { random } from "./values.js";
  * @property {boolean} [isUpdate] Whether it is an attempt of an `update`.
  * @property {boolean} [isBacklog] Whether it belongs to the backlog, even if it can be sent now.
  * @property {number} [time] When the page has made the write, on the node's clock.
+ * @property {number} [stamp] When the page has made the call, on the device's clock, which all tabs
+ *   share. The queue is in the order of the stamps.
  * @property {number} [once] The sequence number of a write.
  * @property {number} [sent] When it was first sent. Without it, the write has certainly not run.
  * @property {string} [session] The secret of the session to which `once` belongs, if another page
@@ -24,8 +25,9 @@ import { random } from "./values.js";
  * waited for a connection, or is behind such a write, so a rate limit delays it and does not fail
  * it. `early` is the socket on which an ephemeral write was tried ahead of the backlog, and
  * `isEarly` says that this was its last attempt.
- * @typedef {Call & {id: number, resolve: (result: any) => void, reject: (error: any) => void,
- *   socket?: WebSocket, early?: WebSocket, isEarly?: boolean}} Request */
+ * @typedef {Call & {id: number, stamp: number, resolve: (result: any) => void,
+ *   reject: (error: any) => void, socket?: WebSocket, early?: WebSocket,
+ *   isEarly?: boolean}} Request */
 
 /** How long the node is guaranteed to recognise a retried write. */
 const UNSURE_MS = 30 * 60_000;
@@ -43,6 +45,10 @@ export const checkRoom = (count) => {
  * @param {Call} call @returns {any[]} */
 export const operationsOf = ({ method, params }) =>
   params.operations ?? [{ ...params, op: method }];
+
+/** Compare calls or operations by their stamps.
+ * @param {{stamp?: number}} left @param {{stamp?: number}} right */
+export const byStamp = (left, right) => (left.stamp ?? 0) - (right.stamp ?? 0);
 
 /** The requests of a session. Each is repeated on every new socket until it is answered. */
 export class Requests {
@@ -76,23 +82,29 @@ export class Requests {
    * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
   call(call, signal) {
     return new Promise((resolve, reject) => {
-      signal?.throwIfAborted();
+      if (signal?.aborted) throw abortReason(signal);
       if (this.#connection.ended) throw this.#connection.ended;
       checkRoom(this.waiting.size);
       const isWrite = call.method !== "get";
       if (isWrite && call.isBacklog && !this.hasBacklog()) this.#makeBacklog();
       const isBacklog = isWrite && (call.isBacklog || this.hasBacklog());
-      const request = { ...call, id: ++this.#lastId, resolve, reject, isBacklog };
+      const stamp = call.stamp ?? this.nextStamp();
+      const request = { ...call, id: ++this.#lastId, stamp, resolve, reject, isBacklog };
       // The time of the node is known only from a login, which may be that of an earlier page.
       if (this.#connection.user !== undefined) this.#makeKey(request);
       signal?.addEventListener("abort", () => {
-        this.fail(request, signal.reason);
+        this.fail(request, abortReason(signal));
         this.send();
       });
       this.waiting.set(request.id, request);
-      if (call.isStored) this.#outbox.add(request);
       this.send();
+      if (call.isStored && this.waiting.has(request.id)) this.#outbox.add(request);
     });
+  }
+
+  /** The stamp of a call that is made now. */
+  nextStamp() {
+    return this.#outbox.nextStamp();
   }
 
   /** Reject and abandon a request, unless it is answered. @param {Request} request @param {any}
@@ -103,22 +115,20 @@ export class Requests {
     request.reject(error);
   }
 
-  /** Queue the writes that the page has adopted.
-   * @param {Call[]} calls @param {boolean} isFirst whether they precede the page's own requests
-   * @returns {Promise<any>[]} their answers */
-  adopt(calls, isFirst) {
-    const own = [...this.waiting];
+  /** Merge the writes that the page has adopted into the queue.
+   * @param {Call[]} calls @returns {Promise<any>[]} their answers */
+  adopt(calls) {
+    const queue = [...this.waiting.values()];
     this.#makeBacklog();
-    if (isFirst) this.waiting.clear();
     const answers = calls.map(
       (call) =>
         new Promise((resolve, reject) => {
           const id = ++this.#lastId;
-          this.waiting.set(id, { ...call, id, resolve, reject, isBacklog: true });
+          queue.push({ stamp: 0, ...call, id, resolve, reject, isBacklog: true });
         }),
     );
-    for (const [id, request] of own) this.waiting.set(id, request);
-    this.send();
+    this.waiting.clear();
+    for (const request of queue.sort(byStamp)) this.waiting.set(request.id, request);
     return answers;
   }
 
@@ -267,7 +277,8 @@ export class Requests {
    * @param {string} prefix */
   newKey(prefix) {
     this.#lastTime = Math.max(Math.floor(this.#connection.now()), this.#lastTime + 1);
-    return prefix + this.#lastTime.toString(36).padStart(9, "0") + random().slice(0, 8);
+    const time = this.#lastTime.toString(36).padStart(9, "0");
+    return prefix + time + this.#connection.random().slice(0, 8);
   }
 
   /** @param {Request} request */

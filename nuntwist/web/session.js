@@ -1,6 +1,7 @@
 // One session of a page: the parts that are replaced when the user changes, and how they connect.
 
 import { Connection } from "./connection.js";
+import { abortReason } from "./errors.js";
 import { Outbox } from "./outbox.js";
 import { Pending, Updates } from "./pending.js";
 import { Presence } from "./presence.js";
@@ -15,7 +16,6 @@ import { State } from "./state.js";
 /** What a session takes over from the database, which outlives it.
  * @typedef {object} Page
  * @property {Settings & {url: string[]}} settings
- * @property {string} scope Distinguishes the databases that one origin uses.
  * @property {Users} users
  * @property {Watches} watches
  * @property {boolean} isDurable Whether writes can be stored. */
@@ -29,11 +29,11 @@ import { State } from "./state.js";
  * @property {() => void} onPending A pending write was added, changed or removed.
  * @property {(changes: any[]) => void} onChanges The node has sent changes.
  * @property {(error: NuntwistError, call: Call) => void} onError An adopted write has failed.
- * @property {(reason: any) => void} onStorageFailure New writes cannot be stored any more. */
+ * @property {(reason: any) => void} onStorageFailure New writes may not survive the page. */
 
 /** The operations of a call, as `Pending` takes them. @param {Call} call */
 const writeOf = (call) =>
-  operationsOf(call).map((operation) => ({ ...operation, time: call.time }));
+  operationsOf(call).map((operation) => ({ ...operation, time: call.time, stamp: call.stamp }));
 
 /** A connection with its requests, and the page's copy of the data. */
 export class Session {
@@ -47,26 +47,25 @@ export class Session {
   /** Fulfilled when a login has given the time of the node, from which `add` makes its keys.
    * @type {Promise<void>} */
   #hasTime;
+  #onTime = () => {};
 
   /** Start connecting.
    * @param {Page} page @param {Login | undefined} assumed the user until the login
    * @param {SessionEvents} events */
-  constructor({ settings, scope, users, watches, isDurable }, assumed, events) {
+  constructor({ settings, users, watches, isDurable }, assumed, events) {
     this.#watches = watches;
     this.#events = events;
-    /** @type {() => void} */
-    let onTime;
-    this.#hasTime = new Promise((resolve) => (onTime = resolve));
+    this.#hasTime = new Promise((resolve) => (this.#onTime = resolve));
     /** @type {Connection} */
     const connection = (this.connection = new Connection(
       settings,
       users,
       assumed,
-      this.#connectionEvents(() => onTime()),
+      this.#connectionEvents(),
     ));
     /** @type {Outbox} */
-    const outbox = (this.outbox = new Outbox(scope, isDurable, connection, {
-      onAdopted: (calls, isFirst) => this.#adopt(calls, isFirst),
+    const outbox = (this.outbox = new Outbox(users, isDurable, connection, {
+      onAdopted: (calls) => this.#adopt(calls),
       onReady: () => this.requests.send(),
       onTaken: () => {
         if (connection.ended) return;
@@ -93,10 +92,23 @@ export class Session {
     if (settings.persist && globalThis.indexedDB) state.opening = users.openCache(this);
   }
 
+  /** Assume a user who was read from the storage after the start. @param {Login} login */
+  assume(login) {
+    this.connection.assume(login);
+    this.#startAsUser();
+  }
+
+  /** Do what has waited for the user and the time of the node. */
+  #startAsUser() {
+    this.requests.resume();
+    this.#onTime();
+    this.outbox.adopt();
+  }
+
   /** Send a write, and apply it optimistically until it is answered.
    * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
   async submit(call, signal) {
-    signal?.throwIfAborted();
+    if (signal?.aborted) throw abortReason(signal);
     const { pending, updates, requests, presence, connection } = this;
     checkRoom(pending.size);
     for (const { op = "set", key } of operationsOf(call)) {
@@ -106,6 +118,7 @@ export class Session {
     const isOfKeys = /^(set|merge|increment|remove|transaction)$/.test(method) && !params.pattern;
     call.isStored = isOfKeys && !presence.claim(call);
     call.time = connection.now();
+    call.stamp = requests.nextStamp();
     const answer = requests.call(call, signal);
     // This must follow `requests.call`, which generates the key of an `add`.
     const write = writeOf(call);
@@ -125,14 +138,13 @@ export class Session {
     }
   }
 
-  /** @param {() => void} onTime @returns {import("./connection.js").ConnectionEvents} */
-  #connectionEvents(onTime) {
+  /** @returns {import("./connection.js").ConnectionEvents} */
+  #connectionEvents() {
     const events = this.#events;
     return {
       onUser: async (user, roles) => {
-        this.requests.resume();
-        onTime();
-        this.outbox.adopt();
+        this.#watches.retry();
+        this.#startAsUser();
         // Once the page is online, its writes must not wait for the storage.
         if (this.outbox.isLoading) await this.outbox.loaded;
         if (!this.connection.ended) events.onUser(user, roles);
@@ -148,6 +160,10 @@ export class Session {
         await this.state.resume();
         this.#watches.tell();
       },
+      onRefusal: (error) => {
+        this.#watches.refuse(undefined, error);
+        this.state.opening?.then(() => this.state.cache?.clear());
+      },
       onRenewal: () => this.requests.send(),
       onMessage: (message) => this.#receive(message),
       onNotDone: (id, pause) => this.requests.notDone(id, pause),
@@ -155,7 +171,7 @@ export class Session {
       onLosing: () => this.#watches.tell(),
       onDisconnect: () => this.state.disconnect(),
       onEnd: (error, isRefused) => {
-        this.outbox.close();
+        this.outbox.leave();
         this.state.opening?.then(() => this.state.cache?.end(isRefused));
         this.state.clear();
         this.requests.end(error);
@@ -165,14 +181,12 @@ export class Session {
     };
   }
 
-  /** Send and show the writes that the outbox has adopted.
-   * @param {Call[]} calls @param {boolean} isFirst whether they precede the page's own writes */
-  #adopt(calls, isFirst) {
+  /** Send and show the writes that the outbox has adopted. @param {Call[]} calls */
+  #adopt(calls) {
     if (!calls.length) return;
     const writes = calls.map(writeOf);
-    if (isFirst) this.pending.addFirst(writes);
-    else for (const write of writes) this.pending.add(write);
-    for (const [place, answer] of this.requests.adopt(calls, isFirst).entries()) {
+    this.pending.merge(writes);
+    for (const [place, answer] of this.requests.adopt(calls).entries()) {
       // One `then`, like the `await` of the page's own writes, so that all are dropped in order.
       answer.then(
         (result) => this.pending.drop(writes[place], result),

@@ -3,9 +3,10 @@ import type { Requests } from "./requests.js";
 import type { State } from "./state.js";
 export type Timed = Operation & {
     time?: number;
+    stamp?: number;
 };
 export type Overlay = {
-    operations: Set<Operation>;
+    operations: Set<Timed>;
     increments: number;
     base: any;
 };
@@ -38,8 +39,9 @@ export declare class Pending {
     get size(): number;
     /** Apply a write optimistically. @param {Timed[]} write */
     add(write: Timed[]): void;
-    /** Apply writes optimistically, before those that are pending. @param {Operation[][]} writes */
-    addFirst(writes: Operation[][]): void;
+    /** Apply adopted writes optimistically, in the order in which they and the pending ones are sent.
+     * @param {Timed[][]} writes */
+    merge(writes: Timed[][]): void;
     /** Apply the pending increments of some keys to the values that have come from the cache.
      * @param {(key: string) => boolean} isLoaded */
     rebase(isLoaded: (key: string) => boolean): void;

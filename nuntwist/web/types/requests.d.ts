@@ -36,6 +36,11 @@ export type Call = {
      */
     time?: number;
     /**
+     * When the page has made the call, on the device's clock, which all tabs
+     * share. The queue is in the order of the stamps.
+     */
+    stamp?: number;
+    /**
      * The sequence number of a write.
      */
     once?: number;
@@ -51,6 +56,7 @@ export type Call = {
 };
 export type Request = Call & {
     id: number;
+    stamp: number;
     resolve: (result: any) => void;
     reject: (error: any) => void;
     socket?: WebSocket;
@@ -62,6 +68,13 @@ export declare const checkRoom: (count: number) => void;
 /** The operations of a call; only a transaction has more than one.
  * @param {Call} call @returns {any[]} */
 export declare const operationsOf: ({ method, params }: Call) => any[];
+/** Compare calls or operations by their stamps.
+ * @param {{stamp?: number}} left @param {{stamp?: number}} right */
+export declare const byStamp: (left: {
+    stamp?: number;
+}, right: {
+    stamp?: number;
+}) => number;
 /** The requests of a session. Each is repeated on every new socket until it is answered. */
 export declare class Requests {
     #private;
@@ -75,13 +88,14 @@ export declare class Requests {
      * response.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     call(call: Call, signal?: AbortSignal): Promise<any>;
+    /** The stamp of a call that is made now. */
+    nextStamp(): number;
     /** Reject and abandon a request, unless it is answered. @param {Request} request @param {any}
      * error */
     fail(request: Request, error: any): void;
-    /** Queue the writes that the page has adopted.
-     * @param {Call[]} calls @param {boolean} isFirst whether they precede the page's own requests
-     * @returns {Promise<any>[]} their answers */
-    adopt(calls: Call[], isFirst: boolean): Promise<any>[];
+    /** Merge the writes that the page has adopted into the queue.
+     * @param {Call[]} calls @returns {Promise<any>[]} their answers */
+    adopt(calls: Call[]): Promise<any>[];
     /** After a login, generate the keys of the `add` calls that have waited for the node's time. What
      * has waited for a new socket is a backlog. */
     resume(): void;

@@ -74,7 +74,7 @@ window.records = () => new Promise((resolve) => {
   indexedDB.open("nuntwist outbox").onsuccess = ({ target: { result } }) => {
     result.transaction("writes").objectStore("writes").getAll().onsuccess = ({ target }) => {
       result.close();
-      resolve(target.result);
+      resolve(target.result.filter((record) => record.method));
     };
   };
 });
@@ -391,6 +391,7 @@ def test_without_storage_writes_wait_in_memory(profile: Profile, fault: str) -> 
 def test_a_write_that_cannot_be_marked_leaves_the_outbox(profile: Profile) -> None:
     script = f"""{OFFLINE} const write = db.increment("free/@/n"); await stored(1);
         IDBObjectStore.prototype.put = function () {{ this.transaction.abort(); }};
+        Storage.prototype.setItem = () => {{ throw new Error("full"); }};
         await change("up"); return [await write, db.durable, (await records()).length];"""
     assert profile.tab().run(script) == [1, False, 0]
 

@@ -1,0 +1,170 @@
+// The two stores of the outbox: IndexedDB, and a journal in `localStorage`.
+//
+// IndexedDB can fail, hang or close at any time, and WebKit discards the transactions of a page that
+// is being left. The journal is synchronous, and keeps the changes that IndexedDB has not committed
+// in these cases. The page that adopts the records applies the changes.
+//
+// Each record is inserted together with a receipt, which stays when the record is adopted. A write
+// in the journal that has a receipt is not inserted again, so a journal can safely be read twice.
+
+/** @import { Call } from "./requests.js" */
+/** The key of a record: the database and user, a time that orders the writes, the holder, and a
+ * number that orders the holder's writes of one millisecond.
+ * @typedef {[owner: string, stamp: number, holder: string, serial: number]} RecordKey */
+/** A record. In the journal it lacks `method`, `params` and `time` if IndexedDB has them, and null
+ * stands for its deletion. Of the two copies, the one with the higher `version` counts.
+ * @typedef {Partial<Call> & {version?: number} | null} Change */
+
+const WRITES = "writes";
+const JOURNAL = "nuntwist journal ";
+/** The storage counts as failed when it has answered no request for this time. */
+const STALLED_SECONDS = 5;
+/** How long a receipt is kept at least, because a crash can bring back a deleted journal item. */
+const RECEIPT_MS = 7 * 86_400_000;
+/** The error of a step that has timed out. */
+const STALLED = "the storage does not answer";
+
+/** The open database, which all sessions of the page share. @type {IDBDatabase | undefined} */
+let outboxes;
+/** @type {Promise<IDBDatabase> | undefined} */
+let opening;
+/** The number of answered requests, which distinguishes a long transaction from a stalled one. */
+let storageProgress = 0;
+
+/** Reject with STALLED if the storage makes no progress. Ticks are counted instead of time, because
+ * a page that was suspended has given the storage no chance.
+ * @template T @param {Promise<T>} step @returns {Promise<T>} */
+export const unlessStalled = (step) =>
+  new Promise((resolve, reject) => {
+    let progress = storageProgress;
+    let idleSeconds = 0;
+    const timer = setInterval(() => {
+      idleSeconds = progress === storageProgress ? idleSeconds + 1 : 0;
+      progress = storageProgress;
+      if (idleSeconds < STALLED_SECONDS) return;
+      clearInterval(timer);
+      reject(STALLED);
+    }, 1000);
+    step.then(resolve, reject).then(() => clearInterval(timer));
+  });
+
+/** Open the database, unless that is in progress. Its version must never be raised, because that
+ * would close it in the open tabs of older releases. */
+const openOutboxes = () =>
+  (opening ??= unlessStalled(
+    new Promise((resolve, reject) => {
+      const request = indexedDB.open("nuntwist outbox");
+      request.onupgradeneeded = () => request.result.createObjectStore(WRITES);
+      request.onerror = () => reject(request.error);
+      request.onsuccess = () => {
+        const database = request.result;
+        database.onversionchange = () => database.close();
+        outboxes = database;
+        resolve(database);
+      };
+    }),
+  ).finally(() => (opening = undefined)));
+
+/** Run a transaction, which begins at once if the database is open. The promise is fulfilled when
+ * it has committed. After a failure, the next transaction opens the database again.
+ * @param {(store: IDBObjectStore) => void} run
+ * @param {{mode?: IDBTransactionMode, durability?: IDBTransactionDurability}} [options] */
+export const transact = async (run, { mode = "readwrite", durability } = {}) => {
+  /** @type {IDBDatabase} */
+  const database = outboxes ?? (await openOutboxes());
+  /** @type {IDBTransaction | undefined} */
+  let transaction;
+  const committed = new Promise((resolve, reject) => {
+    transaction = database.transaction(WRITES, mode, { durability });
+    transaction.oncomplete = resolve;
+    transaction.onabort = () => reject(transaction?.error);
+    transaction.addEventListener("success", () => storageProgress++, true);
+    run(transaction.objectStore(WRITES));
+  });
+  try {
+    await unlessStalled(committed);
+  } catch (error) {
+    if (outboxes === database) outboxes = undefined;
+    attempt(() => transaction?.abort());
+    database.close();
+    throw error;
+  }
+};
+
+/** Run a step, and repeat it once if it fails, because a closed database can usually be reopened.
+ * @template T @param {() => Promise<T>} step */
+export const withRetry = (step) =>
+  step().catch((error) => (error === STALLED ? Promise.reject(error) : step()));
+
+/** The result of a function, or undefined if it throws. @template T @param {() => T} action */
+const attempt = (action) => {
+  try {
+    return action();
+  } catch {
+    // `localStorage` may be full, forbidden or missing, and a transaction may have ended.
+  }
+};
+
+/** The key of a record's receipt. No page reads it as a write, because no owner is empty.
+ * @param {RecordKey} key */
+export const receiptOf = ([, ...rest]) => ["", ...rest];
+
+/** Read a record, and whether it has a receipt.
+ * @param {IDBObjectStore} store @param {RecordKey} key
+ * @param {(record: Change | undefined, hasReceipt: boolean) => void} call */
+export const readRecord = (store, key, call) => {
+  const record = store.get(key);
+  const receipt = store.getKey(receiptOf(key));
+  receipt.onsuccess = () => {
+    try {
+      call(record.result, !!receipt.result);
+    } catch {
+      // The promise of the transaction reports the failure.
+      attempt(() => store.transaction.abort());
+    }
+  };
+};
+
+/** Insert a record. The transaction fails if the key was inserted before.
+ * @param {IDBObjectStore} store @param {RecordKey} key @param {object} record */
+export const insertRecord = (store, key, record) => {
+  store.add(0, receiptOf(key));
+  store.put(record, key);
+};
+
+/** Delete the old receipts that no journal item needs. @param {IDBObjectStore} store */
+export const pruneReceipts = (store) => {
+  let oldest = Date.now() - RECEIPT_MS;
+  for (const [, stamp] of journal.keys()) oldest = Math.min(oldest, stamp);
+  store.delete(IDBKeyRange.bound([""], ["", oldest]));
+};
+
+/** The journal has one item for each record, so that pages never overwrite each other's items. */
+export const journal = {
+  /** @returns {RecordKey[]} */
+  keys() {
+    const names = attempt(() => Object.keys(localStorage)) ?? [];
+    return names
+      .filter((name) => name.startsWith(JOURNAL))
+      .map((name) => JSON.parse(name.slice(JOURNAL.length)));
+  },
+
+  /** @param {RecordKey} key @returns {Change | undefined} */
+  read(key) {
+    const text = attempt(() => localStorage.getItem(JOURNAL + JSON.stringify(key)));
+    return text ? JSON.parse(text) : undefined;
+  },
+
+  /** Returns whether the change was stored. @param {RecordKey} key @param {Change} change */
+  write(key, change) {
+    return !!attempt(() => {
+      localStorage.setItem(JOURNAL + JSON.stringify(key), JSON.stringify(change));
+      return true;
+    });
+  },
+
+  /** @param {RecordKey} key */
+  remove(key) {
+    attempt(() => localStorage.removeItem(JOURNAL + JSON.stringify(key)));
+  },
+};

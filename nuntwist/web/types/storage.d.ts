@@ -1,0 +1,43 @@
+import type { Call } from "./requests.js";
+export type RecordKey = [owner: string, stamp: number, holder: string, serial: number];
+export type Change = (Partial<Call> & {
+    version?: number;
+}) | null;
+/** Reject with STALLED if the storage makes no progress. Ticks are counted instead of time, because
+ * a page that was suspended has given the storage no chance.
+ * @template T @param {Promise<T>} step @returns {Promise<T>} */
+export declare const unlessStalled: <T>(step: Promise<T>) => Promise<T>;
+/** Run a transaction, which begins at once if the database is open. The promise is fulfilled when
+ * it has committed. After a failure, the next transaction opens the database again.
+ * @param {(store: IDBObjectStore) => void} run
+ * @param {{mode?: IDBTransactionMode, durability?: IDBTransactionDurability}} [options] */
+export declare const transact: (run: (store: IDBObjectStore) => void, { mode, durability }?: {
+    mode?: IDBTransactionMode;
+    durability?: IDBTransactionDurability;
+}) => Promise<void>;
+/** Run a step, and repeat it once if it fails, because a closed database can usually be reopened.
+ * @template T @param {() => Promise<T>} step */
+export declare const withRetry: <T>(step: () => Promise<T>) => Promise<T>;
+/** The key of a record's receipt. No page reads it as a write, because no owner is empty.
+ * @param {RecordKey} key */
+export declare const receiptOf: ([, ...rest]: RecordKey) => (string | number)[];
+/** Read a record, and whether it has a receipt.
+ * @param {IDBObjectStore} store @param {RecordKey} key
+ * @param {(record: Change | undefined, hasReceipt: boolean) => void} call */
+export declare const readRecord: (store: IDBObjectStore, key: RecordKey, call: (record: Change | undefined, hasReceipt: boolean) => void) => void;
+/** Insert a record. The transaction fails if the key was inserted before.
+ * @param {IDBObjectStore} store @param {RecordKey} key @param {object} record */
+export declare const insertRecord: (store: IDBObjectStore, key: RecordKey, record: object) => void;
+/** Delete the old receipts that no journal item needs. @param {IDBObjectStore} store */
+export declare const pruneReceipts: (store: IDBObjectStore) => void;
+/** The journal has one item for each record, so that pages never overwrite each other's items. */
+export declare const journal: {
+    /** @returns {RecordKey[]} */
+    keys(): RecordKey[];
+    /** @param {RecordKey} key @returns {Change | undefined} */
+    read(key: RecordKey): Change | undefined;
+    /** Returns whether the change was stored. @param {RecordKey} key @param {Change} change */
+    write(key: RecordKey, change: Change): boolean;
+    /** @param {RecordKey} key */
+    remove(key: RecordKey): void;
+};
