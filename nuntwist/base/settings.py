@@ -322,6 +322,10 @@ class Settings:
         "Origins of the pages that may connect, separated by commas, such as `https://example.com`."
         " `null` is a page from a file. The console needs one under a host name without TLS",
     )
+    websocket_compression: str = setting(
+        "NUN_WS_COMPRESSION", one_of("on", "off"), "on",
+        "Whether WebSocket messages of the JSON dialect may be compressed: on or off",
+    )
     trusted_proxies: tuple[str, ...] = setting(
         "NUN_TRUSTED_PROXIES", networks, "",
         "Addresses and networks of your proxies, separated by commas",

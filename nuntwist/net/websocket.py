@@ -154,7 +154,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         head, end, rest = self.data.partition(b"\r\n\r\n")
         if end:
             self._origin = sent_origin(headers_in(head, *ORIGIN_HEADERS))
-            self._extension = accept_deflate(headers_in(head, EXTENSIONS))
+            if self.factory.compression:
+                self._extension = accept_deflate(headers_in(head, EXTENSIONS))
             first, *headers = head.split(b"\r\n")
             kept = [h for h in headers if h.partition(b":")[0].lower() not in UNREAD_HEADERS]
             self.data = b"\r\n".join([first, *kept]) + end + rest
@@ -486,6 +487,7 @@ class WebSocketFactory(WebSocketServerFactory):
     :param origins: the allowed origins of web pages, in lower case; empty if none are configured.
     :param local_only: whether to accept only pages from this machine, as a node without credentials
         does.
+    :param compression: whether to accept offers of ``permessage-deflate``.
     :ivar clients: the connections that are past their handshake.
     """
 
@@ -499,11 +501,14 @@ class WebSocketFactory(WebSocketServerFactory):
         reactor: Any,
         origins: Sequence[str] = (),
         local_only: bool = False,
+        *,
+        compression: bool = True,
     ) -> None:
         # Keep version numbers out of the Server header.
         super().__init__(server="nuntwist", reactor=reactor)
         self.pipeline, self.policy = pipeline, policy
         self.origins = Origins(origins, local_only)
+        self.compression = compression
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}
         self.protocol = _configured_protocol(pipeline.limits.line)

@@ -369,7 +369,14 @@ class NodeService(Service):
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
         allowed, local_only = config.allowed_origins, not config.credentials_configured
-        self._frames = WebSocketFactory(pipeline, policy, self._clock, allowed, local_only)
+        self._frames = WebSocketFactory(
+            pipeline,
+            policy,
+            self._clock,
+            origins=allowed,
+            local_only=local_only,
+            compression=config.websocket_compression == "on",
+        )
         monitoring = self._monitoring = Monitoring(
             lambda: self.node.replica_set,
             self.node.catalogue,

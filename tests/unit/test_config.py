@@ -115,6 +115,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_MAX_DATABASE_SIZE": "20M",
         "NUN_MAX_MEMORY": "3G",
         "NUN_TRUSTED_PROXIES": "10.0.0.7, 2001:db8::/32,unix",
+        "NUN_WS_COMPRESSION": "off",
         "NUN_ALLOWED_ORIGINS": "https://A.example/, http://[::1]:8080,null,Node1:3012",
         "NUN_STORAGE_STRATEGY": "s3",
         "NUN_STORAGE_READ_STRATEGY": "disk",

@@ -16,6 +16,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
+from tests.support.inputs.compression import OFFER, upgrade
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import (
     CLOSE,
@@ -342,6 +343,20 @@ def test_the_log_names_no_client_library_trouble(shared: Process, tmp_path: Path
         connection.sendall(b"GET / HTTP/1.1\r\nUpgr")
     shared.admin("ping")
     no_trace_of_trouble(shared.log)
+
+
+def test_compression_can_be_turned_off(shared: Process, tmp_path: Path) -> None:
+    def compresses(node: Process, port: str) -> bool:
+        with socket.create_connection(node.address(port), LIMIT) as connection:
+            connection.sendall(upgrade(b"/v1/ws", OFFER))
+            answer = connection.recv(1 << 16)
+        assert answer.startswith(b"HTTP/1.1 101 ")
+        return b"permessage-deflate" in answer
+
+    with Process(tmp_path, variables={"NUN_WS_COMPRESSION": "off"}) as plain:
+        for port in ("WebSocket", "HTTP"):
+            assert compresses(shared, port)
+            assert not compresses(plain, port)
 
 
 def test_the_page_of_the_node_may_connect_whatever_the_list(tmp_path: Path) -> None:
