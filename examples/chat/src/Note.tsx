@@ -14,11 +14,17 @@ export function Note({ room }: { room: string }) {
   const name = useName(db.user!);
   const parent = useRef<HTMLDivElement>(null);
   const [error, setError] = useState<Error>();
+  const [provider, setProvider] = useState<NuntwistProvider>();
+  // This is true while the server lacks edits that the page shows, as after a restore.
+  const [diverged, setDiverged] = useState(false);
+  // A change of this number loads the server's version into a new document.
+  const [loads, setLoads] = useState(0);
   useEffect(() => {
     const doc = new Y.Doc();
     const provider = new NuntwistProvider(db, `notes/${room}`, doc);
-    provider.on("error", setError);
-    provider.awareness.setLocalStateField("user", { name, color: CARET_COLOURS[Math.floor(hueOf(db.user!) / 60)] });
+    provider.on("error", (error) => (error.kind === "updates_lost" ? setDiverged(true) : setError(error)));
+    provider.on("sync", (synced) => synced && setDiverged(false));
+    setProvider(provider);
     // Any member can put an object or a "\r" into the text. The first makes the editor hang, and the
     // second shifts its positions, so this observer replaces both before the editor gets the change.
     doc.getText("text").observe(({ delta }) => {
@@ -35,13 +41,31 @@ export function Note({ room }: { room: string }) {
       ],
     });
     return () => {
+      setDiverged(false);
       editor.destroy();
       doc.destroy(); // This also ends the provider, which sends the last edits.
     };
-  }, [room, name]);
+  }, [room, loads]);
+  useEffect(() => {
+    provider?.awareness.setLocalStateField("user", { name, color: CARET_COLOURS[Math.floor(hueOf(db.user!) / 60)] });
+  }, [provider, name]);
+  function keepMine() {
+    provider!.resend();
+    setDiverged(false);
+  }
   return (
     <>
       {error && <p className="hint danger">{error.message}</p>}
+      <div aria-live="assertive">
+        {diverged && (
+          <div className="choice">
+            <b>This note was reset to an earlier version</b>
+            <small>You still see the newer text. Keep it for everyone, or discard it. Your edits are not saved until you choose.</small>
+            <button onClick={keepMine}>Keep this text</button>
+            <button onClick={() => setLoads(loads + 1)}>Use the earlier version</button>
+          </div>
+        )}
+      </div>
       <div className="note" ref={parent} />
     </>
   );

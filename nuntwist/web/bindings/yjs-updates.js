@@ -5,9 +5,11 @@
 
 import * as Y from "yjs";
 
-/** A stored update. `names` are those of its keys, and `ends` has for each Yjs client the clock at
- * which the update ends.
- * @typedef {{id: string, names: string[], bytes: Uint8Array, ends: Map<number, number>}} Update */
+/** The items of a Yjs client from the clock `start` up to, but not including, the clock `end`.
+ * @typedef {{client: number, start: number, end: number}} Range */
+/** A stored update. `names` are those of its keys, and the ranges are the items that it changes.
+ * @typedef {{id: string, names: string[], bytes: Uint8Array, inserted: Range[],
+ *   deleted: Range[]}} Update */
 
 /** A page folds when the document has this many updates. */
 const FOLD_AT = 16;
@@ -60,11 +62,33 @@ export function join(name, valueOf) {
   }
   const bytes = decode(text);
   // Yjs applies an update while it reads it, so a damaged end must be found beforehand.
-  const { structs } = Y.decodeUpdate(bytes);
+  const { structs, ds } = Y.decodeUpdate(bytes);
   // Yjs writes no such item. It would apply one, and then fail at later edits.
   if (structs.some(({ length }) => !length)) throw new RangeError("an item is empty");
-  return { id, names, bytes, ends: Y.parseUpdateMeta(bytes).to };
+  const deleted = [...ds.clients].flatMap(([client, items]) =>
+    items.map(({ clock, len }) => ({ client, start: clock, end: clock + len })),
+  );
+  return { id, names, bytes, inserted: rangesOf(structs), deleted };
 }
+
+/** The ranges of the items of an update. @param {Y.AbstractStruct[]} structs */
+function rangesOf(structs) {
+  /** @type {Range[]} */
+  const ranges = [];
+  for (const struct of structs) {
+    // Any other struct marks a gap in a merged update.
+    if (!(struct instanceof Y.Item || struct instanceof Y.GC)) continue;
+    const { client, clock } = struct.id;
+    const last = ranges.at(-1);
+    if (last?.client === client && last.end === clock) last.end += struct.length;
+    else ranges.push({ client, start: clock, end: clock + struct.length });
+  }
+  return ranges;
+}
+
+/** Whether a document has all items of an update. @param {Update} update @param {Y.Doc} doc */
+export const isApplied = ({ inserted }, doc) =>
+  inserted.every(({ client, end }) => end <= Y.getState(doc.store, client));
 
 /** A new document that has some updates. @param {Update[]} updates @param {Y.Doc} original */
 export function documentOf(updates, { gc, gcFilter }) {
@@ -80,9 +104,7 @@ export function documentOf(updates, { gc, gcFilter }) {
 export function planFold(stored, doc, maxOperations, maxBytes) {
   const foldAt = Math.min(FOLD_AT, maxOperations - 1);
   // An update that waits for another one may yet prove malformed, and would spoil the whole fold.
-  const all = stored.filter(({ ends }) =>
-    [...ends].every(([client, end]) => end <= Y.getState(doc.store, client)),
-  );
+  const all = stored.filter((update) => isApplied(update, doc));
   if (all.length < foldAt) return undefined;
   /** @param {number} keys @param {number} size */
   const fits = (keys, size) =>

@@ -4,6 +4,7 @@ import { Awareness } from "y-protocols/awareness";
 import * as Y from "yjs";
 import { follow, keepWatching } from "./watching.js";
 import { shareAwareness } from "./yjs-awareness.js";
+import { ConfirmedUpdates } from "./yjs-losses.js";
 import { decode, documentOf, join, parseName, planFold, split } from "./yjs-updates.js";
 import { MAX_FOLD_OPERATIONS, TIME_LENGTH } from "./yjs-updates.js";
 import { failure, invalid, isTemporary, NuntwistError, safely } from "../errors.js";
@@ -17,8 +18,10 @@ const DEFAULTS = { batchMs: 200, maxBytes: 64 * 1024, fold: true, connect: true 
 const PAUSE_MS = 1000;
 /** Offline, nobody waits for a batch, and longer batches keep the outbox short. */
 const OFFLINE_BATCH_MS = 1000;
-/** After these events the page may never run again. */
-const LEAVING = ["pagehide", "visibilitychange"];
+/** A fold of a linked site may arrive key by key, so a loss is reported only after this time. */
+const LOSS_DELAY_MS = 2000;
+/** After the first two events the page may never run again. The third says that it does. */
+const LIFECYCLE = ["pagehide", "visibilitychange", "pageshow"];
 
 /** @param {string} prefix @param {unknown} doc @param {ProviderOptions} options */
 function settingsOf(prefix, doc, { awareness, ...options }) {
@@ -61,8 +64,16 @@ export class NuntwistProvider {
   /** Whether the watch has a result from the node. */
   #isLoaded = false;
   #isRefused = false;
-  /** The read whose answer makes the provider `synced`. @type {Promise<unknown> | undefined} */
+  /** The read whose answer sets `#isCurrent`. @type {Promise<unknown> | undefined} */
   #syncing;
+  /** Whether the watch has caught up with the node on the present connection. */
+  #isCurrent = false;
+  #confirmed = new ConfirmedUpdates();
+  /** The confirmed updates that the node lacked at the last check. @type {Update[]} */
+  #lost = [];
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #lossTimer;
+  #isLossReported = false;
   /** What the document had before this provider. @type {Uint8Array | undefined} */
   #initial;
   /** The well-formed updates, by the name of their first key. @type {Map<string, Update>} */
@@ -77,6 +88,8 @@ export class NuntwistProvider {
   #timer;
   /** No batch is sent before this time, because the node has refused a write. */
   #pausedUntil = 0;
+  /** Whether the page is being left, so that no timer will run. */
+  #isLeaving = false;
   #isFolding = false;
   /** It shrinks until a fold fits the rate. With 0 the page does not fold. */
   #foldOperations;
@@ -98,14 +111,18 @@ export class NuntwistProvider {
     /** @param {Uint8Array} update @param {unknown} origin */
     const onUpdate = (update, origin) => origin === this || this.#enqueue(update);
     const destroy = () => this.destroy();
-    const flush = () => this.#flush(true);
+    /** @param {Event} event */
+    const flush = ({ type }) => {
+      if (type !== "visibilitychange") this.#isLeaving = type === "pagehide";
+      this.#flush(true);
+    };
     doc.on("update", onUpdate);
     doc.on("destroy", destroy);
-    for (const type of LEAVING) globalThis.addEventListener?.(type, flush, true);
+    for (const type of LIFECYCLE) globalThis.addEventListener?.(type, flush, true);
     this.#cleanups = [
       () => doc.off("update", onUpdate),
       () => doc.off("destroy", destroy),
-      () => LEAVING.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
+      () => LIFECYCLE.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
       follow(db, "onstatus", () => this.#refresh()),
       follow(db, "onuser", () => this.#checkUser()),
       follow(db, "onerror", (error, write) => this.#recover(error, write)),
@@ -135,7 +152,10 @@ export class NuntwistProvider {
     this.#watch = keepWatching(this.#db, `${this.#prefix}*`, undefined, {
       tell: (values, changed, _, metadata) => this.#receive(values, changed, metadata),
       onError: (error) => {
-        [this.#isLoaded, this.#isRefused] = [false, true];
+        this.#isLoaded = false;
+        this.#isRefused = true;
+        // The next result does not name the keys that are removed until then.
+        this.#updates.clear();
         this.#refresh();
         this.#report(error);
       },
@@ -152,6 +172,15 @@ export class NuntwistProvider {
     this.#watch = undefined;
     this.#isLoaded = false;
     this.#updates.clear();
+    this.#refresh();
+  }
+
+  resend() {
+    const lost = this.#lost;
+    // From here on they are ordinary edits, which are retried or reported.
+    this.#confirmed.forget(lost);
+    for (const { bytes } of lost) this.#batch.push(bytes);
+    this.#endLoss();
     this.#refresh();
   }
 
@@ -197,14 +226,55 @@ export class NuntwistProvider {
     }
     if (this.status !== "connected" || !this.#isLoaded) {
       this.#syncing = undefined;
+      this.#isCurrent = false;
+      this.#stopLossTimer();
       return this.#setSynced(false);
     }
+    if (this.#isCurrent) return this.#checkForLoss();
     // A watch does not say when it has resumed after a reconnect, but a read is answered after that.
     /** @type {Promise<unknown>} */
     const syncing = (this.#syncing ??= db
       .get(`${this.#prefix}-`)
       .catch(() => {})
-      .then(() => this.#syncing === syncing && this.#setSynced(true)));
+      .then(() => {
+        if (this.#syncing !== syncing) return;
+        this.#isCurrent = true;
+        this.#checkForLoss();
+      }));
+  }
+
+  /** Be `synced` unless the node lacks confirmed updates, and report a loss that lasts. */
+  #checkForLoss() {
+    const lost = this.#confirmed.findLost(this.#updates, this.doc);
+    if (lost.length) {
+      this.#lost = lost;
+      this.#lossTimer ??= setTimeout(() => this.#reportLoss(), LOSS_DELAY_MS);
+    } else {
+      this.#endLoss();
+    }
+    this.#setSynced(!lost.length);
+  }
+
+  #reportLoss() {
+    if (this.#isLossReported) return;
+    this.#isLossReported = true;
+    const message =
+      "the node has lost confirmed updates, so edits are not saved: " +
+      "call resend(), or load the node's version into a new Y.Doc";
+    this.#report(failure("updates_lost", message));
+  }
+
+  #endLoss() {
+    if (!this.#lost.length) return;
+    this.#lost = [];
+    this.#isLossReported = false;
+    this.#stopLossTimer();
+    this.#flushLater();
+  }
+
+  #stopLossTimer() {
+    clearTimeout(this.#lossTimer);
+    this.#lossTimer = undefined;
   }
 
   /** @param {boolean} synced */
@@ -264,8 +334,16 @@ export class NuntwistProvider {
     };
     // Observers run at the end of the transaction, so their exceptions are not blamed on an update.
     if (firstNames.size) safely(() => Y.transact(this.doc, apply, this, false));
+    for (const update of this.#storedUpdates()) this.#confirmed.add(update);
     for (const error of errors) this.#report(error);
     this.#refresh();
+  }
+
+  /** The updates of which no part is pending. */
+  #storedUpdates() {
+    return [...this.#updates.values()].filter(({ names }) =>
+      names.every((name) => !this.#pending.has(this.#prefix + name)),
+    );
   }
 
   /** @param {Uint8Array} update */
@@ -274,7 +352,8 @@ export class NuntwistProvider {
     if (this.#initial) this.#batch.push(this.#initial);
     this.#initial = undefined;
     this.#batch.push(update);
-    this.#flushLater();
+    if (this.#isLeaving) this.#flush(true);
+    else this.#flushLater();
   }
 
   #flushLater() {
@@ -288,6 +367,9 @@ export class NuntwistProvider {
     clearTimeout(this.#timer);
     this.#timer = undefined;
     if (!this.#watch || this.#db.user !== this.#user) return;
+    // Of edits that build on lost updates, other pages would apply only the deletions. Until the
+    // loss is reported, a page that is left must still save them.
+    if (this.#isLossReported || (this.#lost.length && !hasAllParts)) return;
     const writes = this.#parts.splice(0, hasAllParts ? Infinity : 1);
     if (this.#batch.length) {
       const bytes = Y.mergeUpdates(this.#batch.splice(0));
@@ -304,6 +386,8 @@ export class NuntwistProvider {
       // After a conflict, an earlier attempt has stored this part.
       if (error.kind !== "conflict") return this.#keep(error, name, value);
     }
+    this.#confirmed.addPart(name, value);
+    this.#refresh();
     if (this.#parts.length) this.#flushLater();
     this.#fold();
   }
@@ -366,10 +450,7 @@ export class NuntwistProvider {
   /** The operations of the fold that is due, if any. */
   #nextFold() {
     const { maxBytes } = this.#settings;
-    const stored = [...this.#updates.values()].filter(({ names }) =>
-      names.every((name) => !this.#pending.has(this.#prefix + name)),
-    );
-    const fold = planFold(stored, this.doc, this.#foldOperations, maxBytes);
+    const fold = planFold(this.#storedUpdates(), this.doc, this.#foldOperations, maxBytes);
     if (!fold) return undefined;
     // The fold takes the place of its oldest update, because Yjs loads updates fastest in order.
     const [oldest] = fold.updates.map(({ id }) => id).sort();

@@ -24,7 +24,10 @@ export interface ProviderEvents {
   sync: (synced: boolean) => void;
   /** Another name of `sync`. */
   synced: (synced: boolean) => void;
-  /** A refused watch or edit, or a malformed update. Without a listener it goes to the console. */
+  /**
+   * A refused watch or edit, a malformed update, or `updates_lost` (see `resend`). Without a
+   * listener it goes to the console.
+   */
   error: (error: NuntwistError) => void;
 }
 
@@ -40,7 +43,10 @@ export class NuntwistProvider {
   readonly doc: Doc;
   readonly awareness: Awareness;
   readonly status: ProviderStatus;
-  /** Whether the provider is connected, and the document has the updates that the node has. */
+  /**
+   * Whether the provider is connected, the document has the updates that the node has, and the node
+   * has lost none that it had confirmed.
+   */
   readonly synced: boolean;
   on<Name extends keyof ProviderEvents>(event: Name, listener: ProviderEvents[Name]): void;
   once<Name extends keyof ProviderEvents>(event: Name, listener: ProviderEvents[Name]): void;
@@ -49,6 +55,11 @@ export class NuntwistProvider {
   connect(): void;
   /** Send the last edits, and stop. Later edits wait in memory. The database stays connected. */
   disconnect(): void;
+  /**
+   * After the error `updates_lost`, send the lost updates of all authors again, with the edits that
+   * have waited since. This undoes a restore of the document. Without a loss it does nothing.
+   */
+  resend(): void;
   /** Disconnect for good. Destroying the document does this too, and so does a change of user. */
   destroy(): void;
 }

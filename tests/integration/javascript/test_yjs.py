@@ -74,7 +74,7 @@ def test_the_provider_against_two_nodes(project: Path, tmp_path: Path) -> None:
 
 def test_the_types_of_the_guide_and_of_the_provider(project: Path) -> None:
     wrong = '// @ts-expect-error: there is no such event\nprovider.on("synched", () => {});'
-    (project / "typed.ts").write_text(blocks(GUIDE, "ts")[0] + wrong)
+    (project / "typed.ts").write_text("\n".join([*blocks(GUIDE, "ts"), wrong]))
     # TypeScript does not check JavaScript in node_modules.
     shutil.copytree(project / "node_modules" / "nuntwist", project / "source")
     options = {"target": "es2023", "module": "nodenext", "strict": True, "noEmit": True}

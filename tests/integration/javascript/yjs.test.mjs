@@ -171,6 +171,7 @@ test("linked sites that edit and fold while they are cut off lose nothing", asyn
     const { text } = edit(t, db, "sites");
     await until(() => [...`${text}`].sort().join("") === expected);
   }
+  await until(() => ann.provider.synced && ben.provider.synced);
 });
 
 test("an untrusted editor cannot pass CSS as a colour", async (t) => {
@@ -200,6 +201,7 @@ test("an untrusted editor cannot fold, and the Python program does", async (t) =
   await db.set("notes/1/updates/bad", "////");
   await type(await load(t, db, "1", { fold: false }), "😀".repeat(64).match(/./gu));
 
+  const events = syncEvents(ann);
   startFolder(t, "notes/1/*");
   await until(async () => (await keysOf(db, "1")) <= 4);
   const { entries } = await db.query("notes/1/updates/*");
@@ -208,6 +210,7 @@ test("an untrusted editor cannot fold, and the Python program does", async (t) =
   const late = await load(t, db, "1");
   assert.equal(`${late.text}`, `${"pasté".repeat(12_000)}!${"😀".repeat(64)}`);
   assert.equal(`${late.doc.getText("other")}`, "waits ing");
+  assert.deepEqual(events, []);
   assert.deepEqual(ann.errors.map(({ data }) => data.key), ["notes/1/updates/bad"]);
 });
 
@@ -317,6 +320,105 @@ test("earlier content is sent once, and destroy sends the last batch", async (t)
   assert.throws(() => edit(t, db, "*"), { kind: "invalid" });
 });
 
+/** Copy the keys of a note. Returns a function that puts them back, and removes all others. */
+async function backUp(t, note) {
+  const db = backEnd(t, "trusted");
+  const read = async () => (await db.query(`notes/${note}/updates/*`)).entries;
+  const saved = await read();
+  return async () => {
+    const newer = [...(await read()).keys()].filter((key) => !saved.has(key));
+    const operations = [
+      ...newer.map((key) => ({ op: "remove", key })),
+      ...[...saved].map(([key, value]) => ({ key, value })),
+    ];
+    await db.request("transaction", { operations });
+  };
+}
+
+/** The later `sync` events of an editor. */
+function syncEvents({ provider }) {
+  const events = [];
+  provider.on("sync", (synced) => events.push(synced));
+  return events;
+}
+
+const LOSSES = {
+  insertion: (ann) => type(ann, [" two"]),
+  deletion: (ann) => ann.text.delete(0, 1),
+  paste: (ann) => type(ann, ["x".repeat(60_000)]),
+  fold: (ann) => type(ann, "x".repeat(20)),
+  // The watch has ended when this write is answered.
+  unwatched(ann) {
+    ann.text.insert(3, " two");
+    ann.provider.disconnect();
+  },
+};
+
+async function loseAndResend(t, name) {
+  const note = `lost-${name}`;
+  const open = () => load(t, backEnd(t, "trusted"), note);
+  const ann = await open();
+  const ben = await open();
+  await type(ann, ["one"]);
+  const restore = await backUp(t, note);
+  await LOSSES[name](ann);
+  await agree(ann, ben);
+  const expected = `${ann.text} three`.slice(1);
+  await restore();
+  ann.provider.connect();
+  await until(() => ann.errors.length && ben.errors.length);
+  ann.text.insert(ann.text.length, " three");
+  ann.text.delete(0, 1);
+  ann.provider.disconnect();
+  ann.provider.connect();
+  await ann.db.get("nothing");
+  const late = await open();
+  assert.equal(`${late.text}`, "one");
+  assert.ok(!ann.provider.synced && !ben.provider.synced);
+
+  ben.provider.resend();
+  await agree(ann, ben, late);
+  assert.equal(`${late.text}`, expected);
+  for (const { provider, errors } of [ann, ben]) {
+    assert.ok(provider.synced);
+    assert.deepEqual(errors.map(({ kind }) => kind), ["updates_lost"]);
+  }
+}
+
+test("a loss is reported to all editors, and is undone only on request", { concurrency: true }, (t) =>
+  Promise.all(Object.keys(LOSSES).map((name) => t.test(name, (t) => loseAndResend(t, name)))));
+
+test("neither a fold nor a restore of the folded updates is a loss", async (t) => {
+  const ann = await load(t, backEnd(t, "trusted"), "unfolded");
+  const ben = await load(t, backEnd(t, "trusted"), "unfolded");
+  const events = syncEvents(ann);
+  // One of these values is deleted, but neither update says so.
+  for (const { doc } of [ann, ben]) doc.getMap("map").set("key", doc.clientID);
+  await agree(ann, ben);
+  const restore = await backUp(t, "unfolded");
+  const { entries } = await ann.db.query("notes/unfolded/updates/*");
+  await ann.db.add("notes/unfolded/updates/", Buffer.from(Y.encodeStateAsUpdate(ann.doc)).toString("base64"));
+  for (const key of entries.keys()) await ann.db.remove(key);
+  await restore();
+  await type(ben, "x".repeat(40));
+  await agree(ann, ben);
+  assert.deepEqual(events, []);
+});
+
+test("a fold whose removals arrive first is no loss", async (t) => {
+  const ann = await load(t, backEnd(t, "trusted"), "reordered");
+  await type(ann, "one");
+  const events = syncEvents(ann);
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  await ann.db.removeMatching("notes/reordered/updates/*");
+  await ann.db.add("notes/reordered/updates/", Buffer.from(Y.encodeStateAsUpdate(ann.doc)).toString("base64"));
+  await ann.db.get("nothing");
+  t.mock.timers.tick(2000);
+  t.mock.timers.reset();
+  assert.deepEqual(events, [false, true]);
+  assert.deepEqual(ann.errors, []);
+});
+
 test("after 10,000 keystrokes a document loads in three times the bytes of its state", async (t) => {
   // A writer types at the end, and corrects every tenth key. 25 keystrokes make a batch.
   const ann = await load(t, backEnd(t, "trusted"), "size");
@@ -352,4 +454,20 @@ test("after 10,000 keystrokes a document loads in three times the bytes of its s
     late.db.close();
     return bytes;
   }
+});
+
+test("a provider recovers when its right is back, and sends the refused edits", async (t) => {
+  const allow = (keys) => admin(HARBOR, `use-db typo typo-token;set-permissions all rwix ${keys}`);
+  await admin(HARBOR, "create-db typo typo-token");
+  const editor = await load(t, backEnd(t, "typo"), "typo");
+  await type(editor, "a");
+  await allow("ntoes/*");
+  await until(() => editor.errors.length && editor.db.status === "online");
+  const reported = editor.errors.length;
+  editor.text.insert(1, "b");
+  await until(() => editor.errors.length > reported);
+  await allow("notes/*");
+  const reader = await load(t, backEnd(t, "typo"), "typo");
+  await until(() => editor.provider.synced && reader.text.toString() === "ab");
+  assert.deepEqual(new Set(editor.errors.map(({ kind }) => kind)), new Set(["forbidden"]));
 });

@@ -22,7 +22,8 @@ from tests.support.browsers.network import Network, serving
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
-from tests.support.processes.harness import Process, wait_until
+from tests.support.processes.command_line import nun_db
+from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 from tests.support.processes.wire import create_with_rules
 
 EXAMPLES = ROOT / "examples"
@@ -311,6 +312,42 @@ def test_values_of_a_hostile_member(public: Path, open_page: Open, tmp_path: Pat
         row = ann.get_by_role("article")
         expect(row.get_by_role("link")).to_have_attribute("href", "https://example.com/a?b=c")
         assert row.bounding_box()["height"] < ann.viewport_size["height"]
+
+
+def test_the_user_chooses_when_a_note_was_reset(
+    public: Path, open_page: Open, tmp_path: Path
+) -> None:
+    with started(tmp_path, public) as (port, db):
+        ann = open_page(f"http://127.0.0.1:{port}/chat/dist/")
+        submit(ann, "Your name", "Ann")
+        submit(ann, "New room", "Design")
+        follow(ann, "Shared note")
+        room = ann.url.partition("room=")[2].partition("&")[0]
+        updates = f"notes/{room}/updates/*"
+
+        def wait_for_updates(count: int) -> None:
+            wait_until(lambda: len(db.query(updates)) == count, f"{count} updates")
+
+        def administer(*words: str) -> None:
+            archive = str(tmp_path / "backup.nun")
+            host = f"http://127.0.0.1:{port}"
+            ended = nun_db("--host", host, *words, archive, NUN_USER=USER, NUN_PWD=PASSWORD)
+            assert ended.returncode == 0, ended
+
+        append_to_note(ann, "one")
+        wait_for_updates(1)
+        administer("backup", "-d", "chat")
+        append_to_note(ann, " two")
+        for choice, text in (("Keep this text", "one two"), ("Use the earlier version", "one")):
+            wait_for_updates(2)
+            administer("restore", "--force")
+            click(ann, choice)
+            expect(ann.get_by_text("This note was reset")).to_have_count(0)
+            expect_note(ann, text)
+        append_to_note(ann, " three")
+        wait_for_updates(2)
+        ann.reload()
+        expect_note(ann, "one three")
 
 
 def test_refusals_are_explained(public: Path, browser: Any, tmp_path: Path) -> None:

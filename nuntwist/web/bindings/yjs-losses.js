@@ -1,0 +1,97 @@
+// Finds the confirmed updates of a Yjs document that the node has lost, as after a restore.
+//
+// A fold removes keys too. So an update is lost only if the stored updates lack its content.
+
+import * as Y from "yjs";
+import { documentOf, isApplied, join } from "./yjs-updates.js";
+
+/** @import { Range, Update } from "./yjs-updates.js" */
+
+/** Make a function that tells whether updates have all insertions, or all deletions, of another.
+ * @param {Update[]} updates @param {"inserted" | "deleted"} field
+ * @returns {(update: Update) => boolean} */
+function coverageOf(updates, field) {
+  /** The union of the ranges of each client, in order. @type {Map<number, Range[]>} */
+  const unions = new Map();
+  const ranges = updates.flatMap((update) => update[field]);
+  for (const range of ranges.sort((left, right) => left.start - right.start)) {
+    const union = unions.get(range.client) ?? [];
+    unions.set(range.client, union);
+    const last = union.at(-1);
+    if (last && range.start <= last.end) last.end = Math.max(last.end, range.end);
+    else union.push({ ...range });
+  }
+  /** @param {Range} range */
+  const covers = ({ client, start, end }) => {
+    const union = unions.get(client) ?? [];
+    let low = 0;
+    let high = union.length;
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (union[middle].end < end) low = middle + 1;
+      else high = middle;
+    }
+    return low < union.length && union[low].start <= start;
+  };
+  return (update) => update[field].every(covers);
+}
+
+/** Whether updates would change the document that the stored ones make.
+ * @param {Update[]} updates @param {Update[]} stored @param {Y.Doc} doc */
+function wouldChange(updates, stored, doc) {
+  const copy = documentOf(stored, doc);
+  let hasChanged = false;
+  copy.on("update", () => (hasChanged = true));
+  for (const { bytes } of updates) Y.applyUpdate(copy, bytes);
+  return hasChanged;
+}
+
+/** The updates that the node has confirmed. Each is kept until other updates have its content. */
+export class ConfirmedUpdates {
+  /** By the name of the first key. @type {Map<string, Update>} */
+  #updates = new Map();
+  /** The answered parts of the page's own incomplete updates. @type {Map<string, string>} */
+  #parts = new Map();
+
+  /** @param {Update} update */
+  add(update) {
+    this.#updates.set(update.names[0], update);
+  }
+
+  /** Record an answered write, which the node may lose before the watch has shown it.
+   * @param {string} name @param {string} value */
+  addPart(name, value) {
+    this.#parts.set(name, value);
+    const update = join(name, (part) => this.#parts.get(part));
+    if (!update) return;
+    for (const part of update.names) this.#parts.delete(part);
+    this.add(update);
+  }
+
+  /** @param {Update[]} updates */
+  forget(updates) {
+    for (const { names } of updates) this.#updates.delete(names[0]);
+  }
+
+  /** Return the lost updates, and forget those that were folded.
+   * @param {Map<string, Update>} present the result of the watch, by the name of the first key
+   * @param {Y.Doc} doc the page's document */
+  findLost(present, doc) {
+    const all = [...this.#updates.values()];
+    const removed = all.filter(({ names }) => !present.has(names[0]));
+    if (!removed.length) return [];
+    const stored = all.filter(({ names }) => present.has(names[0]));
+    const hasInsertions = coverageOf(stored, "inserted");
+    const hasDeletions = coverageOf(stored, "deleted");
+    this.forget(removed.filter((update) => hasInsertions(update) && hasDeletions(update)));
+    // An update that still waits for another one has not been shown, so nobody misses it yet.
+    const lost = removed.filter(
+      (update) => this.#updates.has(update.names[0]) && isApplied(update, doc),
+    );
+    if (!lost.length || !lost.every(hasInsertions)) return lost;
+    // A folded state also lists the deletions that Yjs derives, as from concurrent writes to a map.
+    if (wouldChange(lost, stored, doc)) return lost;
+    this.forget(lost);
+    return [];
+  }
+}

@@ -1,0 +1,140 @@
+"""The page of the guide to shared text, through a restore and a failover."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.browsers.network import Network
+from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.documents import ROOT, blocks
+from tests.support.npm import add_nuntwist, link_packages, run
+from tests.support.processes.command_line import nun_db, url
+from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.replica_set import Nodes
+from tests.support.processes.wire import create_with_rules
+
+GUIDE = ROOT / "docs/guide/shared-text.md"
+PAGE = """
+<link rel="icon" href="data:,">
+<script type="module">
+import * as note from "./note.ts";
+Object.assign(window, note, { text: note.doc.getText("text"), errors: [], syncs: [] });
+provider.on("error", ({ kind }) => errors.push(kind));
+provider.on("sync", (synced) => syncs.push(synced));
+</script>
+"""
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """The built page, which takes the addresses of the nodes from its query string."""
+    project = tmp_path_factory.mktemp("shared-text")
+    (project / "package.json").write_text('{"type": "module"}')
+    link_packages(project)
+    add_nuntwist(project)
+    addresses = "location.search.slice(1).split(',')"
+    source = blocks(GUIDE, "ts")[0].replace('"http://127.0.0.1:3013"', addresses)
+    (project / "note.ts").write_text(source)
+    (project / "index.html").write_text(PAGE)
+    run(project, "node_modules/.bin/vite", "build", "--assetsDir=.")
+    return {file.name: file.read_text() for file in (project / "dist").iterdir()}
+
+
+def administer(node: Process, *words: str) -> None:
+    ended = nun_db("--host", url(node), *words, NUN_USER=USER, NUN_PWD=PASSWORD)
+    assert ended.returncode == 0, ended
+
+
+def append(tab: Tab, text: str) -> None:
+    tab.run("text.insert(text.length, args[0])", text)
+
+
+def expect_synced(tab: Tab, text: str) -> None:
+    tab.wait_for("provider.synced && text.toString() === args[0]", text)
+
+
+def expect_loss(tab: Tab) -> None:
+    assert tab.wait_for("errors.join()") == "updates_lost"
+    assert not tab.evaluate("provider.synced")
+
+
+def test_a_restore_is_reported_and_undone_only_on_request(
+    any_browser: Browser, files: dict[str, str], tmp_path: Path
+) -> None:
+    archive = str(tmp_path / "backup.nun")
+    with Process(tmp_path) as node, closing(Network(node.address("HTTP")[1])) as network:
+        create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
+        ann = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
+        ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{network.url}")
+        expect_synced(ann, "")
+        append(ann, "one")
+        expect_synced(ben, "one")
+        administer(node, "backup", "-d", "notes", archive)
+
+        # This restore loses nothing.
+        administer(node, "restore", "--force", archive)
+        append(ann, " two")
+        for tab in (ann, ben):
+            expect_synced(tab, "one two")
+            assert tab.evaluate("errors") == []
+
+        network.switch("refuses")
+        administer(node, "restore", "--force", archive)
+        append(ann, " three")
+        expect_loss(ann)
+
+        # Ben was offline, and has the lost update only in his cache.
+        ben.reload()
+        ben.wait_for("text.toString() === 'one two'")
+        network.switch("open")
+        ben.run("dispatchEvent(new Event('online'))")
+        expect_loss(ben)
+        assert ben.evaluate("syncs") == []
+        ben.reload()
+        expect_synced(ben, "one")
+
+        ann.run("provider.resend()")
+        for tab in (ann, ben):
+            expect_synced(tab, "one two three")
+
+
+def test_a_failover_during_typing_is_no_loss(
+    any_browser: Browser, files: dict[str, str], tmp_path: Path
+) -> None:
+    with Nodes(tmp_path) as nodes:
+        primary = nodes.form()
+        create_with_rules(nodes.processes[primary], "notes", blocks(GUIDE, "toml")[0])
+        nodes.wait_until_equal()
+        addresses = ",".join(url(node) for node in nodes.processes)
+        ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{addresses}")
+        ann = any_browser.open(f"{any_browser.serve(files)}/index.html?{addresses}")
+        expect_synced(ann, "")
+        ann.run("window.typing = setInterval(() => text.insert(0, 'x'), 50)")
+        ben.wait_for("text.length")
+        nodes.kill(primary)
+        nodes.primary()
+        typed = ann.run("clearInterval(typing); text.insert(0, '!'); return text.toString()")
+        for tab in (ann, ben):
+            expect_synced(tab, typed)
+            assert "updates_lost" not in tab.evaluate("errors")
+
+
+@pytest.mark.parametrize("state", ["open", "refuses"])
+def test_the_last_keystrokes_survive_pagehide(
+    any_browser: Browser, files: dict[str, str], tmp_path: Path, state: str
+) -> None:
+    with Process(tmp_path) as node, closing(Network(node.address("HTTP")[1])) as network:
+        create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
+        tab = any_browser.open(f"{any_browser.serve(files)}/index.html?{network.url}")
+        expect_synced(tab, "")
+        if state == "refuses":
+            network.switch("refuses")
+            tab.wait_for("!provider.synced")
+        tab.run("addEventListener('pagehide', () => text.insert(text.length, ' two'))")
+        append(tab, "one")
+        tab.reload()
+        network.switch("open")
+        expect_synced(tab, "one two")
