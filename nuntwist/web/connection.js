@@ -13,6 +13,7 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {(user: string | null, roles: string[]) => Promise<void>} onUser A login was answered.
  *   Nothing is sent until the promise is fulfilled.
  * @property {() => void} onOtherUser A login returned a different user, so the session must end.
+ * @property {(error: NuntwistError) => void} onRefusal A login was refused, and will be retried.
  * @property {() => void} onRenewal A token refresh has finished, so writes may be sent again.
  * @property {(message: any) => void} onMessage A message has arrived that is no response to `ask`.
  * @property {(id: number, pause?: number) => void} onNotDone The node has not run a request, and
@@ -33,13 +34,32 @@ const ANSWER_MS = 10_000;
 /** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to LAST_RETRY_MS. */
 const FIRST_RETRY_MS = 250;
 const LAST_RETRY_MS = 15_000;
+/** This is added to the back-off while the database or its rules are missing. */
+const MISSING_MS = 5_000;
+/** How long failed HTTP probes can postpone a WebSocket. The time doubles with each WebSocket that
+ * fails, up to a little more than the minute after which Firefox forgets the failures. */
+const FIRST_PROBING_MS = 1000;
+const LAST_PROBING_MS = 70_000;
+
+/** Whether a node answers over HTTP. A proxy answers 5xx for a node that is down, so the status
+ * must be readable, which that of the module is for other origins too.
+ * @param {string} address of the node's WebSocket */
+const isReachable = async (address) => {
+  try {
+    const url = address.replace(/^ws/, "http").replace(/v1\/ws$/, "nuntwist.js");
+    const signal = AbortSignal.timeout(OPEN_MS);
+    return (await fetch(url, { method: "HEAD", cache: "no-store", signal })).status < 500;
+  } catch {
+    return false;
+  }
+};
 
 /** One session with a database, which continues across reconnects. */
 export class Connection {
   /** The secret id of the session. */
-  secret = random();
+  secret;
   /** The public id of the session. */
-  id = publicName(this.secret);
+  id;
   /** The user of the session: the assumed one, or else that of the first login. It is undefined
    * while unknown, and null for a token without a user.
    * @type {string | null | undefined} */
@@ -66,6 +86,13 @@ export class Connection {
   #listening = new AbortController();
   #failures = 0;
   #attempts = 0;
+  /** The addresses whose last WebSocket has not opened, each with the period in which an HTTP probe
+   * must succeed first. @type {Map<string, {since: number, duration: number}>} */
+  #unreachable = new Map();
+  /** The HTTP probe in flight. @type {Promise<boolean> | undefined} */
+  #probing;
+  /** The message of the last failed login, which is logged only once. */
+  #loginFailure = "";
   /** @type {any} */
   #retry;
   /** @type {any} */
@@ -80,9 +107,10 @@ export class Connection {
    * @param {Login | undefined} assumed what the first login is expected to return
    * @param {ConnectionEvents} events */
   constructor(settings, users, assumed, events) {
-    this.user = assumed?.user;
-    this.#ahead[1] = assumed?.ahead ?? 0;
+    if (assumed) this.assume(assumed);
     this.#settings = settings;
+    this.secret = this.random();
+    this.id = publicName(this.secret);
     this.#users = users;
     this.#events = events;
     // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
@@ -93,7 +121,11 @@ export class Connection {
     for (const type of ["online", "offline", "visibilitychange"]) this.on(type, () => this.#wake());
     // `freeze` comes after `pagehide`, so what the page writes as it leaves is still sent.
     const hasFreeze = "onfreeze" in (globalThis.document ?? {});
-    this.on(hasFreeze ? "freeze" : "pagehide", () => this.#freeze());
+    const freeze = () => this.#freeze();
+    // Without it, a listener that is added in the capturing phase runs after those of the page.
+    const last = { once: true, signal: this.#listening.signal };
+    if (hasFreeze) this.on("freeze", freeze);
+    else this.on("pagehide", () => addEventListener("pagehide", freeze, last));
     this.on(hasFreeze ? "resume" : "pageshow", () => this.#resume());
     this.#open();
   }
@@ -107,6 +139,17 @@ export class Connection {
   /** Whether a write that is sent now is certain to run as `user`. */
   get canWrite() {
     return this.isReady && !this.#isLoggingIn;
+  }
+
+  /** Act as a user until the first login. @param {Login} login */
+  assume({ user, ahead }) {
+    this.user = user;
+    this.#ahead[1] = ahead;
+  }
+
+  /** Make 32 random hexadecimal digits. */
+  random() {
+    return random(this.#settings.getRandomValues);
   }
 
   /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
@@ -152,8 +195,9 @@ export class Connection {
   }
 
   /** Drop the socket, and try the next URL after a back-off.
-   * @param {number} [least] the minimum delay that the node has requested, in milliseconds */
-  reconnect(least = 0) {
+   * @param {number} [least] the minimum delay that the node has requested, in milliseconds
+   * @param {Status} [status] the status until then */
+  reconnect(least = 0, status = "offline") {
     this.#events.onLosing();
     // `onLosing` calls watch callbacks, which may have closed the database.
     if (this.ended) return;
@@ -161,7 +205,7 @@ export class Connection {
     // With full jitter, thousands of pages come back over some seconds and not all at once.
     const most = Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * 2 ** this.#failures++);
     this.#retry = setTimeout(() => this.#open(), least + Math.random() * most);
-    this.#setStatus("offline");
+    this.#setStatus(status);
   }
 
   /** End the connection for good.
@@ -176,14 +220,43 @@ export class Connection {
     this.#events.onEnd(error, status === "refused");
   }
 
+  /** Try the next URL. Firefox delays a WebSocket by up to a minute after repeated failures (RFC
+   * 6455, section 7.2.3), so there an HTTP probe comes first. A policy or a proxy may block the
+   * probe, so it can only postpone the WebSocket. */
   #open() {
     clearTimeout(this.#retry);
     this.#retry = undefined;
+    const { url } = this.#settings;
+    const address = url[this.#attempts++ % url.length];
+    const period = this.#unreachable.get(address);
+    const isFirefox = globalThis.navigator?.userAgent?.includes("Firefox/");
+    const needsProbe = isFirefox && period && performance.now() < period.since + period.duration;
+    if (!needsProbe) return this.#dial(address);
+    const probing = isReachable(address);
+    this.#probing = probing;
+    probing.then((isUp) => {
+      if (probing !== this.#probing) return;
+      if (isUp) this.#dial(address);
+      else this.reconnect();
+    });
+  }
+
+  /** Open a WebSocket. @param {string} address */
+  #dial(address) {
+    const last = this.#unreachable.get(address);
+    const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
+    this.#unreachable.set(address, { since: performance.now(), duration });
     const { url, database } = this.#settings;
     // The node ignores the query string; a proxy can use it to route to a replica set.
     const query = `?database=${encodeURIComponent(database)}`;
-    const socket = (this.socket = new WebSocket(url[this.#attempts++ % url.length] + query));
-    socket.onopen = () => this.#login(socket);
+    const Socket = this.#settings.WebSocket ?? WebSocket;
+    /** @type {WebSocket} */
+    const socket = new Socket(address + query);
+    this.socket = socket;
+    socket.onopen = () => {
+      this.#unreachable.delete(address);
+      this.#login(socket);
+    };
     // Node.js delivers several messages in one task. Chain them, so that code which awaits a
     // response runs before the next message is handled.
     let inbox = Promise.resolve();
@@ -234,30 +307,33 @@ export class Connection {
   async #sendToken(socket) {
     const { database, user, getToken } = this.#settings;
     const given = getToken ? await getToken() : this.#settings.token;
+    await (given ? this.#users.loading : this.#users.refresh());
     if (socket !== this.socket) throw new Error("the connection was lost meanwhile");
     const token = given || this.#users.readToken();
     this.#isLoggingIn = true;
     try {
       const answer = await this.ask("login", { database, token, user, session: this.secret });
       if (socket !== this.socket) return;
+      const ahead = [answer.time - performance.now(), answer.time - Date.now()];
       if (answer.token) {
+        const isKept = await this.#users.keepToken(answer.token, token);
+        if (socket !== this.socket) return;
         // If another tab has stored a different anonymous user meanwhile, reconnect as that user.
-        if (![token, answer.token].includes(this.#users.readToken())) return this.reconnect();
-        this.#users.keepToken(answer.token);
+        if (!isKept) return this.reconnect();
       }
       const login = {
         user: answer.user,
         roles: answer.roles ?? [],
-        ahead: answer.time - Date.now(),
+        ahead: ahead[1],
       };
       this.#users.keepLogin(this.#settings, login);
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
       this.user = login.user;
       this.login = answer;
-      this.#ahead = [answer.time - performance.now(), login.ahead];
+      this.#ahead = ahead;
       await this.#events.onUser(login.user, login.roles);
     } finally {
-      this.#isLoggingIn = false;
+      if (socket === this.socket) this.#isLoggingIn = false;
     }
   }
 
@@ -267,19 +343,37 @@ export class Connection {
     try {
       await this.#sendToken(socket);
     } catch (/** @type {any} */ error) {
-      if (socket !== this.socket) return;
-      console.error(`nuntwist: the login to ${this.#settings.database} failed:`, error);
-      const isRefusal = error instanceof NuntwistError && !isTemporary(error);
-      // Retry if `getToken` may return a better token next time, unless the database is missing.
-      const isFinal = isRefusal && (!this.#settings.getToken || error.kind === "not_found");
-      return isFinal ? this.end("refused", error) : this.reconnect(error.data?.retry_after_ms);
+      if (socket === this.socket) this.#failLogin(error);
+      return;
     }
     if (socket !== this.socket) return;
+    this.#loginFailure = "";
     this.isReady = true;
     await this.#events.onLogin();
     if (socket !== this.socket) return;
     this.#failures = 0;
     this.#setStatus("online");
+  }
+
+  /** Retry a failed login, unless its token is wrong and cannot change. @param {any} error */
+  #failLogin(error) {
+    const { database, getToken } = this.#settings;
+    if (error?.message !== this.#loginFailure) {
+      console.error(`nuntwist: the login to ${database} failed:`, error);
+    }
+    this.#loginFailure = error?.message;
+    if (!(error instanceof NuntwistError)) return this.reconnect();
+    const isMissing = error.kind === "not_found";
+    // The database has existed, so its name is right, and it is probably being restored.
+    if (isMissing && this.user !== undefined) return this.reconnect(MISSING_MS);
+    if (isMissing || error.data.reason === "no_rules") {
+      this.reconnect(MISSING_MS, "refused");
+      if (!this.ended) this.#events.onRefusal(error);
+    } else if (getToken || isTemporary(error)) {
+      this.reconnect(error.data.retry_after_ms);
+    } else {
+      this.end("refused", error);
+    }
   }
 
   /** @param {string} text */
@@ -323,6 +417,7 @@ export class Connection {
     const { socket } = this;
     this.socket = this.#retry = undefined;
     this.isReady = this.#isLoggingIn = false;
+    this.#probing = undefined;
     this.#asked.clear();
     this.#events.onDisconnect();
     socket?.close(code);

@@ -4,6 +4,8 @@
 // A node serves this file and its imports concatenated, so their top-level names must be unique.
 
 import { failure, invalid, NuntwistError, safely } from "./errors.js";
+import { checkHost } from "./host.js";
+import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Session } from "./session.js";
 import { Users } from "./users.js";
@@ -13,6 +15,7 @@ import { Watches } from "./watches.js";
 
 export { NuntwistError, REMOVE };
 
+/** @import { ItemStorage } from "./host.js" */
 /** @import { Call } from "./requests.js" */
 /**
  * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,
@@ -22,7 +25,8 @@ export { NuntwistError, REMOVE };
  * @typedef {string | null | undefined} Token Without one, the visitor is anonymous.
  * @typedef {() => Token | Promise<Token>} GetToken
  * @typedef {{database: string, token?: Token, user?: string, url?: string | string[],
- *   getToken?: GetToken, outbox?: boolean, persist?: boolean}} Settings
+ *   getToken?: GetToken, outbox?: boolean, persist?: boolean, storage?: ItemStorage,
+ *   WebSocket?: new (url: string) => any, getRandomValues?: (bytes: any) => unknown}} Settings
  * @typedef {{method: string, params: any}} Write A write, as a request of the JSON dialect.
  * @typedef {"connecting" | "online" | "offline" | "refused" | "closed"} Status
  */
@@ -50,18 +54,21 @@ export { NuntwistError, REMOVE };
 /** The WebSocket addresses of the nodes. @param {Settings} settings */
 const addressesOf = ({ url }) => {
   // If a node serves this module, default to that node; in a bundle, to the root of the site.
-  const isServed = /^(?!.*node_modules).*\/nuntwist\.js$/.test(import.meta.url);
+  const isServed = /^(?!.*node_modules).*\/nuntwist\.js$/.test(moduleUrl ?? "");
   const nodes = [url ?? (isServed ? "." : "/")].flat();
   if (!nodes.length || nodes.some((node) => typeof node !== "string")) {
     throw invalid("url", "must be one or more strings");
   }
-  return nodes.map((node) =>
-    new URL(node.replace(/\/?$/, "/v1/ws"), import.meta.url).href.replace(/^http/, "ws"),
-  );
+  return nodes.map((node) => {
+    if (!moduleUrl && !node.includes("://")) throw invalid("url", "must be an absolute address");
+    // The path is appended afterwards, because older React Native would end it with a slash.
+    const root = new URL(node.replace(/\/?$/, "/"), moduleUrl);
+    return `${root.href.replace(/^http/, "ws")}v1/ws`;
+  });
 };
 
 /** Connect to a database. Calls wait until the connection is established. It throws `invalid` for
- * an unknown setting.
+ * an unknown setting, and if the host lacks a global that no setting replaces.
  * @param {Settings} settings */
 export const connect = (settings) => new Database(settings);
 
@@ -79,8 +86,8 @@ export class Database {
    * @type {(user: string | null | undefined) => void} */
   onuser = () => {};
   /** It is fulfilled by the login. If `user` is assumed, it is also fulfilled when the node cannot
-   * be reached. It is rejected if the database is refused or closed before that. A change of user
-   * replaces it. @type {Promise<void>} */
+   * be reached. It is rejected if the token is wrong or the database is closed before that. A
+   * change of user replaces it. @type {Promise<void>} */
   ready = Promise.resolve();
   /** @type {Status} */
   status = "connecting";
@@ -101,8 +108,8 @@ export class Database {
   onchanges = () => {};
 
   #settings;
-  /** Distinguishes the databases that one origin uses. */
-  #scope;
+  /** Unlike `durable`, this stays true after a failure, so that each session tries the storage. */
+  #hasOutbox;
   #users;
   #session;
   #watches = new Watches(() => {
@@ -122,13 +129,15 @@ export class Database {
     for (const name of Object.getOwnPropertyNames(Database.prototype)) {
       if (name !== "constructor") methods[name] = methods[name].bind(this);
     }
-    const names = "database url token user getToken persist outbox";
+    const names =
+      "database url token user getToken persist outbox storage WebSocket getRandomValues";
     checked({ database: settings?.database }, settings, names);
+    checkHost(settings);
     const url = addressesOf(settings);
     this.#settings = { ...settings, url };
-    this.#scope = JSON.stringify([url, settings.database]);
-    this.#users = new Users(this.#scope, settings.outbox !== false);
+    this.#users = new Users(this.#settings, (reason) => this.#loseStorage(reason));
     this.durable = settings.outbox !== false;
+    this.#hasOutbox = this.durable && hasStorage();
     if (!hasStorage()) this.#loseStorage("it needs IndexedDB, and HTTPS or localhost");
     const assumed = this.#users.lastLogin(this.#settings);
     const { state, pending, connection } = (this.#session = this.#newSession(assumed));
@@ -146,12 +155,12 @@ export class Database {
    * @returns {Promise<void>} */
   signIn(token) {
     if (this.status === "closed") return Promise.reject(this.#session.connection.ended);
-    const { url, database, persist } = this.#settings;
+    const { token: _token, user, getToken, ...kept } = this.#settings;
     const login = typeof token === "function" ? { getToken: token } : { token };
     if (typeof (login.token ?? "") !== "string") {
       return Promise.reject(invalid("token", "must be a string or a function"));
     }
-    this.#settings = { url, database, persist, ...login };
+    this.#settings = { ...kept, ...login };
     // While online, the login is about to name the user, who is probably not the last one.
     this.#changeUser(this.status !== "online");
     return this.ready;
@@ -166,20 +175,25 @@ export class Database {
   signOut(options) {
     try {
       const isEvent = /** @type {any} */ (options)?.preventDefault;
-      if (!isEvent && checked({}, options, "forget").forget) this.#users.keepToken("");
+      if (!isEvent && checked({}, options, "forget").forget) {
+        this.#users.whenLoaded(() => this.#users.forgetToken());
+      }
     } catch (error) {
       return Promise.reject(error);
     }
-    if (this.status !== "closed") {
+    const { outbox } = this.#session;
+    const isClosed = this.status === "closed";
+    this.#users.whenLoaded(() => {
+      this.#users.deleteCache();
+      if (isClosed) return;
       this.#users.forgetLogins();
-      this.#session.outbox.discard().then((calls) => {
+      outbox.discard().then((calls) => {
         for (const call of calls) {
           const kind = call.sent ? "outcome_unknown" : "unauthorized";
           this.#report(failure(kind, "the user has signed out"), call);
         }
       });
-    }
-    this.#users.deleteCache();
+    });
     return this.signIn(null);
   }
 
@@ -334,8 +348,8 @@ export class Database {
   /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
    * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
    * gets its own copy of a value, which stays the same object until the key changes. If the server
-   * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
-   * the watch.
+   * refuses the watch, now or later, `onError` is called. A watch that lacks a right is tried again
+   * after each login. Returns a function that ends the watch.
    * @template [T=any]
    * @overload
    * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -366,8 +380,8 @@ export class Database {
   }
 
   /** Receive the messages that other pages publish to a key or pattern. If the server refuses
-   * the subscription, now or later, it ends and `onError` is called. Returns a function that
-   * unsubscribes.
+   * the subscription, now or later, `onError` is called, and it is tried again as a watch is.
+   * Returns a function that unsubscribes.
    * @template [T=any]
    * @param {string} pattern @param {(key: string, value: T, from: string) => void} tell
    * @param {OnError} [onError] @returns {() => void} */
@@ -415,7 +429,7 @@ export class Database {
   /** @param {any} reason */
   #loseStorage(reason) {
     if (this.durable && globalThis.document) {
-      console.warn("nuntwist: pending writes will not survive a reload:", reason);
+      console.warn("nuntwist: pending writes may not survive a reload:", reason);
     }
     this.durable = false;
   }
@@ -452,10 +466,9 @@ export class Database {
     this.#settleReady = settle;
     const page = {
       settings: this.#settings,
-      scope: this.#scope,
       users: this.#users,
       watches: this.#watches,
-      isDurable: this.durable,
+      isDurable: this.#hasOutbox,
     };
     /** @type {Session} */
     const session = new Session(page, assumed, {
@@ -473,7 +486,7 @@ export class Database {
         this.#watches.end(error, isRefused);
       },
       onStatus: (status) => {
-        if (assumed && status === "offline") settle();
+        if (this.user !== undefined && status === "offline") settle();
         this.#setStatus(status);
       },
       onPending: () => this.#showPending(this.#session.pending.size),
@@ -483,6 +496,15 @@ export class Database {
     });
     session.connection.on("input", (event) => (this.#input = event));
     this.id = session.connection.id;
+    this.#users.loading?.then(() => {
+      const login = this.#users.lastLogin(page.settings);
+      if (!login) return;
+      // An ended session needs its user too, so that `signOut` can delete that user's writes.
+      session.assume(login);
+      if (session.connection.ended) return;
+      if (this.status === "offline") settle();
+      this.#setUser(login.user, login.roles);
+    });
     return session;
   }
 

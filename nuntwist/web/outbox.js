@@ -222,7 +222,7 @@ export class Outbox {
     );
     await this.loaded;
     this.#loading--;
-    this.#isAdopting = false;
+    if (!this.isLoading) this.#isAdopting = false;
     this.#events.onReady();
     this.#flush();
   }
@@ -296,15 +296,23 @@ export class Outbox {
     if (!this.#isAway) return;
     this.#isAway = false;
     this.#updateLock();
-    // A page adopts all records of a holder at once, so one record tells.
-    const first = [...this.#stored.values()].find(({ call }) => this.has(call));
-    if (!first) return this.#events.onReady();
+    if (!this.#hasRecords) return this.#events.onReady();
     this.#isUnsure = true;
     this.#load(async () => {
+      // A page adopts all records of a holder at once, so one record tells.
+      const first = [...this.#stored.values()].find(({ call }) => this.has(call));
+      const writes = new Set(first ? [first, ...this.#unsaved] : this.#unsaved);
       // If IndexedDB cannot tell, sending the writes could run them twice.
-      await this.#save(new Set([first, ...this.#unsaved])).catch(this.#events.onTaken);
+      await this.#save(writes).catch((error) =>
+        first ? this.#events.onTaken() : this.#fail(error),
+      );
       this.#isUnsure = false;
     });
+  }
+
+  /** Whether the storage may have records with this page's name. */
+  get #hasRecords() {
+    return this.#isAdopting || this.#stored.size + this.#unsaved.size > 0;
   }
 
   /** The name of this page in keys, and of its lock. */
@@ -457,8 +465,7 @@ export class Outbox {
 
   /** Request or release the lock. Nothing waits for it: a page that is left has no time for that. */
   #updateLock() {
-    const hasRecords = this.#isAdopting || this.#stored.size || this.#unsaved.size;
-    if (!hasRecords || this.#isAway) {
+    if (!this.#hasRecords || this.#isAway) {
       this.#unlock?.();
       this.#unlock = undefined;
     } else if (!this.#unlock) {
@@ -469,9 +476,9 @@ export class Outbox {
 
   /** Use the journal until IndexedDB works again. @param {any} reason */
   #fail(reason) {
-    if (this.#connection.ended) return;
-    // Browsers abort the transactions of a page that enters the back/forward cache.
-    if (!this.#isAway) this.#events.onFailure(reason);
+    // Browsers abort the transactions of a page that is left. The journal has their changes already.
+    if (this.#isAway) return;
+    this.#events.onFailure(reason);
     if (this.#retry) return;
     this.#retry = setTimeout(() => this.#recover(), this.#retryMs);
     this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_STORAGE_MS);

@@ -21,6 +21,9 @@ const JOURNAL = "nuntwist journal ";
 const STALLED_SECONDS = 5;
 /** How long a receipt is kept at least, because a crash can bring back a deleted journal item. */
 const RECEIPT_MS = 7 * 86_400_000;
+/** Beyond this many characters, a page adds no values to the journal. The rest of `localStorage` is
+ * for marks and deletions, and for the application. */
+const MAX_JOURNAL_LENGTH = 2_000_000;
 /** The error of a step that has timed out. */
 const STALLED = "the storage does not answer";
 
@@ -139,6 +142,13 @@ export const pruneReceipts = (store) => {
   store.delete(IDBKeyRange.bound([""], ["", oldest]));
 };
 
+/** The lengths of this page's journal items by name, and their sum. @type {Map<string, number>} */
+const journalLengths = new Map();
+let journalLength = 0;
+
+/** @param {RecordKey} key */
+const journalName = (key) => JOURNAL + JSON.stringify(key);
+
 /** The journal has one item for each record, so that pages never overwrite each other's items. */
 export const journal = {
   /** @returns {RecordKey[]} */
@@ -151,20 +161,30 @@ export const journal = {
 
   /** @param {RecordKey} key @returns {Change | undefined} */
   read(key) {
-    const text = attempt(() => localStorage.getItem(JOURNAL + JSON.stringify(key)));
+    const text = attempt(() => localStorage.getItem(journalName(key)));
     return text ? JSON.parse(text) : undefined;
   },
 
   /** Returns whether the change was stored. @param {RecordKey} key @param {Change} change */
   write(key, change) {
+    const name = journalName(key);
+    const text = JSON.stringify(change);
+    const length = name.length + text.length;
+    const total = journalLength + length - (journalLengths.get(name) ?? 0);
+    if (change?.params && total > MAX_JOURNAL_LENGTH) return false;
     return !!attempt(() => {
-      localStorage.setItem(JOURNAL + JSON.stringify(key), JSON.stringify(change));
+      localStorage.setItem(name, text);
+      journalLengths.set(name, length);
+      journalLength = total;
       return true;
     });
   },
 
   /** @param {RecordKey} key */
   remove(key) {
-    attempt(() => localStorage.removeItem(JOURNAL + JSON.stringify(key)));
+    const name = journalName(key);
+    journalLength -= journalLengths.get(name) ?? 0;
+    journalLengths.delete(name);
+    attempt(() => localStorage.removeItem(name));
   },
 };
