@@ -366,7 +366,7 @@ export class Connection {
     const isMissing = error.kind === "not_found";
     // The database has existed, so its name is right, and it is probably being restored.
     if (isMissing && this.user !== undefined) return this.reconnect(MISSING_MS);
-    if (isMissing || error.data.reason === "no_rules") {
+    if (isMissing || (!getToken && error.data.reason === "no_rules")) {
       this.reconnect(MISSING_MS, "refused");
       if (!this.ended) this.#events.onRefusal(error);
     } else if (getToken || isTemporary(error)) {

@@ -19,6 +19,11 @@ export const failure = (kind, message) => new NuntwistError({ message, data: { k
 /** The error for a wrong argument or option. @param {string} name @param {string} problem */
 export const invalid = (name, problem) => failure("invalid", `"${name}" ${problem}`);
 
+/** Why a call was aborted. The signals of React Native have neither `reason` nor `throwIfAborted`.
+ * @param {AbortSignal} signal */
+export const abortReason = (signal) =>
+  signal.reason ?? Object.assign(new Error("the call was aborted"), { name: "AbortError" });
+
 /** Whether an error is transient, so that the same request may succeed later.
  * @param {any} error */
 export const isTemporary = (error) =>

@@ -1,11 +1,23 @@
-// What a browser remembers of its users in `localStorage`: the token of its anonymous user, and who
-// has last logged in with each kind of credential. This file also opens and deletes their cache.
+// What a browser remembers of its users: the token of its anonymous user, who has last logged in
+// with each kind of credential, and the scopes. This file also opens and deletes their cache.
+//
+// A scope names all that is stored for one database of one server. It is the JSON text of the
+// addresses and the database with which the browser first connected. Later lists of addresses
+// refer to it, so no stored data moves, and open tabs of version 1.1.0 share that data.
+//
+// Items are read from `localStorage`, which answers at once, and else from an asynchronous store.
+// That store has a copy of the token and the scopes, because workers have no `localStorage`, and
+// because a crash can lose its last changes while the outbox keeps the writes of that user.
 
+import { indexedItems, suppliedItems } from "./host.js";
 import { matches, publicName, rounded } from "./values.js";
 
+/** @import { Change } from "./host.js" */
 /** @import { Settings } from "./nuntwist.js" */
 /** The result of a login. `ahead` is the node's time minus `Date.now()`, in milliseconds.
  * @typedef {{user: string | null, roles: string[], ahead: number}} Login */
+/** @typedef {"user" | "logins" | "scopes" | "cache"} Item */
+/** A list of addresses, and the scope that it uses. @typedef {[string[], string]} Alias */
 
 /** The most credentials whose last login is remembered. Each fixed token counts as one. */
 const MAX_LOGINS = 8;
@@ -29,62 +41,156 @@ const locally = (action) => {
   }
 };
 
-/** The users of one database. Without `localStorage`, only the anonymous token is remembered, for
- * as long as this object lasts. */
+/** Parse a stored array. A missing or damaged item is empty.
+ * @param {string | null | undefined} text @returns {any[]} */
+const parseList = (text) => {
+  try {
+    return [...JSON.parse(text ?? "")];
+  } catch {
+    return [];
+  }
+};
+
+/** The scope of the list that is most like `url`, if any shares an address with it.
+ * @param {string[]} url @param {Alias[]} aliases of which the first wins a tie */
+const closestScope = (url, aliases) => {
+  let closest;
+  let best = 0;
+  for (const [addresses, scope] of aliases) {
+    if (`${addresses}` === `${url}`) return scope;
+    const shared = url.filter((address) => addresses.includes(address));
+    const likeness = shared.length / new Set([...url, ...addresses]).size;
+    if (likeness <= best) continue;
+    best = likeness;
+    closest = scope;
+  }
+  return closest;
+};
+
+/** The users of one database. Without any storage, only this object knows the anonymous token. */
 export class Users {
+  /** Distinguishes the databases that one origin uses. It may change while `loading` is set.
+   * @type {string} */
+  scope;
+  /** It is set until the asynchronous store has been read. @type {Promise<void> | undefined} */
+  loading;
   /** The anonymous token that this page last received. @type {string | undefined} */
   ownToken;
-  #tokenName;
-  #loginsName;
-  #cacheName;
-  #remembers;
+  /** Whether that token could not be stored, so that no later page could send its writes. */
+  isTemporary = false;
 
-  /** @param {string} scope Distinguishes the databases that one origin uses.
-   * @param {boolean} remembers whether logins are remembered */
-  constructor(scope, remembers) {
-    this.#tokenName = `nuntwist user ${scope}`;
-    this.#loginsName = `nuntwist logins ${scope}`;
-    this.#cacheName = `nuntwist cache ${scope}`;
-    this.#remembers = remembers;
+  #settings;
+  #onFailure;
+  #store;
+  /** Whether the asynchronous store is in use. After a failure, no login waits for it again. */
+  #usesStore;
+  /** The items of the asynchronous store, as last seen. @type {Map<Item, string | undefined>} */
+  #copies = new Map();
+
+  /** @param {Settings & {url: string[]}} settings
+   * @param {(reason: string) => void} onFailure The anonymous user will not outlast this page. */
+  constructor(settings, onFailure) {
+    const { url, database, storage, outbox } = settings;
+    this.#settings = settings;
+    this.#onFailure = onFailure;
+    this.#store = storage ? suppliedItems(storage) : globalThis.indexedDB && indexedItems;
+    this.#usesStore = !!this.#store && (outbox !== false || !this.#locally(Boolean));
+    const found = this.#findScope();
+    this.scope = found ?? JSON.stringify([url, database]);
+    if (this.#usesStore && !this.#read("logins")) this.loading = this.#load();
+    else if (found) this.#keepScope();
+  }
+
+  /** Call a function when the scope and the last logins are known, at once if possible.
+   * @param {() => void} call */
+  whenLoaded(call) {
+    if (this.loading) this.loading.then(call);
+    else call();
+  }
+
+  /** Before a login, read the token that a worker or another tab may have stored. */
+  async refresh() {
+    await this.loading;
+    if (this.#readLocal("user") == null) await this.#update("user");
   }
 
   /** The token with which to log in anonymously. Another tab may have stored it. */
   readToken() {
-    return (locally((storage) => storage.getItem(this.#tokenName)) ?? this.ownToken) || undefined;
+    return (this.#read("user") ?? this.ownToken) || undefined;
   }
 
-  /** An empty token discards the anonymous user. If the item were removed instead, another tab would
-   * log in with its `ownToken`, and store that again. @param {string} token */
-  keepToken(token) {
+  /** Store the anonymous token of a login. It returns false if another tab or a worker has stored
+   * a different token meanwhile, which is kept.
+   * @param {string} token @param {string | undefined} sent the token that the login has sent */
+  async keepToken(token, sent) {
+    /** @param {string | undefined} stored */
+    const isExpected = (stored) => (stored || undefined) === sent || stored === token;
+    if (!isExpected(this.readToken())) return false;
+    const wasDiscarded = this.#readLocal("user") === "";
+    const wasLocal = this.#readLocal("user") != null && this.#writeLocal("user", token);
     this.ownToken = token;
-    locally((storage) => storage.setItem(this.#tokenName, token));
+    this.#keepScope();
+    // A worker may have stored a user of its own, whose writes would be stranded without it.
+    const copying = this.#update("user", (stored) =>
+      wasDiscarded || stored === undefined || isExpected(stored) ? token : stored,
+    );
+    if (wasLocal) return true;
+    // A new user must be stored before its writes. The transaction also decides between two tabs.
+    const isCopied = await copying;
+    if (!isExpected(this.readToken())) return false;
+    if (this.#writeLocal("user", token)) return true;
+    if (wasDiscarded) this.#removeLocal("user");
+    if (isCopied) return true;
+    if (!this.#read("user")) {
+      this.isTemporary = true;
+      this.#onFailure("the anonymous user cannot be stored");
+    }
+    this.#copies.set("user", token);
+    return true;
   }
 
-  /** The last login with the same kind of credential. @param {Settings} settings */
+  /** Discard the anonymous user. If the item were removed and not emptied, another tab would log in
+   * with its `ownToken`, and store that again. */
+  forgetToken() {
+    this.ownToken = "";
+    if (!this.#writeLocal("user", "")) this.#removeLocal("user");
+    this.#erase("user");
+  }
+
+  /** The last login with the same kind of credential.
+   * @param {Settings} settings @returns {Login | undefined} */
   lastLogin(settings) {
-    return this.#logins()?.get(kindOf(settings));
+    if (this.#settings.outbox === false || this.loading) return;
+    return new Map(parseList(this.#read("logins"))).get(kindOf(settings));
   }
 
   /** @param {Settings} settings @param {Login} login */
   keepLogin(settings, login) {
-    const logins = this.#logins();
-    if (!logins) return;
+    if (this.#settings.outbox === false) return;
     const kind = kindOf(settings);
-    logins.delete(kind);
-    const text = JSON.stringify([...logins.set(kind, login)].slice(-MAX_LOGINS));
-    locally((storage) => storage.setItem(this.#loginsName, text));
+    /** @param {string | undefined} stored */
+    const add = (stored) => {
+      const others = parseList(stored).filter(([other]) => other !== kind);
+      return JSON.stringify([...others, [kind, login]].slice(-MAX_LOGINS));
+    };
+    this.#keepScope();
+    if (this.#writeLocal("logins", add(this.#read("logins")))) return;
+    this.#removeLocal("logins");
+    this.#update("logins", add);
   }
 
   forgetLogins() {
-    locally((storage) => storage.removeItem(this.#loginsName));
+    this.#removeLocal("logins");
+    this.#erase("logins");
   }
 
   /** Load the code of the cache, and give the state of a session a cache.
    * @param {import("./cache.js").Session} session */
   async openCache(session) {
-    const context = { database: this.#cacheName, rounded, matches };
     try {
       const { Cache } = await import("./cache.js");
+      await this.loading;
+      const context = { database: this.#nameOf("cache"), rounded, matches };
       session.state.cache = new Cache({ ...session, ...context });
     } catch (error) {
       console.warn("nuntwist: the cache cannot be loaded:", error);
@@ -93,12 +199,97 @@ export class Users {
 
   /** Delete the cache of all users. Other tabs are notified of that, and stop storing. */
   deleteCache() {
-    locally(() => indexedDB.deleteDatabase(this.#cacheName));
+    try {
+      indexedDB.deleteDatabase(this.#nameOf("cache"));
+    } catch {
+      // Without IndexedDB there is no cache.
+    }
   }
 
-  /** @returns {Map<string, Login> | undefined} */
-  #logins() {
-    if (!this.#remembers) return;
-    return locally((storage) => new Map(JSON.parse(storage.getItem(this.#loginsName) ?? "[]")));
+  async #load() {
+    await this.#update("scopes");
+    const found = this.#findScope();
+    this.scope = found ?? this.scope;
+    await this.#update("logins");
+    if (found) this.#keepScope();
+    this.loading = undefined;
+  }
+
+  #findScope() {
+    const { url, database } = this.#settings;
+    const aliases = [this.#readLocal("scopes"), this.#copies.get("scopes")].flatMap(parseList);
+    // Version 1.1.0 has no aliases, but the names of its items contain the addresses.
+    for (const name of this.#locally(Object.keys)?.sort().reverse() ?? []) {
+      const scope = /^nuntwist (?:user|logins) (.*)/.exec(name)?.[1];
+      const [addresses, itsDatabase] = parseList(scope);
+      if (itsDatabase === database) aliases.push([addresses, scope]);
+    }
+    return closestScope(url, aliases);
+  }
+
+  /** Record the scope of this list of addresses, so that the nodes can be replaced one by one. */
+  #keepScope() {
+    const { url } = this.#settings;
+    /** @param {string | null | undefined} stored */
+    const add = (stored) => {
+      const others = parseList(stored).filter(([addresses]) => `${addresses}` !== `${url}`);
+      return JSON.stringify([[url, this.scope], ...others]);
+    };
+    this.#writeLocal("scopes", add(this.#readLocal("scopes")));
+    const copy = this.#copies.get("scopes");
+    if (add(copy) !== copy) this.#update("scopes", add);
+  }
+
+  /** @param {Item} item */
+  #nameOf(item) {
+    return `nuntwist ${item} ${item === "scopes" ? this.#settings.database : this.scope}`;
+  }
+
+  /** @param {Item} item */
+  #read(item) {
+    return this.#readLocal(item) ?? this.#copies.get(item);
+  }
+
+  /** Read or change an item of the asynchronous store; returns whether that has succeeded.
+   * @param {Item} item @param {Change} [change] @param {boolean} [isWanted] */
+  async #update(item, change = (stored) => stored, isWanted = this.#usesStore) {
+    if (!isWanted) return false;
+    try {
+      this.#copies.set(item, await this.#store(this.#nameOf(item), change));
+      return true;
+    } catch (error) {
+      if (this.#settings.storage) console.warn('nuntwist: "storage" has failed:', error);
+      this.#usesStore = false;
+      return false;
+    }
+  }
+
+  /** Empty an item of the asynchronous store, even if this page does not use that store.
+   * @param {Item} item */
+  #erase(item) {
+    this.#copies.delete(item);
+    this.#update(item, () => "", !!this.#store);
+  }
+
+  /** A store of the application replaces `localStorage`.
+   * @template T @param {(storage: Storage) => T} action */
+  #locally(action) {
+    return this.#settings.storage ? undefined : locally(action);
+  }
+
+  /** @param {Item} item */
+  #readLocal(item) {
+    return this.#locally((storage) => storage.getItem(this.#nameOf(item)));
+  }
+
+  /** Returns whether `localStorage` has the text now. @param {Item} item @param {string} text */
+  #writeLocal(item, text) {
+    this.#locally((storage) => storage.setItem(this.#nameOf(item), text));
+    return this.#readLocal(item) === text;
+  }
+
+  /** @param {Item} item */
+  #removeLocal(item) {
+    this.#locally((storage) => storage.removeItem(this.#nameOf(item)));
   }
 }

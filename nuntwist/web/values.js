@@ -5,11 +5,25 @@ import { failure, invalid } from "./errors.js";
 /** The callback of `update` returns this to remove the key. */
 export const REMOVE = Symbol("remove");
 
-/** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http. */
-export const random = () =>
-  Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) =>
-    byte.toString(16).padStart(2, "0"),
-  ).join("");
+/** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
+ * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */
+export const random = (fill) => {
+  const bytes = new Uint8Array(16);
+  if (fill) fill(bytes);
+  else crypto.getRandomValues(bytes);
+  // Sessions with the same secret would be taken for one, and lose writes as duplicates.
+  if (!bytes.some(Boolean)) throw invalid("getRandomValues", "must fill its argument at once");
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+};
+
+/** Copy a JSON value. React Native has no `structuredClone`. @param {any} value @returns {any} */
+export const cloneOf = (value) => {
+  if (Array.isArray(value)) return value.map(cloneOf);
+  if (!isObject(value)) return value;
+  const clone = { ...value };
+  for (const name of Object.keys(clone)) clone[name] = cloneOf(clone[name]);
+  return clone;
+};
 
 /** The JSON text of a value. Lone surrogates, which the server rejects, become U+FFFD.
  * @param {any} value */
@@ -52,8 +66,8 @@ const NAMES_BY_TYPE = {
   string: /^(key|pattern|prefix|name|method|database|token|user|order_by|after|if_version)$/,
   number: /^(by|limit|last|ttl_ms)$/,
   boolean: /^(persist|outbox|forget|reverse|shallow|count|if_exists|ephemeral|keep_ttl)$/,
-  function: /^(getToken|change|tell|onError)$/,
-  object: /^(signal|params)$/,
+  function: /^(getToken|getRandomValues|WebSocket|change|tell|onError)$/,
+  object: /^(signal|params|storage)$/,
 };
 /** The options of a call. Each list is separated by spaces. */
 export const CONDITIONS = "if_version if_exists";

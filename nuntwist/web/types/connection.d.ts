@@ -17,6 +17,10 @@ export type ConnectionEvents = {
      */
     onOtherUser: () => void;
     /**
+     * A login was refused, and will be retried.
+     */
+    onRefusal: (error: NuntwistError) => void;
+    /**
      * A token refresh has finished, so writes may be sent again.
      */
     onRenewal: () => void;
@@ -81,6 +85,10 @@ export declare class Connection {
     get owner(): string | string[] | undefined;
     /** Whether a write that is sent now is certain to run as `user`. */
     get canWrite(): boolean;
+    /** Act as a user until the first login. @param {Login} login */
+    assume({ user, ahead }: Login): void;
+    /** Make 32 random hexadecimal digits. */
+    random(): string;
     /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
      * ignores changes of the system clock. While offline, use `Date.now()`, because
      * `performance.now()` stops while the device sleeps. */
@@ -102,8 +110,9 @@ export declare class Connection {
         position: string;
     } | void>;
     /** Drop the socket, and try the next URL after a back-off.
-     * @param {number} [least] the minimum delay that the node has requested, in milliseconds */
-    reconnect(least?: number): void;
+     * @param {number} [least] the minimum delay that the node has requested, in milliseconds
+     * @param {Status} [status] the status until then */
+    reconnect(least?: number, status?: Status): void;
     /** End the connection for good.
      * @param {Status | undefined} status the final status; undefined if another session follows
      * @param {NuntwistError} error */

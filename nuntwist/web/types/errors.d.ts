@@ -14,6 +14,9 @@ export declare class NuntwistError extends Error {
 export declare const failure: (kind: string, message: string) => NuntwistError;
 /** The error for a wrong argument or option. @param {string} name @param {string} problem */
 export declare const invalid: (name: string, problem: string) => NuntwistError;
+/** Why a call was aborted. The signals of React Native have neither `reason` nor `throwIfAborted`.
+ * @param {AbortSignal} signal */
+export declare const abortReason: (signal: AbortSignal) => any;
 /** Whether an error is transient, so that the same request may succeed later.
  * @param {any} error */
 export declare const isTemporary: (error: any) => boolean;

@@ -1,6 +1,7 @@
 import { NuntwistError } from "./errors.js";
 import { REMOVE } from "./values.js";
 export { NuntwistError, REMOVE };
+import type { ItemStorage } from "./host.js";
 export type Options = {
     if_version?: string;
     if_exists?: boolean;
@@ -25,6 +26,9 @@ export type Settings = {
     getToken?: GetToken;
     outbox?: boolean;
     persist?: boolean;
+    storage?: ItemStorage;
+    WebSocket?: new (url: string) => any;
+    getRandomValues?: (bytes: any) => unknown;
 };
 export type Write = {
     method: string;
@@ -55,7 +59,7 @@ export type Patch<T> = unknown extends T ? any : {
 };
 export type Updated<T> = T | typeof REMOVE | undefined | void;
 /** Connect to a database. Calls wait until the connection is established. It throws `invalid` for
- * an unknown setting.
+ * an unknown setting, and if the host lacks a global that no setting replaces.
  * @param {Settings} settings */
 export declare const connect: (settings: Settings) => Database;
 /** A database, as a page sees it. */
@@ -73,8 +77,8 @@ export declare class Database {
      * @type {(user: string | null | undefined) => void} */
     onuser: (user: string | null | undefined) => void;
     /** It is fulfilled by the login. If `user` is assumed, it is also fulfilled when the node cannot
-     * be reached. It is rejected if the database is refused or closed before that. A change of user
-     * replaces it. @type {Promise<void>} */
+     * be reached. It is rejected if the token is wrong or the database is closed before that. A
+     * change of user replaces it. @type {Promise<void>} */
     ready: Promise<void>;
     /** @type {Status} */
     status: Status;
@@ -228,8 +232,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
      * gets its own copy of a value, which stays the same object until the key changes. If the server
-     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
-     * the watch.
+     * refuses the watch, now or later, `onError` is called. A watch that lacks a right is tried again
+     * after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -255,8 +259,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
      * gets its own copy of a value, which stays the same object until the key changes. If the server
-     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
-     * the watch.
+     * refuses the watch, now or later, `onError` is called. A watch that lacks a right is tried again
+     * after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -282,8 +286,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
      * gets its own copy of a value, which stays the same object until the key changes. If the server
-     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
-     * the watch.
+     * refuses the watch, now or later, `onError` is called. A watch that lacks a right is tried again
+     * after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -311,8 +315,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. Each watch
      * gets its own copy of a value, which stays the same object until the key changes. If the server
-     * refuses the watch, now or later, it ends and `onError` is called. Returns a function that ends
-     * the watch.
+     * refuses the watch, now or later, `onError` is called. A watch that lacks a right is tried again
+     * after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -336,8 +340,8 @@ export declare class Database {
     /** @param {string} pattern @param {any[]} rest */
     watch<T = any>(pattern: string, query: Query, tell: Tell<Map<string, T>>, onError?: OnError): () => void;
     /** Receive the messages that other pages publish to a key or pattern. If the server refuses
-     * the subscription, now or later, it ends and `onError` is called. Returns a function that
-     * unsubscribes.
+     * the subscription, now or later, `onError` is called, and it is tried again as a watch is.
+     * Returns a function that unsubscribes.
      * @template [T=any]
      * @param {string} pattern @param {(key: string, value: T, from: string) => void} tell
      * @param {OnError} [onError] @returns {() => void} */

@@ -4,24 +4,44 @@ export type Login = {
     roles: string[];
     ahead: number;
 };
+export type Item = "user" | "logins" | "scopes" | "cache";
+export type Alias = [string[], string];
 /** The kind of a credential. A fixed token is a kind of its own, and only its hash is stored.
  * @param {Settings} settings */
 export declare const kindOf: ({ getToken, token, user, database }: Settings) => string;
-/** The users of one database. Without `localStorage`, only the anonymous token is remembered, for
- * as long as this object lasts. */
+/** The users of one database. Without any storage, only this object knows the anonymous token. */
 export declare class Users {
     #private;
+    /** Distinguishes the databases that one origin uses. It may change while `loading` is set.
+     * @type {string} */
+    scope: string;
+    /** It is set until the asynchronous store has been read. @type {Promise<void> | undefined} */
+    loading: Promise<void> | undefined;
     /** The anonymous token that this page last received. @type {string | undefined} */
     ownToken: string | undefined;
-    /** @param {string} scope Distinguishes the databases that one origin uses.
-     * @param {boolean} remembers whether logins are remembered */
-    constructor(scope: string, remembers: boolean);
+    /** Whether that token could not be stored, so that no later page could send its writes. */
+    isTemporary: boolean;
+    /** @param {Settings & {url: string[]}} settings
+     * @param {(reason: string) => void} onFailure The anonymous user will not outlast this page. */
+    constructor(settings: Settings & {
+        url: string[];
+    }, onFailure: (reason: string) => void);
+    /** Call a function when the scope and the last logins are known, at once if possible.
+     * @param {() => void} call */
+    whenLoaded(call: () => void): void;
+    /** Before a login, read the token that a worker or another tab may have stored. */
+    refresh(): Promise<void>;
     /** The token with which to log in anonymously. Another tab may have stored it. */
     readToken(): string | undefined;
-    /** An empty token discards the anonymous user. If the item were removed instead, another tab would
-     * log in with its `ownToken`, and store that again. @param {string} token */
-    keepToken(token: string): void;
-    /** The last login with the same kind of credential. @param {Settings} settings */
+    /** Store the anonymous token of a login. It returns false if another tab or a worker has stored
+     * a different token meanwhile, which is kept.
+     * @param {string} token @param {string | undefined} sent the token that the login has sent */
+    keepToken(token: string, sent: string | undefined): Promise<boolean>;
+    /** Discard the anonymous user. If the item were removed and not emptied, another tab would log in
+     * with its `ownToken`, and store that again. */
+    forgetToken(): void;
+    /** The last login with the same kind of credential.
+     * @param {Settings} settings @returns {Login | undefined} */
     lastLogin(settings: Settings): Login | undefined;
     /** @param {Settings} settings @param {Login} login */
     keepLogin(settings: Settings, login: Login): void;

@@ -1,7 +1,10 @@
 /** The callback of `update` returns this to remove the key. */
 export declare const REMOVE: unique symbol;
-/** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http. */
-export declare const random: () => string;
+/** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
+ * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */
+export declare const random: (fill?: (bytes: any) => unknown) => string;
+/** Copy a JSON value. React Native has no `structuredClone`. @param {any} value @returns {any} */
+export declare const cloneOf: (value: any) => any;
 /** The JSON text of a value. Lone surrogates, which the server rejects, become U+FFFD.
  * @param {any} value */
 export declare const encode: (value: any) => string;

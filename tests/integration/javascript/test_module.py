@@ -41,7 +41,8 @@ def needs_node() -> None:
 
 
 @pytest.mark.parametrize(
-    "script", ["module.test.mjs", "random_pages.test.mjs", "live_queries.test.mjs"]
+    "script",
+    ["module.test.mjs", "random_pages.test.mjs", "live_queries.test.mjs", "hosts.test.mjs"],
 )
 def test_the_module_over_connections_that_fail(tmp_path: Path, script: str) -> None:
     plugins = (
@@ -70,6 +71,12 @@ def test_the_module_over_connections_that_fail(tmp_path: Path, script: str) -> N
             timeout=120,
         )
         assert done.returncode == 0, done.stdout
+
+
+def test_the_probe_before_a_websocket() -> None:
+    command = [str(NODE), "--test", str(Path(__file__).with_name("probing.test.mjs"))]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stdout
 
 
 def test_two_hundred_pages_through_a_kill_and_a_rolling_restart(tmp_path: Path) -> None:

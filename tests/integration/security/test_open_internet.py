@@ -28,6 +28,7 @@ from tests.support.processes.wire import Wire, create_with_rules
 EXAMPLES = ROOT / "examples"
 CONNECT = """async (database) => {
   localStorage.clear();
+  indexedDB.deleteDatabase("nuntwist users");
   const db = (await import("/nuntwist.js")).connect({ database });
   await db.ready;
   return { db, heard: [] };

@@ -1,0 +1,95 @@
+// What the client needs from its host, and the asynchronous stores in which `users.js` keeps items.
+
+import { failure, invalid } from "./errors.js";
+
+/** @import { Settings } from "./nuntwist.js" */
+/** A store of strings, such as React Native's AsyncStorage. Both methods may return a promise.
+ * @typedef {object} ItemStorage
+ * @property {(name: string) => string | null | undefined | Promise<string | null | undefined>} getItem
+ * @property {(name: string, text: string) => unknown} setItem */
+/** @typedef {(stored: string | undefined) => string | undefined} Change */
+/** Changes an item atomically, after all earlier changes, and returns its new text.
+ * @typedef {(name: string, change: Change) => Promise<string | undefined>} UpdateItem */
+
+/** The globals that have no setting, because every current host has them. */
+const NEEDED_GLOBALS = [
+  "AbortController",
+  "TextEncoder",
+  "URL",
+  "atob",
+  "performance",
+  "queueMicrotask",
+];
+/** If IndexedDB does not answer within this time, the login continues without it. */
+const ITEM_MS = 5_000;
+
+/** Throw `invalid`, with the remedy, if neither the host nor the settings have what is needed.
+ * @param {Settings} settings */
+export const checkHost = ({ WebSocket, getRandomValues, storage }) => {
+  /** @param {string} name @param {string} remedy */
+  const missing = (name, remedy) => failure("invalid", `this host has no ${name}: ${remedy}`);
+  if (!WebSocket && !globalThis.WebSocket) {
+    throw missing("WebSocket", 'use Node.js 22, or pass "WebSocket" from the package ws');
+  }
+  if (!getRandomValues && !globalThis.crypto?.getRandomValues) {
+    throw missing("crypto.getRandomValues", 'pass "getRandomValues", as from expo-crypto');
+  }
+  for (const name of NEEDED_GLOBALS) {
+    if (!Reflect.get(globalThis, name)) throw missing(name, "import a polyfill first");
+  }
+  if (storage && [storage.getItem, storage.setItem].some((call) => typeof call !== "function")) {
+    throw invalid("storage", "must have the methods getItem and setItem");
+  }
+};
+
+/** The last change of each store of the application. @type {WeakMap<object, Promise<unknown>>} */
+const lastChanges = new WeakMap();
+
+/** The items in a store of the application. @param {ItemStorage} storage @returns {UpdateItem} */
+export const suppliedItems = (storage) => (name, change) => {
+  // The secure stores of phones allow few characters in a key.
+  const key = name.replace(/[^a-z\d.-]/gi, (character) => `_${character.charCodeAt(0)}_`);
+  const run = async () => {
+    const stored = (await storage.getItem(key)) ?? undefined;
+    const text = change(stored);
+    if (text !== stored) await storage.setItem(key, text ?? "");
+    return text;
+  };
+  const result = Promise.resolve(lastChanges.get(storage)).then(run, run);
+  lastChanges.set(storage, result);
+  return result;
+};
+
+/** The items in IndexedDB. Changes are rare, so each opens the database, and there is no connection
+ * that the browser could lose in between. @type {UpdateItem} */
+export const indexedItems = (name, change) =>
+  new Promise((resolve, reject) => {
+    const request = indexedDB.open("nuntwist users");
+    setTimeout(reject, ITEM_MS);
+    request.onupgradeneeded = () => request.result.createObjectStore("items");
+    request.onerror = reject;
+    request.onsuccess = () => {
+      resolve(changeItem(request.result, name, change));
+      request.result.close();
+    };
+  });
+
+/** @param {IDBDatabase} database @param {string} name @param {Change} change
+ * @returns {Promise<string | undefined>} */
+const changeItem = (database, name, change) =>
+  new Promise((resolve, reject) => {
+    const transaction = database.transaction("items", "readwrite", { durability: "strict" });
+    setTimeout(reject, ITEM_MS);
+    transaction.onabort = reject;
+    const items = transaction.objectStore("items");
+    const request = items.get(name);
+    request.onsuccess = () => {
+      const text = change(request.result);
+      transaction.oncomplete = () => resolve(text);
+      try {
+        if (text !== request.result) items.put(text, name);
+      } catch (error) {
+        reject(error);
+      }
+    };
+  });
