@@ -90,6 +90,13 @@ function showClosed() {
   db.remove(`bookmarks/${db.user}/${board}`).catch(report);
 }
 
+/** Undo `showClosed` when the right is back, as after a mistake in the rules. */
+function reopenBoard(title) {
+  $("h1").textContent = title;
+  showView("board");
+  db.set(`bookmarks/${db.user}/${board}`, title).catch(report);
+}
+
 function showInvitation() {
   rememberName($("#join input"));
   showView("join", async (name) => {
@@ -125,10 +132,16 @@ async function showBoard() {
     else stopSharing();
     showCards();
   }, () => {});
+  let isForbidden = false;
   db.watch(`cards/${board}/*`, { order_by: "at", reverse: true, limit: 200 }, (latest) => {
+    if (isForbidden) reopenBoard(stored.title);
+    isForbidden = false;
     cards = latest;
     showCards();
-  }, showRefusal);
+  }, (error) => {
+    isForbidden = error.kind === "forbidden";
+    showRefusal(error);
+  });
 }
 
 function cardItem(key, { text, author, at }, isOwner) {

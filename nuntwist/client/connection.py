@@ -51,6 +51,8 @@ FIRST_DELAY: Final = 0.25
 MAX_DELAY: Final = 15.0
 """The initial and the maximum back-off between connection attempts, in seconds. It doubles each
 time."""
+MISSING_SECONDS: Final = 5.0
+"""This is added to the back-off while the database or its rules are missing."""
 CLOSE_SECONDS: Final = 1.0
 """How long the client waits for the node to complete the WebSocket closing handshake."""
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
@@ -484,9 +486,13 @@ class Connection:
         if self._is_ready:
             # A token refresh failed. The old token stays valid; its expiry causes a reconnect.
             return
-        # Retry if ``get_token`` may return a valid token next time, but not for a missing database.
-        may_improve = self.settings.get_token is not None and not isinstance(error, NotFound)
-        if isinstance(error, TEMPORARY) or (may_improve and self._first_reply is None):
+        # A refusal is raised by a ``connect`` that waits. Later, a restore or new rules may end it,
+        # or ``get_token`` may return a valid token.
+        may_retry = self._first_reply is None
+        needs_rules = self.settings.get_token is None and error.data.get("reason") == "no_rules"
+        if may_retry and (isinstance(error, NotFound) or needs_rules):
+            self.lost(str(error), least=MISSING_SECONDS)
+        elif isinstance(error, TEMPORARY) or (may_retry and self.settings.get_token is not None):
             self.lost(str(error), error.data.get("retry_after_ms", 0) / 1000)
         else:
             self._end("refused", error)

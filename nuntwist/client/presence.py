@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from msgspec import Raw, json
 
-from nuntwist.client.errors import TEMPORARY, NuntwistError
+from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError
 from nuntwist.client.requests import Kind, Request, Requests
 from nuntwist.client.values import MISSING, Body, decode_exactly, matches, merged
 
@@ -107,6 +107,9 @@ class Presence:
             self._requests.ask("set", params, partial(self._renewed, key, own))
 
     def _renewed(self, key: str, own: _EphemeralKey, outcome: Body | NuntwistError) -> None:
+        if isinstance(outcome, Forbidden):
+            # The key is kept, because the next login may bring the right back.
+            return
         if isinstance(outcome, TEMPORARY):
             self._refused[key] = None
         elif isinstance(outcome, NuntwistError) and self._own.get(key) is own:

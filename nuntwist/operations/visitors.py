@@ -21,11 +21,14 @@ from nuntwist.pipeline.revocation import Access
 from nuntwist.sessions.session import Session
 
 NEEDS_TOKEN: Final = Error(
-    ErrorKind.UNAUTHORIZED, b"this database has no rules for visitors: send its token"
+    ErrorKind.UNAUTHORIZED,
+    b"this database has no rules for visitors: send its token",
+    details={"reason": "no_rules"},
 )
 NO_MORE_VISITORS: Final = Error(
     ErrorKind.UNAUTHORIZED,
     b"the rules of this database were removed, so a signed token needs `permissions`",
+    details={"reason": "no_rules"},
 )
 NO_USE_DB: Final = Error(ErrorKind.FORBIDDEN, b"visitors have only the JSON dialect and REST")
 NO_SUBJECT: Final = Error(ErrorKind.UNAUTHORIZED, b"sub of the token is missing or too long")

@@ -253,18 +253,21 @@ export class Cache {
     if (copy) this.#drop(copy);
   }
 
+  /** Delete the user's watches, because the node has refused the login. */
+  async clear() {
+    this.#due.clear();
+    await this.#transact(async (stores) => {
+      for (const head of await resultOf(stores.heads.getAll())) {
+        if (head.id === this.#idOf(JSON.parse(head.id)[1])) await stores.remove(head);
+      }
+    }).catch((error) => this.#warn(error));
+  }
+
   /** Save what is left, and close the storage.
    * @param {boolean} isRefused whether the login was refused, which deletes the user's watches */
   async end(isRefused) {
     this.#copies.clear();
-    if (isRefused) {
-      this.#due.clear();
-      await this.#transact(async (stores) => {
-        for (const head of await resultOf(stores.heads.getAll())) {
-          if (head.id === this.#idOf(JSON.parse(head.id)[1])) await stores.remove(head);
-        }
-      }).catch((error) => this.#warn(error));
-    }
+    if (isRefused) await this.clear();
     await this.#saveDue();
     this.#isClosed = true;
     this.#opening.then(

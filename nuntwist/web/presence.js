@@ -2,7 +2,7 @@
 
 import { isTemporary } from "./errors.js";
 import { operationsOf } from "./requests.js";
-import { matches, merged, rounded } from "./values.js";
+import { cloneOf, matches, merged, rounded } from "./values.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { Call, Requests } from "./requests.js" */
@@ -77,7 +77,7 @@ export class Presence {
       // The sum is null for a page that may not read the key.
       let next = op === "increment" ? (sums.shift() ?? undefined) : value;
       if (op === "get" && own && own.value === undefined && !rounded.has(result)) {
-        own.value = structuredClone(result.value);
+        own.value = cloneOf(result.value);
       }
       if (!["set", "merge", "increment"].includes(op) || !(own || ephemeral)) continue;
       if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
@@ -111,8 +111,9 @@ export class Presence {
             this.#unrenewed.add(key);
             this.#requests.send();
           }, RENEW_MS);
-        } else if (this.owned.get(key) === own) {
-          // The key has expired, or another session has overwritten it.
+        } else if (error.kind !== "forbidden" && this.owned.get(key) === own) {
+          // The key has expired, or another session has overwritten it. A forbidden key is kept,
+          // because the next login may bring the right back.
           this.owned.delete(key);
           this.dropClaims();
         }

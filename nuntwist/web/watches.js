@@ -2,7 +2,7 @@
 
 import { invalid, safely } from "./errors.js";
 import { fieldAt, placeOf } from "./order.js";
-import { compare, copyOf, matches } from "./values.js";
+import { cloneOf, compare, copyOf, matches } from "./values.js";
 
 /** @import { NuntwistError } from "./errors.js" */
 /** @import { OnError, Query } from "./nuntwist.js" */
@@ -12,9 +12,10 @@ import { compare, copyOf, matches } from "./values.js";
  * `show`, which passes the `changed` keys to its callback, and `reset`, which empties its result
  * and restarts it. `isTouched` says that its window or the pending writes of its pattern may have
  * changed, and `isShown` that it has had a result. A listener has `hear`, its message callback.
+ * `refusal` is the kind of the error that was last reported, until the node accepts the watch.
  * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isTold?: boolean,
  *   isTouched?: boolean, isShown?: boolean, show?: (changed: Set<string>) => void,
- *   reset?: () => void, hear?: Function, onError?: OnError}} Watch */
+ *   reset?: () => void, hear?: Function, onError?: OnError, refusal?: string}} Watch */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const FRAME_MS = 100;
@@ -80,6 +81,8 @@ export class Watches {
   #onTold;
   /** @type {Set<Watch>} */
   #watches = new Set();
+  /** The refused watches that the next login tries again. @type {Set<Watch>} */
+  #refused = new Set();
   #hasFrame = false;
   /** Whether the callback of a watch is running. */
   #isTelling = false;
@@ -99,9 +102,22 @@ export class Watches {
     this.#state = state;
     this.#pending = pending;
     this.#ended = undefined;
+    this.retry();
     const watches = [...this.#watches];
-    for (const { name, source } of watches) state.watch(name, { ...source });
+    for (const watch of watches) {
+      watch.refusal = undefined;
+      state.watch(watch.name, { ...watch.source });
+    }
     for (const watch of watches) if (this.#watches.has(watch)) watch.reset?.();
+  }
+
+  /** Try the refused watches again, because a login may have brought other rights. */
+  retry() {
+    for (const watch of this.#refused) {
+      this.#watches.add(watch);
+      this.#state.watch(watch.name, { ...watch.source });
+    }
+    this.#refused.clear();
   }
 
   /** Begin a watch; returns a function that ends it.
@@ -171,7 +187,7 @@ export class Watches {
    * @param {{key: string, value: any, from: string}} message */
   hear({ key, value, from }) {
     for (const { name, hear } of this.#watches) {
-      if (hear && matches(name, key)) safely(() => hear(key, structuredClone(value), from));
+      if (hear && matches(name, key)) safely(() => hear(key, cloneOf(value), from));
     }
   }
 
@@ -206,6 +222,9 @@ export class Watches {
     if (isTyping && this.#isTelling) return;
     this.#hasFrame = false;
     const state = this.#state;
+    for (const watch of this.#watches) {
+      if (watch.refusal && state.has(watch.name)) watch.refusal = undefined;
+    }
     const watches = [...this.#watches].filter(({ show }) => show);
     // After a reconnect all watches resume together, so that a transaction appears atomically.
     if (!isTyping && ((state.isPartial && watches.length) || state.isResuming)) return;
@@ -228,14 +247,23 @@ export class Watches {
     if (!isTyping) this.#onTold();
   }
 
-  /** End the watches of a subscription that the node has refused, and call their `onError`.
-   * @param {string} name @param {NuntwistError} error */
+  /** Call `onError` of the watches that the node has refused, unless it has had this refusal. They
+   * wait for the next login if that can help, and end otherwise.
+   * @param {string | undefined} name of their subscription; undefined for all
+   * @param {NuntwistError} error */
   refuse(name, error) {
-    const refused = [...this.#watches].filter((one) => one.name === name);
-    for (const watch of refused) this.#watches.delete(watch);
-    this.#state.unwatch(name);
-    for (const { pattern, reset, onError } of refused) {
-      if (isAboutRights(error)) reset?.();
+    const refused = [...this.#watches].filter((watch) => name === undefined || watch.name === name);
+    const mayRecover = isAboutRights(error) || error.kind === "not_found";
+    for (const watch of refused) {
+      this.#watches.delete(watch);
+      if (mayRecover) this.#refused.add(watch);
+    }
+    for (const ended of new Set(refused.map((watch) => watch.name))) this.#state.unwatch(ended);
+    for (const watch of refused) {
+      const { pattern, reset, onError } = watch;
+      if (mayRecover) reset?.();
+      if (watch.refusal === error.kind) continue;
+      watch.refusal = error.kind;
       if (onError) safely(() => onError(error));
       else console.error(`nuntwist: the watch of ${pattern} was refused:`, error);
     }
@@ -247,6 +275,7 @@ export class Watches {
     this.#ended ??= error;
     const watches = [...this.#watches];
     this.#watches.clear();
+    this.#refused.clear();
     for (const { reset, onError } of isRefused ? watches : []) {
       if (isAboutRights(error)) reset?.();
       safely(() => onError?.(error));
@@ -265,6 +294,7 @@ export class Watches {
       this.tellSoon();
     }
     return () => {
+      this.#refused.delete(watch);
       if (!this.#watches.delete(watch)) return;
       if (![...this.#watches].some((one) => one.name === name)) this.#state.unwatch(name);
     };
@@ -275,7 +305,7 @@ export class Watches {
    * @param {string} pattern @param {Function} tell @returns {Watch["show"]} */
   #showKeys(pattern, tell) {
     /** @param {string} key */
-    const valueOf = (key) => structuredClone(this.#pending.valueOf(key));
+    const valueOf = (key) => cloneOf(this.#pending.valueOf(key));
     if (!pattern.endsWith("*")) {
       /** @type {any} */
       let value;
@@ -318,7 +348,7 @@ export class Watches {
         const isSame = count ? before.get(key) === count : before.has(key) && !marked.has(key);
         const value = isSame
           ? before.get(key)
-          : structuredClone(count ?? this.#pending.valueOf(key));
+          : cloneOf(count ?? this.#pending.valueOf(key));
         if (isSame) changed.delete(key);
         else changed.add(key);
         rows.set(key, value);

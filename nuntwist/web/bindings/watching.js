@@ -54,7 +54,7 @@ export function follow(db, callback, notify) {
 export function keepWatching(db, pattern, options, { tell, onError, onOtherUser }) {
   let { id, pending } = db;
   let stop = () => {};
-  /** Why the watch has ended. @type {NuntwistError | undefined} */
+  /** Why the watch is refused. @type {NuntwistError | undefined} */
   let refusal;
   let hasResult = false;
   /** Whether the rights may have changed since the watch began. */
@@ -77,6 +77,8 @@ export function keepWatching(db, pattern, options, { tell, onError, onOtherUser 
   /** It declares all four parameters, to be told of changes of the metadata. @type {Tell<any>} */
   function show(state, changed, prefixes, metadata) {
     hasResult = true;
+    // The client itself tries a refused watch again after a login.
+    refusal = undefined;
     tell(state, changed, prefixes, metadata);
   }
 

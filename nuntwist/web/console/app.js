@@ -84,6 +84,7 @@ class Shell {
     session.onrefresh = () => {
       this.#showDatabases();
       if (!session.databases.some(({ name }) => name === this.#database)) this.#showMissing();
+      else if (!this.#shown) this.#route();
     };
     addEventListener("hashchange", () => this.#route(), { signal });
     this.#route();
@@ -136,6 +137,8 @@ class Shell {
       if (db !== this.#db) return;
       this.#showStatus();
       if (status === "refused") this.#showMissing();
+      // The client waits for a database that was dropped, so only the list shows that it is gone.
+      if (status === "offline") this.#session.refresh().catch(() => {});
     };
     return db;
   }

@@ -55,13 +55,16 @@ export class Session {
   /** Open a connection as the admin. @param {string} database */
   connect(database) {
     dropStoredWrites(this.user);
-    return connect({
+    const db = connect({
       url: NODE_URL,
       database,
       user: this.user,
       token: this.#password,
       outbox: false,
     });
+    // Otherwise requests would wait for a missing database until somebody creates it.
+    db.onstatus = (status) => status === "refused" && db.close();
+    return db;
   }
 
   /** Read the list of databases again. */

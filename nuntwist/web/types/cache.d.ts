@@ -97,6 +97,8 @@ export declare class Cache {
     release(source?: Source): void;
     /** Delete a watch that the node has refused. @param {Source} source */
     remove(source: Source): void;
+    /** Delete the user's watches, because the node has refused the login. */
+    clear(): Promise<void>;
     /** Save what is left, and close the storage.
      * @param {boolean} isRefused whether the login was refused, which deletes the user's watches */
     end(isRefused: boolean): Promise<void>;

@@ -14,6 +14,7 @@ export type Watch = {
     reset?: () => void;
     hear?: Function;
     onError?: OnError;
+    refusal?: string;
 };
 /** The watches and listeners of a page. */
 export declare class Watches {
@@ -25,6 +26,8 @@ export declare class Watches {
     /** Empty all results, and watch again in a new session.
      * @param {State} state @param {Pending} pending */
     restart(state: State, pending: Pending): void;
+    /** Try the refused watches again, because a login may have brought other rights. */
+    retry(): void;
     /** Begin a watch; returns a function that ends it.
      * @param {string} pattern @param {Query} options @param {Function} tell
      * @param {OnError} [onError] */
@@ -49,9 +52,11 @@ export declare class Watches {
      * @param {boolean} [isTyping] Call only the watches of newly written keys, but even during a
      *   batch: a keystroke that is not shown would be overwritten by the next one. */
     tell(isTyping?: boolean): void;
-    /** End the watches of a subscription that the node has refused, and call their `onError`.
-     * @param {string} name @param {NuntwistError} error */
-    refuse(name: string, error: NuntwistError): void;
+    /** Call `onError` of the watches that the node has refused, unless it has had this refusal. They
+     * wait for the next login if that can help, and end otherwise.
+     * @param {string | undefined} name of their subscription; undefined for all
+     * @param {NuntwistError} error */
+    refuse(name: string | undefined, error: NuntwistError): void;
     /** End all watches. @param {NuntwistError} error @param {boolean} isRefused whether to call
      * their `onError` */
     end(error: NuntwistError, isRefused: boolean): void;

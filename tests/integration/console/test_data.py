@@ -467,7 +467,7 @@ def test_a_lost_connection_costs_no_typed_text(stored: Stored, node: Process) ->
     expect(live.locator("tbody a")).to_have_text(["k"])
 
 
-def test_a_dropped_database_is_no_longer_shown(stored: Stored, node: Process) -> None:
+def test_a_dropped_database_is_hidden_until_it_is_back(stored: Stored, node: Process) -> None:
     stored.run("set k 1")
     page, live = stored.open("data"), stored.open("live")
     edit(page, "k")
@@ -476,6 +476,8 @@ def test_a_dropped_database_is_no_longer_shown(stored: Stored, node: Process) ->
         expect(one.get_by_text("No such database", exact=True)).to_be_visible()
         expect(one.locator("dialog, table")).to_have_count(0)
     check_accessible(page)
+    node.create(stored.name)
+    expect(live.get_by_text("Listening")).to_be_visible()
 
 
 def test_it_works_on_a_secondary(console: Console, tmp_path: Path) -> None:

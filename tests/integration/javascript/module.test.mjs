@@ -293,13 +293,10 @@ test("ephemeral keys stay as they were changed, and end with the page", async ()
 
 test("a wrong token is final, a token that cannot be fetched is not", async () => {
   const errors = mock.method(console, "error", () => {});
-  for (const settings of [{ token: "wrong" }, { database: "none" }, { token: undefined }]) {
-    const page = open(settings);
-    const kind = settings.database ? "not_found" : "unauthorized";
-    await fails(page.get("a"), kind);
-    await fails(page.set("a", 1), kind);
-    assert.equal(page.status, "refused");
-  }
+  const refused = open({ token: "wrong" });
+  await fails(refused.get("a"), "unauthorized");
+  await fails(refused.set("a", 1), "unauthorized");
+  assert.equal(refused.status, "refused");
   let tries = 0;
   const getToken = async () => {
     if (++tries < 3) throw new Error("no network");

@@ -349,3 +349,21 @@ test("a result names its keys with pending writes, and keeps its values when the
     view.unmount();
   }
 });
+
+test("a hook recovers when its right is back", async (t) => {
+  const admin = async (commands) => {
+    const body = `${process.env.NUNTWIST_AUTH};${commands}`;
+    await (await fetch(process.env.NUNTWIST_URL, { method: "POST", body })).text();
+  };
+  await admin("create-db typo typo-token;use-db typo typo-token;set a 1;set-permissions all r b");
+  const db = open(t, "typo");
+  const view = mount(useWatch, db, "a");
+  assert.equal((await view.loaded()).error.kind, "forbidden");
+  await admin("use-db typo typo-token;set-permissions all rw *");
+  await until(() => view.last.data === 1 && !view.last.error);
+  const { begun } = db.watches;
+  await db.set("a", 2);
+  await db.get("a");
+  assert.equal(db.watches.begun, begun);
+  view.unmount();
+});

@@ -171,7 +171,7 @@ test("an insert overwrites nothing, and an update restores nothing", async (t) =
   assert.deepEqual([...(await db.query("race/*")).entries], [["race/1", { text: "milk" }]]);
 });
 
-test("a refused watch is an error, and leaves no rows", async (t) => {
+test("a refused watch is an error, and leaves no rows until the right is back", async (t) => {
   await assert.rejects(load(open(t, "limited"), "hidden/*"), { kind: "forbidden" });
   await admin("create-db taken taken-token");
   const db = open(t, "taken");
@@ -181,6 +181,8 @@ test("a refused watch is an error, and leaves no rows", async (t) => {
   await admin("use-db taken taken-token;set-permissions all r other/*");
   await until(() => cards.status === "error");
   assert.equal(cards.size, 0);
+  await admin("use-db taken taken-token;set-permissions all r cards/*");
+  await until(() => cards.status === "ready" && cards.size === 1);
 });
 
 test("a collection needs a pattern, and without a database it stays loading", () => {

@@ -1,0 +1,71 @@
+// The HTTP probe before a WebSocket, with a fake network and a fake clock.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect } from "../../../nuntwist/web/nuntwist.js";
+
+Math.random = () => 0.5;
+
+/** Connect to nodes whose WebSockets all fail. `page.answer` gives the response to a probe. */
+function outage(t, answer, { userAgent = "Firefox/140.0", url = "https://a/prefix" } = {}) {
+  const page = { answer, dialled: [], probed: [] };
+  let now = 0;
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  t.mock.method(performance, "now", () => now);
+  Object.defineProperty(globalThis, "navigator", { value: { userAgent }, configurable: true });
+  globalThis.fetch = async (address) => {
+    page.probed.push(address);
+    return page.answer();
+  };
+  globalThis.WebSocket = class {
+    constructor(address) {
+      page.dialled.push(new URL(address).host);
+      queueMicrotask(() => this.onclose());
+    }
+    close() {}
+  };
+  /** Let time pass; returns the hosts that were dialled meanwhile. */
+  page.wait = async (seconds) => {
+    page.dialled = [];
+    for (const end = now + seconds * 1000; now < end; now += 250) {
+      t.mock.timers.tick(250);
+      await new Promise(setImmediate);
+    }
+    return page.dialled;
+  };
+  page.db = connect({ url, database: "board" });
+  t.after(() => page.db.close());
+  return page;
+}
+
+const blocked = () => Promise.reject(new TypeError("NetworkError"));
+
+for (const [name, answer] of Object.entries({ node: blocked, proxy: () => ({ status: 502 }) })) {
+  test(`few WebSockets fail at a ${name}, and one follows a successful probe`, async (t) => {
+    const page = outage(t, answer);
+    assert.ok((await page.wait(180)).length <= 8);
+    assert.equal(page.probed[0], "https://a/prefix/nuntwist.js");
+    page.answer = () => ({ status: 200 });
+    assert.deepEqual(await page.wait(8), ["a"]);
+  });
+}
+
+test("each node is dialled although its probes are blocked", async (t) => {
+  const page = outage(t, blocked, { url: ["http://a", "http://b"] });
+  await page.wait(1000);
+  assert.deepEqual(new Set(await page.wait(90)), new Set(["a", "b"]));
+});
+
+test("a probe that succeeds after close opens nothing", async (t) => {
+  let succeed;
+  const page = outage(t, () => new Promise((resolve) => (succeed = resolve)));
+  await page.wait(1);
+  page.db.close();
+  succeed({ status: 200 });
+  assert.deepEqual(await page.wait(100), []);
+});
+
+test("other browsers send no probe", async (t) => {
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
+  assert.ok((await page.wait(180)).length > 20);
+  assert.deepEqual(page.probed, []);
+});
