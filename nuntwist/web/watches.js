@@ -346,9 +346,7 @@ export class Watches {
       for (const key of isBackwards ? keys.reverse() : keys) {
         const count = window.prefixes.get(key);
         const isSame = count ? before.get(key) === count : before.has(key) && !marked.has(key);
-        const value = isSame
-          ? before.get(key)
-          : cloneOf(count ?? this.#pending.valueOf(key));
+        const value = isSame ? before.get(key) : cloneOf(count ?? this.#pending.valueOf(key));
         if (isSame) changed.delete(key);
         else changed.add(key);
         rows.set(key, value);
