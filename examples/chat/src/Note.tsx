@@ -14,7 +14,7 @@ export function Note({ room }: { room: string }) {
   const name = useName(db.user!);
   const parent = useRef<HTMLDivElement>(null);
   const [error, setError] = useState<Error>();
-  const [provider, setProvider] = useState<NuntwistProvider>();
+  const providerRef = useRef<NuntwistProvider>(null);
   // This is true while the server lacks edits that the page shows, as after a restore.
   const [diverged, setDiverged] = useState(false);
   // A change of this number loads the server's version into a new document.
@@ -24,7 +24,7 @@ export function Note({ room }: { room: string }) {
     const provider = new NuntwistProvider(db, `notes/${room}`, doc);
     provider.on("error", (error) => (error.kind === "updates_lost" ? setDiverged(true) : setError(error)));
     provider.on("sync", (synced) => synced && setDiverged(false));
-    setProvider(provider);
+    providerRef.current = provider;
     // Any member can put an object or a "\r" into the text. The first makes the editor hang, and the
     // second shifts its positions, so this observer replaces both before the editor gets the change.
     doc.getText("text").observe(({ delta }) => {
@@ -47,10 +47,10 @@ export function Note({ room }: { room: string }) {
     };
   }, [room, loads]);
   useEffect(() => {
-    provider?.awareness.setLocalStateField("user", { name, color: CARET_COLOURS[Math.floor(hueOf(db.user!) / 60)] });
-  }, [provider, name]);
+    providerRef.current!.awareness.setLocalStateField("user", { name, color: CARET_COLOURS[Math.floor(hueOf(db.user!) / 60)] });
+  }, [room, loads, name]);
   function keepMine() {
-    provider!.resend();
+    providerRef.current!.resend();
     setDiverged(false);
   }
   return (
