@@ -8,14 +8,14 @@ import pytest
 
 from tests.support.browsers.browser import SECONDS
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.tabs import MODULE, act_at_random, open_tabs
+from tests.support.browsers.tabs import MODULE, STORAGE_FAULTS, act_at_random, open_tabs
 from tests.support.cases import CAMPAIGN, seeds
 from tests.support.processes.harness import wait_until
 
 PLANTED = {
-    "repeated": ("outbox.js", "{ session, once, sent }", "{}"),
+    "repeated": ("outbox.js", "{ session, once, sent })", "{})"),
     "lost": ("nuntwist.js", "this.onerror(error, { method, params })", "0"),
-    "overtaken": ("outbox.js", "onAdopted(calls, isFirst)", "onAdopted(calls, false)"),
+    "overtaken": ("requests.js", "queue.sort(byStamp)", "queue"),
     "dropped": ("requests.js", "session, backlog }", "session }"),
     "excused": ("requests.js", "UNSURE_MS = 30 * 60_000", "UNSURE_MS = 0"),
     "cache": (
@@ -32,6 +32,42 @@ def test_each_write_is_done_once_and_in_order(seed: int, tmp_path: Path) -> None
     with open_tabs(tmp_path) as tabs:
         act_at_random(tabs, seed, rounds=3 if CAMPAIGN else 1)
         faults = tabs.finish()
+    assert not faults, "\n".join(faults)
+
+
+@pytest.mark.parametrize("after", range(4) if CAMPAIGN else [0])
+@pytest.mark.parametrize("fault", [*STORAGE_FAULTS, "is full"] if CAMPAIGN else ["closes"])
+@pytest.mark.parametrize("page", ["same", "next"] if CAMPAIGN else ["same"])
+def test_stored_writes_are_done_once_if_the_storage_fails(
+    page: str, fault: str, after: int, tmp_path: Path
+) -> None:
+    with open_tabs(tmp_path) as tabs:
+        tabs.switch("refuses")
+        tabs.wait("a", "db.status === 'offline'")
+        tabs.write("a", ["increment", "set"])
+        if page == "next":
+            tabs.write_on_leaving("a", ["increment"])
+            tabs.reload("a")
+        tabs.break_storage("a", fault, after=after)
+        tabs.write("a", ["transaction"])
+        faults = tabs.finish("a")
+    assert not faults, "\n".join(faults)
+
+
+def test_a_page_that_returns_without_storage_sends_its_writes_later(tmp_path: Path) -> None:
+    with open_tabs(tmp_path) as tabs:
+        tabs.switch("refuses")
+        tabs.wait("a", "db.status === 'offline'")
+        tabs.write("a", ["increment"])
+        tabs.break_storage("a", "closes")
+        tabs.write("a", ["increment"])
+        tabs.wait("a", "!db.durable")
+        tabs.leave("a")
+        tabs.switch("open")
+        tabs.wait("a", "db.status === 'online'")
+        tabs.mend_storage("a")
+        wait_until(lambda: len(tabs.entries()) == 2, "the increments")
+        faults = tabs.finish("a")
     assert not faults, "\n".join(faults)
 
 

@@ -1,4 +1,4 @@
-"""Three tabs of one browser profile that write while they, the network and the node fail.
+"""Three tabs of one browser profile that write while they, their storage and the node fail.
 
 The tabs use only the public interface of the module. Each write has an id, which is in its key or
 its value, so the node's keys show how often it ran, and their versions show when.
@@ -32,6 +32,12 @@ schema.type = ["string", "integer"]
 """
 KINDS = ["set", "add", "increment", "transaction"] * 4 + ["refused"]
 OUTAGES: list[Mode] = ["refuses", "drops", "drops answers", "delays"]
+STORAGE_FAULTS = ["fails", "fails once", "closes", "closes once", "hangs", "hangs after a commit"]
+"""How IndexedDB fails in a page: it aborts transactions, closes the connection, or never answers.
+
+Without ``once``, the fault lasts as long as the page, and the database does not open again.
+"""
+IS_FINISHED = "db.status === 'online' && db.count('data/*').then(() => !db.pending)"
 MODULE = {path.name: path.read_text() for path in (ROOT / "nuntwist/web").glob("*.js")}
 
 
@@ -40,7 +46,10 @@ class Write:
     """A write of a tab, and what became of it.
 
     :ivar is_online: whether its page was online, so that a rate limit may refuse it.
-    :ivar is_safe: false if its page crashed before the write was known to be stored.
+    :ivar is_safe: false if its page crashed before the write was known to be stored, or if its
+        storage was made to fail and ``db.durable`` said so.
+    :ivar is_kept: whether it was seen to be stored or answered. No later fault excuses its loss.
+    :ivar has_storage: false if a fault of the storage was planned in its page.
     :ivar runs: how often the node ran it, as far as the keys show.
     :ivar version: that of its key.
     :ivar events: what pages were told of it.
@@ -51,6 +60,8 @@ class Write:
     session: str
     is_online: bool
     is_safe: bool = True
+    is_kept: bool = False
+    has_storage: bool = True
     runs: int = 0
     version: str = ""
     events: list[dict[str, Any]] = field(default_factory=list)
@@ -106,24 +117,35 @@ class Tabs:
         self._context = launch()
         self._pages: dict[str, Any] = {}
         self._away: set[str] = set()
+        self._broken: set[str] = set()
         # Without an earlier login, writes wait only in memory.
         self.wait("a", "db.status === 'online' && db.durable")
 
     def write(self, tab: str, kinds: list[str]) -> list[Write]:
         """Make writes in a tab, which opens or comes back for that."""
-        ids = [f"{kind}-{len(self.writes) + place}-id" for place, kind in enumerate(kinds)]
-        if tab not in self._pages:
-            self._pages[tab] = self._context.new_page()
-            self._pages[tab].goto(f"{self._url}&tab={tab}")
-        page = self._pages[tab]
-        if tab in self._away:
-            self._away.remove(tab)
-            page.evaluate("setTimeout(() => history.back())")
-            self._until(lambda: page.evaluate("!!window.start"), "the way back")
-        made = page.evaluate("(ids) => (window.db ? write : start)(ids)", ids)
-        writes = [Write(one, tab, made["session"], made["isOnline"]) for one in ids]
-        self.writes += writes
-        return writes
+        return self._write(tab, kinds, "(ids) => (window.db ? write : start)(ids)")
+
+    def write_on_leaving(self, tab: str, kinds: list[str]) -> None:
+        """Let a tab make writes in its next ``pagehide``."""
+        self.write(tab, [])
+        # The page records the session when it makes the writes.
+        self._write(tab, kinds, "(ids) => (writeOnLeaving(ids), { session: '', isOnline: false })")
+
+    def break_storage(self, tab: str, fault: str, *, after: int = 0) -> None:
+        """Let IndexedDB fail in a tab's page, which need not have connected yet.
+
+        :param fault: one of ``STORAGE_FAULTS``, or ``is full``, which includes ``localStorage``.
+        :param after: how many more openings and transactions of the outbox succeed.
+        """
+        page = self._page(tab)
+        if page.evaluate("!!window.db") and tab not in self._broken:
+            self._page_with_storage(tab)
+        page.evaluate(f"breakStorage({fault!r}, {after})")
+        self._broken.add(tab)
+
+    def mend_storage(self, tab: str) -> None:
+        """Let IndexedDB work again in a tab's page."""
+        self._page(tab).evaluate("mendStorage()")
 
     def wait(self, tab: str, condition: str) -> None:
         """Wait until an expression is true in a tab."""
@@ -132,17 +154,19 @@ class Tabs:
 
     def reload(self, tab: str) -> None:
         """Reload a tab. The new page connects with its first writes."""
-        self._page_with_storage(tab).reload()
+        self._page_with_storage(tab, waits=False).reload()
+        self._broken.discard(tab)
 
     def leave(self, tab: str) -> None:
         """Go to another page, so that the tab's page enters the back/forward cache."""
-        self._page_with_storage(tab).goto(self._url.replace("tab.html", "away.html"))
+        self._page_with_storage(tab, waits=False).goto(self._url.replace("tab.html", "away.html"))
         self._away.add(tab)
 
     def close(self, tab: str) -> None:
         """Close a tab."""
         self._page_with_storage(tab).close()
         del self._pages[tab]
+        self._broken.discard(tab)
 
     def crash(self, tab: str) -> None:
         """Crash a tab's process, directly after two more writes, which may be lost."""
@@ -152,6 +176,7 @@ class Tabs:
         with page.expect_event("crash"), suppress(playwright.Error):
             page.goto("chrome://kill")
         self._pages.pop(tab).close()
+        self._broken.discard(tab)
 
     def restart(self) -> None:
         """Quit the browser, and start it with the same profile."""
@@ -161,6 +186,7 @@ class Tabs:
         self._context = self._launch()
         self._pages.clear()
         self._away.clear()
+        self._broken.clear()
 
     def quit(self) -> None:
         """Quit the browser."""
@@ -190,8 +216,12 @@ class Tabs:
         :param patience: how many seconds the cache may take to become equal to the node.
         """
         self.switch("open")
+        # A page must finish without its storage. The next page then finds what it has left there.
+        for tab in sorted(self._broken):
+            self.wait(tab, IS_FINISHED)
+            self.reload(tab)
         for tab in tabs * 2:
-            self.wait(tab, "db.status === 'online' && db.count('data/*').then(() => !db.pending)")
+            self.wait(tab, IS_FINISHED)
         entries = self.entries()
         keys = {entry["key"]: entry["value"] for entry in entries}
         faults = self._compare_caches(tabs, keys, patience)
@@ -205,13 +235,54 @@ class Tabs:
             faults.append(f"total: {keys.get('data/total')} after {total} transactions")
         return [*faults, *self._overtaken(), *self._excused()]
 
-    def _page_with_storage(self, tab: str) -> Any:
-        """Return a tab's page when its writes are stored, which the contract requires."""
+    def _page(self, tab: str) -> Any:
+        """Return a tab's page, which opens or comes back for that."""
+        if tab not in self._pages:
+            self._pages[tab] = self._context.new_page()
+            self._pages[tab].goto(f"{self._url}&tab={tab}")
+        page = self._pages[tab]
+        if tab in self._away:
+            self._away.remove(tab)
+            page.evaluate("setTimeout(() => history.back())")
+            self._until(lambda: page.evaluate("!!window.start"), "the way back")
+        return page
+
+    def _write(self, tab: str, kinds: list[str], function: str) -> list[Write]:
+        names = [f"{kind}-{len(self.writes) + place}-id" for place, kind in enumerate(kinds)]
+        made = self._page(tab).evaluate(function, names)
+        writes = [
+            Write(
+                id=name,
+                tab=tab,
+                session=made["session"],
+                is_online=made["isOnline"],
+                has_storage=tab not in self._broken,
+            )
+            for name in names
+        ]
+        self.writes += writes
+        return writes
+
+    def _page_with_storage(self, tab: str, *, waits: bool = True) -> Any:
+        """Return a tab's page when its writes are stored, or it has said that they cannot be.
+
+        :param waits: false if ``pagehide`` follows, in which the page must store the rest.
+        """
         self.write(tab, [])
-        session = self._pages[tab].evaluate("db.id")
-        ids = [write.id for write in self.writes if write.session == session]
-        self.wait(tab, f"areSafe({ids})")
-        return self._pages[tab]
+        page = self._pages[tab]
+        session = page.evaluate("db.id")
+        writes = [write for write in self.writes if write.session == session and write.is_safe]
+
+        def are_settled() -> bool:
+            is_excused = tab in self._broken and not page.evaluate("db.durable")
+            unsafe = page.evaluate("unsafe", [write.id for write in writes if not write.is_kept])
+            for write in writes:
+                write.is_kept = write.id not in unsafe
+                write.is_safe = write.is_kept or not is_excused
+            return is_excused or not unsafe or not waits
+
+        self._until(are_settled, f"the storage of tab {tab}")
+        return page
 
     def _until(self, holds: Callable[[], object], what: str, seconds: float = SECONDS) -> None:
         end = time.monotonic() + seconds
@@ -260,6 +331,11 @@ class Tabs:
         for event in self.events:
             if "id" in event:
                 writes[event["id"]].events.append(event)
+            if "made" in event:
+                write = writes[event["id"]]
+                write.session = event["made"]["session"]
+                write.is_online = event["made"]["isOnline"]
+                write.is_safe = write.has_storage or event["isDurable"]
 
     def _excused(self) -> Iterator[str]:
         """Check that reports are rare, because a module could report every write as failed."""
@@ -276,11 +352,13 @@ class Tabs:
         """Check the order within a session, and across the pages of a tab.
 
         A write that another tab has adopted has no order with the later pages of its own tab.
+        A page that cannot read the storage does not wait for the writes of earlier pages.
         """
         done = [write for write in self.writes if write.runs]
         for place, write in enumerate(done):
             for later in done[place + 1 :]:
-                is_ordered = later.session == write.session or not write.has_moved
+                is_inherited = later.has_storage and not write.has_moved
+                is_ordered = later.session == write.session or is_inherited
                 if later.tab == write.tab and is_ordered and later.place < write.place:
                     yield f"overtaken: {write} by {later}"
                     break
@@ -290,7 +368,9 @@ class Tabs:
 def open_tabs(directory: Path, module: Mapping[str, str] = MODULE) -> Iterator[Tabs]:
     """Start a node, a network and a browser. ``module`` has the text of each JavaScript file."""
     (port,) = free_ports(1)
-    pages = {"tab.html": Path(__file__).with_name("tab.html").read_text(), "away.html": "Away"}
+    names = ["tab.html", "failing-storage.js"]
+    pages = {name: Path(__file__).with_name(name).read_text() for name in names}
+    pages["away.html"] = "Away"
     with ExitStack() as stack:
         variables = {"NUN_HTTP_ADDR": f"127.0.0.1:{port}"}
         node = stack.enter_context(Process(directory / "node", variables=variables))
@@ -313,7 +393,10 @@ def open_tabs(directory: Path, module: Mapping[str, str] = MODULE) -> Iterator[T
 
 
 def act_at_random(tabs: Tabs, seed: int, rounds: int) -> None:
-    """In each round, let the network fail in each way, and let each other fault happen once."""
+    """In each round, let the network fail in each way, and let each other fault happen once.
+
+    The storage may begin to fail before any write, and pages may write as they are left.
+    """
     chance = random.Random(seed)
     steps: list[Callable[[str], None]] = [tabs.reload, tabs.leave] * 3 + [tabs.close, tabs.crash]
 
@@ -324,6 +407,14 @@ def act_at_random(tabs: Tabs, seed: int, rounds: int) -> None:
         tabs.kill_node()
 
     def write(tab: str) -> None:
+        if chance.random() < 0.25:
+            fault = chance.choice(STORAGE_FAULTS)
+            after = chance.choice([0, 1, 1, 2, 3, 4])
+            print(f"the storage of {tab} {fault}, after {after} steps")
+            tabs.break_storage(tab, fault, after=after)
+        elif chance.random() < 0.2:
+            print(f"the storage of {tab} works")
+            tabs.mend_storage(tab)
         tabs.write(tab, chance.choices(KINDS, k=chance.choice([1, 2, 3, 8])))
 
     steps += [restart_browser, kill_node]
@@ -336,6 +427,8 @@ def act_at_random(tabs: Tabs, seed: int, rounds: int) -> None:
                     tabs.switch(mode)
                 tab = chance.choice("abc")
                 write(tab)
+                if step in (tabs.reload, tabs.leave) and chance.random() < 0.5:
+                    tabs.write_on_leaving(tab, chance.choices(KINDS, k=2))
                 print(f"{mode if number >= begin else 'open'}: {step.__name__} {tab}")
                 step(tab)
                 write(chance.choice([tab, *"abc"]))
