@@ -2,11 +2,7 @@
 
 import { failure, invalid } from "./errors.js";
 
-/** @import { Settings } from "./nuntwist.js" */
-/** A store of strings, such as React Native's AsyncStorage. Both methods may return a promise.
- * @typedef {object} ItemStorage
- * @property {(name: string) => string | null | undefined | Promise<string | null | undefined>} getItem
- * @property {(name: string, text: string) => unknown} setItem */
+/** @import { ItemStorage, Settings } from "./nuntwist.js" */
 /** @typedef {(stored: string | undefined) => string | undefined} Change */
 /** Changes an item atomically, after all earlier changes, and returns its new text.
  * @typedef {(name: string, change: Change) => Promise<string | undefined>} UpdateItem */

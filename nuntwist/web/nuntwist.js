@@ -15,7 +15,6 @@ import { Watches } from "./watches.js";
 
 export { NuntwistError, REMOVE };
 
-/** @import { ItemStorage } from "./host.js" */
 /** @import { Call } from "./requests.js" */
 /**
  * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,
@@ -30,6 +29,10 @@ export { NuntwistError, REMOVE };
  * @typedef {{method: string, params: any}} Write A write, as a request of the JSON dialect.
  * @typedef {"connecting" | "online" | "offline" | "refused" | "closed"} Status
  */
+/** A store of strings, such as React Native's AsyncStorage. Both methods may return a promise.
+ * @typedef {object} ItemStorage
+ * @property {(name: string) => string | null | undefined | Promise<string | null | undefined>} getItem
+ * @property {(name: string, text: string) => unknown} setItem */
 /** Which keys of a pattern are wanted, and in which order. `last: 50` is short for the 50 last
  * keys, in ascending order. `where` has up to four fields, each with the value that it must have.
  * @typedef {{where?: Record<string, Bound>, order_by?: string, reverse?: boolean, limit?: number,

@@ -33,6 +33,10 @@ import { transact, unlessStalled, withRetry } from "./storage.js";
 const RETRY_STORAGE_MS = 500;
 const MAX_RETRY_STORAGE_MS = 30_000;
 
+/** The deletions of `signOut`. The next session may have the same user, and must not adopt those
+ * writes first. @type {Promise<unknown>} */
+let discarding = Promise.resolve();
+
 /** Whether this environment has what an outbox needs. */
 export const hasStorage = () => !!(globalThis.indexedDB && globalThis.navigator?.locks);
 
@@ -119,9 +123,11 @@ export class Outbox {
     // Adopted writes precede all later requests, even if the clock was set back.
     const latest = this.nextStamp() - 1;
     const isQueued = this.isLoading;
+    const earlierDiscards = discarding;
     this.#load(async (hasFailed) => {
       // Do not wait twice in a row for a storage that hangs.
       if (isQueued && hasFailed) return;
+      await earlierDiscards;
       const calls = await withRetry(() => this.#takeOrphans(latest));
       if (!this.#connection.ended) this.#events.onAdopted(calls);
     });
@@ -191,6 +197,12 @@ export class Outbox {
     this.#stored.clear();
     this.#added.clear();
     if (!this.#owner) return [];
+    const calls = this.#discardOrphans();
+    discarding = calls;
+    return calls;
+  }
+
+  async #discardOrphans() {
     await this.loaded;
     this.#unsaved.clear();
     return withRetry(() => this.#takeOrphans())

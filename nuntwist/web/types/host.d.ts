@@ -1,8 +1,4 @@
-import type { Settings } from "./nuntwist.js";
-export type ItemStorage = {
-    getItem: (name: string) => string | null | undefined | Promise<string | null | undefined>;
-    setItem: (name: string, text: string) => unknown;
-};
+import type { ItemStorage, Settings } from "./nuntwist.js";
 export type Change = (stored: string | undefined) => string | undefined;
 export type UpdateItem = (name: string, change: Change) => Promise<string | undefined>;
 /** Throw `invalid`, with the remedy, if neither the host nor the settings have what is needed.

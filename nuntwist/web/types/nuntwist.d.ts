@@ -1,7 +1,6 @@
 import { NuntwistError } from "./errors.js";
 import { REMOVE } from "./values.js";
 export { NuntwistError, REMOVE };
-import type { ItemStorage } from "./host.js";
 export type Options = {
     if_version?: string;
     if_exists?: boolean;
@@ -35,6 +34,10 @@ export type Write = {
     params: any;
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
+export type ItemStorage = {
+    getItem: (name: string) => string | null | undefined | Promise<string | null | undefined>;
+    setItem: (name: string, text: string) => unknown;
+};
 export type Query = {
     where?: Record<string, Bound>;
     order_by?: string;
