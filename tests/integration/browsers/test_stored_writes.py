@@ -201,7 +201,8 @@ def test_a_write_in_pagehide_runs_once(
         tab.reload()
     else:
         tab.goto(address.replace("page.html", "away.html"))
-    if network == "online":
+    # Firefox closes a page's sockets before `pagehide`, so there the next page sends the write.
+    if network == "online" and any_browser.name != "firefox":
         other.wait_for("await db.get(title) === 'last'")
     assert after_reload(other) == [1, "last"]
 
