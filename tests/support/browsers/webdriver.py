@@ -28,6 +28,7 @@ import pytest
 from selenium import webdriver
 from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.common.by import By
+from selenium.webdriver.remote.remote_connection import RemoteConnection
 from selenium.webdriver.remote.webdriver import WebDriver
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.wait import WebDriverWait
@@ -53,7 +54,7 @@ class PageError(Exception):
 
 
 class Tab:
-    """A tab of a browser. Each call brings it to the front."""
+    """A tab of a browser."""
 
     def __init__(self, driver: WebDriver, handle: str) -> None:
         self._driver = driver
@@ -67,6 +68,8 @@ class Tab:
 
     def run(self, body: str, *args: object) -> Any:
         """Run the body of an async function, which sees ``args``, and return its result.
+
+        The page must allow eval.
 
         Raises:
             PageError: If the function throws.
@@ -88,14 +91,34 @@ class Tab:
                 if last := self.evaluate(expression, *args):
                     return last
             except (PageError, WebDriverException) as error:
-                last = error
-            assert time.monotonic() < deadline, f"{expression} is still {last!r}"
+                last = str(error)
+            assert time.monotonic() < deadline, f"{expression} with {args} is still {last!r}"
             time.sleep(0.05)
 
     def find(self, selector: str) -> WebElement:
         """Return the first element that matches a CSS selector, once it is displayed."""
-        self.wait_for("document.querySelector(args[0]).getClientRects().length", selector)
+        is_displayed = "document.querySelector(arguments[0]).getClientRects().length"
+        self._poll(is_displayed, selector)
         return self.driver.find_element(By.CSS_SELECTOR, selector)
+
+    def expect_text(self, text: str) -> None:
+        """Wait until the page displays a text."""
+        self._poll("document.body.innerText.includes(arguments[0])", text)
+
+    def _poll(self, expression: str, *arguments: str) -> None:
+        """Wait without eval, which the console's content security policy forbids."""
+        waiting = WebDriverWait(
+            self.driver, SECONDS, poll_frequency=0.05, ignored_exceptions=[WebDriverException]
+        )
+        waiting.until(
+            lambda driver: driver.execute_script(f"return {expression};", *arguments),
+            message=f"{expression} with {arguments} is still false",
+        )
+
+    def click(self, selector: str) -> None:
+        """Click an element from a script, so that the page cannot replace it meanwhile."""
+        self.find(selector)
+        self.driver.execute_script("document.querySelector(arguments[0]).click();", selector)
 
     def goto(self, url: str) -> None:
         """Load another page."""
@@ -104,11 +127,7 @@ class Tab:
     def reload(self) -> None:
         """Load the page again. WebDriver's own command would bypass Firefox's service workers."""
         self.driver.execute_script("window.isReplaced = true; location.reload();")
-        loaded = "return !window.isReplaced && document.readyState === 'complete';"
-        waiting = WebDriverWait(
-            self.driver, SECONDS, poll_frequency=0.05, ignored_exceptions=[WebDriverException]
-        )
-        waiting.until(lambda driver: driver.execute_script(loaded))
+        self._poll("!window.isReplaced && document.readyState === 'complete'")
 
     def close(self) -> None:
         """Close the tab."""
@@ -136,7 +155,8 @@ class Browser:
     def open(self, url: str) -> Tab:
         """Load a page in a new tab."""
         self._driver.switch_to.window(self._blank)
-        self._driver.switch_to.new_window("tab")
+        # WebKit never draws a new tab, so mouse actions and screenshots would hang in it.
+        self._driver.switch_to.new_window("window" if self.name == "webkit" else "tab")
         tab = Tab(self._driver, self._driver.current_window_handle)
         tab.goto(url)
         return tab
@@ -208,6 +228,9 @@ def start_browser() -> Iterator[Callable[[str], WebDriver]]:
         @cache
         def start(name: str) -> WebDriver:
             driver = cleanup.enter_context(starters[name]())
+            # Selenium would wait for WebKit's driver without a limit.
+            assert isinstance(driver.command_executor, RemoteConnection)
+            driver.command_executor.client_config.timeout = 2 * SECONDS
             driver.set_script_timeout(SECONDS)
             driver.set_page_load_timeout(SECONDS)
             return driver
