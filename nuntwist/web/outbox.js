@@ -370,8 +370,8 @@ export class Outbox {
     this.#changed = new Set();
     this.#updateLock();
     if (!changed.size) return;
-    if (this.#retry || this.#isAway) this.#fallBack(changed);
     if (!this.#retry) this.#save(changed).catch((error) => this.#fail(error));
+    if (this.#retry || this.#isAway) this.#fallBack(changed);
   }
 
   /** Write the present state of some writes to IndexedDB. @param {Set<Stored>} writes */
@@ -409,7 +409,8 @@ export class Outbox {
     }
     const record = this.#recordOf(stored);
     stored.isTried = true;
-    if (!isTried && state !== "dropping") {
+    // No other page can have seen a write that is in neither store.
+    if (!isTried && !isJournaled && state !== "dropping") {
       insertRecord(store, key, record);
       return true;
     }

@@ -128,7 +128,7 @@ export const readRecord = (store, key, call) => {
   };
 };
 
-/** Insert a record. The transaction fails if the key was inserted before.
+/** Insert a record with its receipt, under a key that has neither.
  * @param {IDBObjectStore} store @param {RecordKey} key @param {object} record */
 export const insertRecord = (store, key, record) => {
   store.add(0, receiptOf(key));

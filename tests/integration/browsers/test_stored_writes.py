@@ -102,9 +102,16 @@ def address(any_browser: Browser, node: Process) -> str:
     return any_browser.serve({"page.html": page, "away.html": "<p>Away"}) + "/page.html"
 
 
+def open_page(browser: Browser, address: str) -> Tab:
+    tab = browser.open(address)
+    # WebKit's driver may return before the page's module has run.
+    tab.wait_for("!!window.start")
+    return tab
+
+
 @pytest.fixture
 def tab(any_browser: Browser, address: str) -> Tab:
-    tab = any_browser.open(address)
+    tab = open_page(any_browser, address)
     tab.run("await start()")
     return tab
 
@@ -194,7 +201,7 @@ def test_a_write_before_indexeddb_has_opened_runs_once(tab: Tab) -> None:
 def test_a_write_in_pagehide_runs_once(
     any_browser: Browser, address: str, tab: Tab, network: str, leaving: str
 ) -> None:
-    other = any_browser.open(address)
+    other = open_page(any_browser, address)
     other.run("await start()")
     tab.run(f"{network}(); addEventListener('pagehide', () => write('last'));")
     if leaving == "reload":
@@ -217,7 +224,7 @@ def test_a_page_returns_to_the_writes_that_it_made_in_pagehide(
         window.outcome = write("last");"""
     )
     if is_adopted:
-        assert after_reload(any_browser.open(address)) == [1, "last"]
+        assert after_reload(open_page(any_browser, address)) == [1, "last"]
     script = "repair(); dispatchEvent(new Event('pageshow')); await online(); return outcome;"
     assert tab.run(script) == ("outcome_unknown" if is_adopted else "done")
     assert after_reload(tab) == [1, "last"]
@@ -228,7 +235,7 @@ def test_adopted_writes_merge_by_time(
     any_browser: Browser, address: str, tab: Tab, last: str
 ) -> None:
     tab.run("window.shown = []; db.watch(title, (text) => shown.push(text)); await result();")
-    closed = any_browser.open(address)
+    closed = open_page(any_browser, address)
     closed.run("await start()")
     tab.run("offline(); write('first');")
     closed.run("offline(); write('closed'); await stored(4);")
