@@ -155,7 +155,7 @@ class Browser:
     def open(self, url: str) -> Tab:
         """Load a page in a new tab."""
         self._driver.switch_to.window(self._blank)
-        # WebKit never draws a new tab, so mouse actions and screenshots would hang in it.
+        # WebKit's driver can hang at commands that need a drawn page, above all in a new tab.
         self._driver.switch_to.new_window("window" if self.name == "webkit" else "tab")
         tab = Tab(self._driver, self._driver.current_window_handle)
         tab.goto(url)
