@@ -25,7 +25,7 @@ export declare const receiptOf: ([, ...rest]: RecordKey) => (string | number)[];
  * @param {IDBObjectStore} store @param {RecordKey} key
  * @param {(record: Change | undefined, hasReceipt: boolean) => void} call */
 export declare const readRecord: (store: IDBObjectStore, key: RecordKey, call: (record: Change | undefined, hasReceipt: boolean) => void) => void;
-/** Insert a record. The transaction fails if the key was inserted before.
+/** Insert a record with its receipt, under a key that has neither.
  * @param {IDBObjectStore} store @param {RecordKey} key @param {object} record */
 export declare const insertRecord: (store: IDBObjectStore, key: RecordKey, record: object) => void;
 /** Delete the old receipts that no journal item needs. @param {IDBObjectStore} store */
