@@ -5,7 +5,7 @@ import * as Y from "yjs";
 import { follow, keepWatching } from "./watching.js";
 import { shareAwareness } from "./yjs-awareness.js";
 import { ConfirmedUpdates } from "./yjs-losses.js";
-import { decode, documentOf, join, parseName, planFold, split } from "./yjs-updates.js";
+import { decode, documentOf, isApplied, join, parseName, planFold, split } from "./yjs-updates.js";
 import { MAX_FOLD_OPERATIONS, TIME_LENGTH } from "./yjs-updates.js";
 import { failure, invalid, isTemporary, NuntwistError, safely } from "../errors.js";
 
@@ -74,6 +74,8 @@ export class NuntwistProvider {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #lossTimer;
   #isLossReported = false;
+  /** Whether writes have waited for the connection, which may be the edits of an earlier page. */
+  #hadBacklog;
   /** What the document had before this provider. @type {Uint8Array | undefined} */
   #initial;
   /** The well-formed updates, by the name of their first key. @type {Map<string, Update>} */
@@ -100,6 +102,7 @@ export class NuntwistProvider {
     this.#settings = settingsOf(prefix, doc, options);
     this.#db = db;
     this.#user = db.user;
+    this.#hadBacklog = db.pending > 0;
     this.#prefix = `${prefix}/updates/`;
     this.#foldOperations = this.#settings.fold ? MAX_FOLD_OPERATIONS : 0;
     this.#ownsAwareness = !options.awareness;
@@ -125,8 +128,10 @@ export class NuntwistProvider {
       () => LIFECYCLE.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
       follow(db, "onstatus", () => this.#refresh()),
       follow(db, "onuser", () => this.#checkUser()),
+      follow(db, "onpending", () => (this.#hadBacklog ||= db.status !== "online")),
       follow(db, "onerror", (error, write) => this.#recover(error, write)),
     ];
+    this.once("synced", () => this.#checkBacklog());
     if (this.#settings.connect) this.connect();
   }
 
@@ -208,7 +213,8 @@ export class NuntwistProvider {
   /** Bring `status`, `synced` and the awareness in line with the connection and the watch. */
   #refresh() {
     const db = this.#db;
-    const isOver = !this.#watch || this.#isRefused || !["online", "connecting"].includes(db.status);
+    const isRefused = this.#isRefused || this.#isUserSuspended();
+    const isOver = !this.#watch || isRefused || !["online", "connecting"].includes(db.status);
     const status = isOver ? "disconnected" : db.status === "online" ? "connected" : "connecting";
     if (status !== this.status) {
       this.status = status;
@@ -255,6 +261,22 @@ export class NuntwistProvider {
     this.#setSynced(!lost.length);
   }
 
+  /** Report the loaded updates that build on missing ones. A page without a cache has no other sign
+   * that the edits from its outbox will not appear. */
+  #checkBacklog() {
+    if (!this.#hadBacklog || !this.#cleanups.length) return;
+    const waiting = [...this.#updates.values()].filter((update) => !isApplied(update, this.doc));
+    if (!waiting.length) return;
+    const timer = setTimeout(() => {
+      const update = waiting.find((candidate) => !isApplied(candidate, this.doc));
+      if (!update) return;
+      const key = this.#prefix + update.names[0];
+      const message = `the edits in ${key} are not shown, because the node lacks earlier updates`;
+      this.#report(new NuntwistError({ message, data: { kind: "invalid", key } }));
+    }, LOSS_DELAY_MS);
+    this.#cleanups.push(() => clearTimeout(timer));
+  }
+
   #reportLoss() {
     if (this.#isLossReported) return;
     this.#isLossReported = true;
@@ -293,11 +315,20 @@ export class NuntwistProvider {
     this.#emit("sync", synced);
   }
 
+  /** Whether the rules have stopped allowing anonymous users. New rules bring the same user back. */
+  #isUserSuspended() {
+    return this.#db.user === null && !!this.#user?.startsWith("anon:");
+  }
+
   /** End with the user, so that nobody's edits are sent in the name of the next one. */
   #checkUser() {
     const { user } = this.#db;
     if (this.#user === undefined) this.#user = user;
     if (user === this.#user || user === undefined) return this.#flush(true);
+    if (this.#isUserSuspended()) {
+      this.#refresh();
+      return this.#report(failure("unauthorized", "edits wait until the rules set auth.anonymous"));
+    }
     this.destroy();
     this.#report(failure("unauthorized", "the user has changed"));
   }

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.client import Admin
 from tests.support.browsers.network import Network
 from tests.support.browsers.webdriver import Browser, Tab
 from tests.support.documents import ROOT, blocks
@@ -138,3 +139,47 @@ def test_the_last_keystrokes_survive_pagehide(
         tab.reload()
         network.switch("open")
         expect_synced(tab, "one two")
+
+
+def test_stored_edits_that_build_on_lost_updates_are_reported_without_a_cache(
+    any_browser: Browser, files: dict[str, str], tmp_path: Path
+) -> None:
+    uncached = {name: text.replace("persist:!0", "persist:!1") for name, text in files.items()}
+    assert uncached != files
+    archive = str(tmp_path / "backup.nun")
+    with Process(tmp_path) as node, closing(Network(node.address("HTTP")[1])) as network:
+        create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
+        ann = any_browser.open(f"{any_browser.serve(uncached)}/index.html?{network.url}")
+        expect_synced(ann, "")
+        administer(node, "backup", "-d", "notes", archive)
+        append(ann, "one")
+        ann.run("provider.disconnect(); provider.connect()")
+        expect_synced(ann, "one")
+        network.switch("refuses")
+        ann.wait_for("!provider.synced")
+        append(ann, " two")
+        administer(node, "restore", "--force", archive)
+        ann.reload()
+        network.switch("open")
+        ann.run("dispatchEvent(new Event('online'))")
+        expect_synced(ann, "")
+        assert ann.wait_for("errors.join()") == "invalid"
+
+
+def test_a_provider_waits_while_the_rules_have_no_anonymous_users(
+    any_browser: Browser, files: dict[str, str], tmp_path: Path
+) -> None:
+    rules = blocks(GUIDE, "toml")[0]
+    with Process(tmp_path) as node:
+        create_with_rules(node, "notes", rules)
+        admin = Admin(url(node), USER, PASSWORD)
+        ann = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
+        expect_synced(ann, "")
+        admin.set_rules("notes", '[keys."other"]\nread = "anyone"')
+        ann.wait_for("errors.includes('unauthorized') && !provider.synced")
+        append(ann, "one")
+        admin.set_rules("notes", rules)
+        expect_synced(ann, "one")
+        ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
+        expect_synced(ben, "one")
+        ben.wait_for("provider.awareness.getStates().has(args[0])", ann.evaluate("doc.clientID"))
