@@ -13,10 +13,6 @@ export type Page = {
     settings: Settings & {
         url: string[];
     };
-    /**
-     * Distinguishes the databases that one origin uses.
-     */
-    scope: string;
     users: Users;
     watches: Watches;
     /**
@@ -52,7 +48,7 @@ export type SessionEvents = {
      */
     onError: (error: NuntwistError, call: Call) => void;
     /**
-     * New writes cannot be stored any more.
+     * New writes may not survive the page.
      */
     onStorageFailure: (reason: any) => void;
 };
@@ -75,7 +71,9 @@ export declare class Session {
     /** Start connecting.
      * @param {Page} page @param {Login | undefined} assumed the user until the login
      * @param {SessionEvents} events */
-    constructor({ settings, scope, users, watches, isDurable }: Page, assumed: Login | undefined, events: SessionEvents);
+    constructor({ settings, users, watches, isDurable }: Page, assumed: Login | undefined, events: SessionEvents);
+    /** Assume a user who was read from the storage after the start. @param {Login} login */
+    assume(login: Login): void;
     /** Send a write, and apply it optimistically until it is answered.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     submit(call: Call, signal?: AbortSignal): Promise<any>;

@@ -287,7 +287,12 @@ test("each user has a cache, and so has each credential without a user", async (
   equal([known.user, fresh.calls.length], [null, 1]);
 
   let token = ann;
-  await visit(["who/*"], { database, getToken: () => token });
+  // The change of user first empties the watch, which `visit` would take for the node's answer.
+  const first = open({ database, getToken: () => token });
+  const loaded = follow(first, "who/*");
+  await until(() => first.user === "ann" && loaded.isLive && loaded.state.size);
+  await stored();
+  first.close();
   net.isDown = true;
   token = ben;
   const db = open({ database, getToken: () => token }), seen = follow(db, "who/*");

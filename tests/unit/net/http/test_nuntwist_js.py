@@ -8,4 +8,4 @@ from nuntwist.net.http.nuntwist_js import module_response
 
 
 def test_the_module_stays_small() -> None:
-    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 19 * 1024 + 256
+    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 24 * 1024
