@@ -69,7 +69,8 @@ def main() -> None:
     """Read the arguments, and run until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Analyse the visits that pages report.")
     parser.add_argument("--url", default="http://127.0.0.1:3013")
-    url, token = parser.parse_args().url, os.environ.get("TOKEN")
+    url = parser.parse_args().url
+    token = os.environ.get("TOKEN")
     if not token:
         raise SystemExit("Set the variable TOKEN to the token of the database examples.")
     try:

@@ -103,7 +103,8 @@ class NodeConfig(Settings):
         """Check and normalize the fields that were given in Python; return their sources."""
         sources = {}
         for one in SETTINGS:
-            value, default = getattr(self, one.field), getattr(_DEFAULTS, one.field)
+            value = getattr(self, one.field)
+            default = getattr(_DEFAULTS, one.field)
             if value is default:
                 continue
             text = _as_text(one.field, value)
@@ -158,7 +159,8 @@ def _read_config(
         variable = one.variable, environment.get(one.variable)
         for source, text in (given.get(one.field, variable), variable):
             if text is not None and _is_given(one, text):
-                values[one.field], sources[one.field] = _read(one, source, text), source
+                values[one.field] = _read(one, source, text)
+                sources[one.field] = source
                 break
     return NodeConfig(**values, _origin=_Origin(sources, environment))
 

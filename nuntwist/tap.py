@@ -147,7 +147,8 @@ class TwistdNode(MultiService):
         if not self._is_open:
             self.privilegedStartService()
         if self._file is not None and self._writer is not None:
-            call, rotate = self._writer.call, self._file.rotate
+            call = self._writer.call
+            rotate = self._file.rotate
             signal.signal(signal.SIGUSR1, lambda *_: call(rotate))
         with self._failing_clearly():
             super().startService()

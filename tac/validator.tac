@@ -13,7 +13,9 @@ from nuntwist.plugins import Refused
 
 @implementer(IWriteValidator)
 class Cards:
-    name, database, patterns = "cards", "board", ("cards/*",)
+    name = "cards"
+    database = "board"
+    patterns = ("cards/*",)
 
     def validate(self, write):
         if write.is_removal:

@@ -134,7 +134,8 @@ def _time_rows(bench: Bench, name: str, url: str, bully: Sequence[Node]) -> Iter
 
     with nodes_on(bench, url, "two", 2) as two:
         turn = partial(_turn, bench, two)
-        batched, theirs = partial(turn, BATCHED), partial(_turn, bench, bully, BATCHED)
+        batched = partial(turn, BATCHED)
+        theirs = partial(_turn, bench, bully, BATCHED)
         yield row("write", f"{name}: primary, batched write, beside Bully", batched, theirs)
         with nodes_on(bench, url, "eight", 8) as eight:
             many = partial(_turn, bench, eight, BATCHED)

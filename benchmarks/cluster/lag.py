@@ -95,9 +95,11 @@ def moments(
     :raise LoadError: events stay away.
     """
     sent_at: list[float] = []
-    replies, events = Counted(writer, REPLY), Counted(watcher, EVENT)
+    replies = Counted(writer, REPLY)
+    events = Counted(watcher, EVENT)
     ends = {end.connection: end for end in (replies, events)}
-    a_tick, sent = max(1, round(rate * TICK)), 0
+    a_tick = max(1, round(rate * TICK))
+    sent = 0
     begin = time.monotonic()
     last = begin
     while len(events.times) < sent or time.monotonic() - begin < seconds:

@@ -51,11 +51,13 @@ class Line:
     """
 
     def __init__(self, node: Node, delay: float) -> None:
-        self._address, self._delay = node.web_address, delay
+        self._address = node.web_address
+        self._delay = delay
         self._listener = socket.create_server((HOST, 0))
         self.url = f"ws://{HOST}:{self._listener.getsockname()[1]}/v1/ws"
         self._ends: list[socket.socket] = []
-        self._is_up, self._has_caller = threading.Event(), threading.Event()
+        self._is_up = threading.Event()
+        self._has_caller = threading.Event()
         self._is_up.set()
         _in_thread(self._accept)
 
@@ -201,7 +203,8 @@ def _writes(bench: Bench) -> Iterator[Row]:
             bench.say(f"writes while the link is {words}")
             if name == "down":
                 sites.line.close()
-            ours, theirs = list[float](), list[float]()
+            ours = list[float]()
+            theirs = list[float]()
 
             def linked(costs: list[float] = ours) -> float:
                 wait = _write_turn(bench, sites.source, costs)
@@ -271,7 +274,8 @@ def _ping(node: Node, pipe: Connection) -> None:
 
 def waits_during(work: Callable[[], object], nodes: Sequence[Node]) -> list[Waits]:
     """Do some work, while each node is pinged by a process of its own."""
-    context, pipes = multiprocessing.get_context("fork"), list[Connection]()
+    context = multiprocessing.get_context("fork")
+    pipes = list[Connection]()
     with ExitStack() as end:
         for node in nodes:
             ours, theirs = context.Pipe()
@@ -289,7 +293,8 @@ def waits_during(work: Callable[[], object], nodes: Sequence[Node]) -> list[Wait
 
 
 def _first_sync(bench: Bench, sites: Pair) -> Iterator[Row]:
-    keys, nodes = bench.settings.keys, (sites.source, sites.receiver)
+    keys = bench.settings.keys
+    nodes = (sites.source, sites.receiver)
     bench.say(f"first sync of {keys:,} keys")
     until_idle(*nodes)
     before = [(node.memory(), processor_seconds(node)) for node in nodes]
@@ -297,7 +302,8 @@ def _first_sync(bench: Bench, sites: Pair) -> Iterator[Row]:
     waits = waits_during(partial(sites.link, sites.line.url), nodes)
     yield Row("links-first", f"First sync of {keys:,} keys", "s", Side([time.monotonic() - begin]))
     for at, end in enumerate(("source", "receiver")):
-        name, used = f"links-first-{end}", processor_seconds(nodes[at]) - before[at][1]
+        name = f"links-first-{end}"
+        used = processor_seconds(nodes[at]) - before[at][1]
         yield Row(f"{name}-cost", f"  processor time, {end}", "s", Side([used]))
         yield Row(f"{name}-wait", f"  longest wait, {end}", "ms", Side([waits[at].work]))
         yield Row(f"{name}-clock", "  the same by the clock", "ms", Side([waits[at].clock]))
@@ -313,7 +319,8 @@ def _catch_up(bench: Bench, sites: Pair, keys: int, costs: list[float]) -> Turn:
 
     :param costs: gets the milliseconds of processor time that both sites took for that.
     """
-    nodes, chance = (sites.source, sites.receiver), random.Random(keys)
+    nodes = (sites.source, sites.receiver)
+    chance = random.Random(keys)
 
     def turn() -> float:
         sites.line.cut()
@@ -323,7 +330,8 @@ def _catch_up(bench: Bench, sites: Pair, keys: int, costs: list[float]) -> Turn:
             ask(writer, b"".join(b"set %b %d\n" % (key, len(costs)) for key in changed), CHANGES)
             until_idle(*nodes)
             events = lag.Counted(watcher, lag.EVENT)
-            begin, before = time.monotonic(), sum(map(processor_seconds, nodes))
+            begin = time.monotonic()
+            before = sum(map(processor_seconds, nodes))
             sites.line.heal()
             while len(events.times) < CHANGES:
                 events.read()
@@ -340,7 +348,8 @@ def _large(bench: Bench) -> Iterator[Row]:
         yield from _first_sync(bench, large)
         bench.say(f"catching up with {CHANGES:,} changes")
         small.link(small.line.url)
-        ours, theirs = list[float](), list[float]()
+        ours = list[float]()
+        theirs = list[float]()
         turns = [_catch_up(bench, large, keys, ours), _catch_up(bench, small, SMALL, theirs)]
         title = f"Catch up with {CHANGES:,} changes, {keys:,} keys beside {SMALL:,}"
         yield Row("links-catch-up", title, "ms", *take_turns(turns, bench.settings.rounds))

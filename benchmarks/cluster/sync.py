@@ -70,7 +70,8 @@ def run(bench: Bench) -> Iterator[Row]:
 
 def _full(primary: Node, other: Node) -> Generator[Row, None, int]:
     """The rows of a full sync; gives the most memory that the receiver had."""
-    before, cpu_before = primary.memory(), primary.cpu()
+    before = primary.memory()
+    cpu_before = primary.cpu()
     begin = time.monotonic()
     other.start(other.listens)
     looks = Looks([primary, other])
@@ -141,8 +142,10 @@ class Probe:
     """
 
     def __init__(self, connection: socket.socket, request: bytes, newlines: int) -> None:
-        self.longest, self.count = 0.0, 0
-        self._request, self._newlines = request, newlines
+        self.longest = 0.0
+        self.count = 0
+        self._request = request
+        self._newlines = newlines
         self._over = False
         self._problem: Exception | None = None
         self._connection = connection

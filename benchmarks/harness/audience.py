@@ -27,15 +27,21 @@ PAGES_OF_AN_ADDRESS = 50
 """This is well below the new anonymous users that the README's rules allow an address."""
 
 # These seconds are those of nuntwist/web/connection.js.
-OPEN, SILENCE, ANSWER = 5.0, 35.0, 10.0
-FIRST_RETRY, LAST_RETRY = 0.25, 15.0
+OPEN = 5.0
+SILENCE = 35.0
+ANSWER = 10.0
+FIRST_RETRY = 0.25
+LAST_RETRY = 15.0
 RENEW = 1.0
 
 _HANDSHAKE = UPGRADE % (b"/v1/ws?database=" + DATABASE)
 _MASK = b"\x5a\xa5\x0f\xf0"
 _CHANGES = b'{"jsonrpc":"2.0","method":"changes"'
 _POSITION = re.compile(rb'"position":"([^"]*)"')
-_TEXT, _CLOSE, _PING, _PONG = 0x81, 0x88, 0x89, 0x8A
+_TEXT = 0x81
+_CLOSE = 0x88
+_PING = 0x89
+_PONG = 0x8A
 _NO_PORT_YET = 24
 """``IP_BIND_ADDRESS_NO_PORT`` of Linux, without which each ``bind`` searches for a free port."""
 
@@ -171,12 +177,14 @@ class Page:
         if not data:
             self._reconnect("closed")
             return
-        data, at = self._input + data, 0
+        data = self._input + data
+        at = 0
         if not self._is_open:
             at = self._read_handshake(data)
         end = len(data)
         while self._is_open and end - at >= 2:
-            size, start = data[at + 1], at + 2
+            size = data[at + 1]
+            start = at + 2
             if size >= 126:
                 start += 2 if size == 126 else 8
                 size = int.from_bytes(data[at + 2 : start])
@@ -196,7 +204,8 @@ class Page:
             self._audience.refusals["handshake"] += 1
             self._reconnect("closed")
             return 0
-        self._is_open, self._heard = True, self._audience.now
+        self._is_open = True
+        self._heard = self._audience.now
         login = {"database": DATABASE.decode(), "session": self._session}
         self._ask("login", login | ({"token": self._token} if self._token else {}), self._logged_in)
         return len(head) + 4
@@ -244,7 +253,8 @@ class Page:
         self._is_ready = True
         for once in tuple(self._writes):
             self._send_write(once)
-        watches, has_name = self._audience.watches, self._audience.has_names
+        watches = self._audience.watches
+        has_name = self._audience.has_names
         self._missing = len(watches) + (has_name and (is_first or self._is_present))
         if self._is_present:
             self._renew()
@@ -284,7 +294,8 @@ class Page:
 
     def _watched(self, answer: Any) -> None:
         if "result" in answer:
-            self._position, self._last_changes = answer["result"]["position"], b""
+            self._position = answer["result"]["position"]
+            self._last_changes = b""
             self._count_down()
 
     def _count_down(self) -> None:
@@ -368,7 +379,8 @@ class Audience:
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> float:
         """Drive the pages until a condition holds or the time is over; return how long that was."""
         begin = self.now = time.monotonic()
-        timers, sockets = self._timers, self.sockets
+        timers = self._timers
+        sockets = self.sockets
         while self.now < begin + seconds and not until():
             while timers[0][0] <= self.now:
                 heapq.heappop(timers)[2]()

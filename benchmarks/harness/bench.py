@@ -170,7 +170,9 @@ class Bench:
 
     def sample(self, server: Process, turn: Callable[[], float]) -> Sample:
         """Run one turn; measure what both ends used meanwhile."""
-        begin, cpu, generator = time.monotonic(), server.cpu(), time.process_time()
+        begin = time.monotonic()
+        cpu = server.cpu()
+        generator = time.process_time()
         figure = turn()
         seconds = time.monotonic() - begin
         return Sample(

@@ -120,7 +120,8 @@ class Engine:
         :raise LoadError: if the server closes a connection, falls silent or answers wrongly.
         """
         table, keep = _table(channels)
-        recorded, elapsed = ctypes.c_long(), ctypes.c_double()
+        recorded = ctypes.c_long()
+        elapsed = ctypes.c_double()
         status = self._library.drive(
             table,
             len(channels),

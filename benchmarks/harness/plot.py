@@ -68,7 +68,8 @@ def draw_growth(rows: Sequence[Row], path: Path) -> str:
             (earlier.redis if earlier else None, "o--", None),
         ):
             if side is not None:
-                sizes, times = list(map(int, side.notes)), [t / 1000 for t in side.notes.values()]
+                sizes = list(map(int, side.notes))
+                times = [t / 1000 for t in side.notes.values()]
                 axes.loglog(sizes, times, style, color=f"C{number}", label=label, markersize=4)
     if any(name.endswith("-earlier") for name in by_name):
         axes.plot([], [], "--", color="grey", label="the earlier revision")

@@ -165,7 +165,8 @@ def facts(tree: Path) -> dict[str, object]:
 
 def heading(known: dict[str, object]) -> str:
     """Give the line above the table."""
-    machine, versions = known["machine"], known["versions"]
+    machine = known["machine"]
+    versions = known["versions"]
     if not isinstance(machine, dict) or not isinstance(versions, dict):
         raise TypeError("facts of an unknown shape")
     texts = [f"{name.capitalize()} {version}" for name, version in versions.items() if version]

@@ -29,8 +29,10 @@ from tests.support.processes.launcher import ServerError as ServerError
 from tests.support.processes.ports import free_ports
 
 HOST = "127.0.0.1"
-USER, PASSWORD = "bench", "bench-password"
-DATABASE, TOKEN = b"bench", b"bench-token"
+USER = "bench"
+PASSWORD = "bench-password"
+DATABASE = b"bench"
+TOKEN = b"bench-token"
 PATIENCE = 120.0
 """Seconds a server may take to start or to stop."""
 

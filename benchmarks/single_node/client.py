@@ -85,7 +85,8 @@ async def _sets(
     set_key: Callable[[str, str], Awaitable[object]], depth: int, seconds: float
 ) -> float:
     """Let some tasks each set one key after the other; return the sets a second."""
-    value, begun = value_of(1).decode(), 0
+    value = value_of(1).decode()
+    begun = 0
 
     async def work(end: float) -> None:
         nonlocal begun
@@ -109,7 +110,8 @@ def _growth(url: str, writer: socket.socket, changes: int, is_reading: bool) -> 
     :raise ServerError: a picture is wrong.
     """
     writer.settimeout(PATIENCE)
-    rounds, sizes = changes // (2 * LIVING), []
+    rounds = changes // (2 * LIVING)
+    sizes = []
     with connect(url, DATABASE.decode(), token=TOKEN.decode()) as db, db.watch("w/*") as watch:
         for at in range(1, rounds + 1):
             keys = range(at * LIVING, (at + 1) * LIVING)

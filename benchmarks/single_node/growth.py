@@ -79,9 +79,11 @@ class _Filled(NamedTuple):
 def _fill(bench: Bench, nodes: Sequence[Node], keys: int) -> list[_Filled]:
     """Give some nodes the same keys."""
     bench.say(f"growth: filling {keys:,} keys")
-    chance, places = random.Random(1), [divmod(number, ROOM) for number in range(keys)]
+    chance = random.Random(1)
+    places = [divmod(number, ROOM) for number in range(keys)]
     chance.shuffle(places)
-    batches, filled = _sets(places, 100, chance), []
+    batches = _sets(places, 100, chance)
+    filled = []
     for node in nodes:
         filled.append(_Filled(node, keys, node.memory()))
         with closing_all(node.connect(1)) as writers:
@@ -160,7 +162,9 @@ def _ask_often(kind: _Kind, filled: _Filled, chance: random.Random) -> float:
     with (
         node.connect(1)[0] if kind.send is _list_room else json_dialect.connect(node) as connection
     ):
-        before, end, done = processor_seconds(node), time.monotonic() + TURN_SECONDS, 0
+        before = processor_seconds(node)
+        end = time.monotonic() + TURN_SECONDS
+        done = 0
         while not done or time.monotonic() < end:
             answer = kind.send(connection, chance.randrange(filled.keys // ROOM))
             done += 1
@@ -209,7 +213,9 @@ def _on_core_of(node: Node) -> Iterator[None]:
 
 def _build(node: Node, name: str, title: str, query: dict[str, Any]) -> Iterator[Row]:
     """Ask a query that has to wait for its order, while another client pings without pause."""
-    before, work, waits = processor_seconds(node), [0.0], [0.0]
+    before = processor_seconds(node)
+    work = [0.0]
+    waits = [0.0]
     with (
         _on_core_of(node),
         closing_all([json_dialect.connect(node), *node.connect(1)]) as (page, probe),
@@ -251,7 +257,9 @@ def _starts(bench: Bench, large: Sequence[_Filled]) -> Iterator[Row]:
 
 def _set_turn(bench: Bench, filled: _Filled, are_new: bool, opens_rooms: bool) -> Turn:
     """Return a turn of random sets at depth 16. It returns the sets of a processor second."""
-    node, rooms, chance = filled.node, filled.keys // ROOM, random.Random(3)
+    node = filled.node
+    rooms = filled.keys // ROOM
+    chance = random.Random(3)
 
     def key() -> tuple[int, int]:
         # Of the places beyond those of the fill, only a few in a hundred are drawn twice.
@@ -289,13 +297,15 @@ def _vote_turn(bench: Bench, node: Node, depth: int, is_json: bool, chance: rand
     if is_json:
         requests = []
         for at, (room, place) in enumerate(places):
-            key, value = _key(room, place).decode(), json.loads(_value(room, chance))
+            key = _key(room, place).decode()
+            value = json.loads(_value(room, chance))
             data = json_dialect.framed("set", key=key, value=value, once=at + 1, answered=at)
             requests.append(Request(data, 1, 0))
         batches = replace(ring(requests, depth), mark=json_dialect.HYPHEN)
         writers = [json_dialect.connect(node) for _ in range(WRITERS)]
     else:
-        batches, writers = _sets(places, depth, chance), node.connect(WRITERS)
+        batches = _sets(places, depth, chance)
+        writers = node.connect(WRITERS)
     with closing_all(writers):
         return cost([node], partial(_drive, bench, writers, batches), len(places))
 
@@ -342,7 +352,8 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         def fill(keys: int, trees: Sequence[Path | None]) -> list[_Filled]:
             return _fill(bench, [running.enter_context(bench.node(tree)) for tree in trees], keys)
 
-        small, large = fill(SMALL, trees), fill(bench.settings.keys, trees)
+        small = fill(SMALL, trees)
+        large = fill(bench.settings.keys, trees)
         plain, *middle = fill(MIDDLE, [None, *trees])
         yield Row("growth-memory", "Memory of a key", "B", *(one.memory() for one in large))
         yield from _build(large[0].node, "order", "The order by votes is built", TOP)

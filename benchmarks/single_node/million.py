@@ -126,7 +126,8 @@ def _grow(bench: Bench, server: Server) -> Side:
 
 
 def under_load(bench: Bench, server: Server) -> Side:
-    chance, keys = random.Random(7), bench.settings.keys
+    chance = random.Random(7)
+    keys = bench.settings.keys
     rings = [
         make(server.dialect, DEPTH, keys, 50_000, chance) for make in (random_sets, random_gets)
     ]

@@ -153,10 +153,8 @@ def _commands(
 
     @contextmanager
     def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
-        chance, each = (
-            random.Random(1),
-            max(1, bench.settings.deliveries // share // clients // depth),
-        )
+        chance = random.Random(1)
+        each = max(1, bench.settings.deliveries // share // clients // depth)
         requests = [
             command(nodes[-1], key_of(chance.randrange(KEYS)), at, at - at % depth)
             for at in range(each * clients * depth)

@@ -77,7 +77,9 @@ def _snapshot(node: Node, arguments: bytes = b"false $admin") -> float:
 
 def _after_changes(bench: Bench, nodes: Sequence[Node], place: str) -> Iterator[Row]:
     bench.say(f"snapshots after {CHANGED} changed keys: {place}")
-    seconds, sizes, chance = [], [], random.Random(place)
+    seconds = []
+    sizes = []
+    chance = random.Random(place)
     for node in nodes:
         _snapshot(node)
         until_idle(node)

@@ -73,7 +73,8 @@ def _under_way(bench: Bench, node: Node) -> Iterator[Row]:
     # What writing alone does to the memory and to others must be known too.
     alone = under_load(bench, node)
     before = highest = node.memory()
-    watching, taking = threading.Thread(target=look), threading.Thread(target=take)
+    watching = threading.Thread(target=look)
+    taking = threading.Thread(target=take)
     watching.start()
     taking.start()
     waits = under_load(bench, node)

@@ -125,14 +125,16 @@ def _costly_in_a_set(bench: Bench) -> Iterator[Row]:
 
 
 def _windows(bench: Bench) -> Iterator[Row]:
-    users, cards = max(1, bench.settings.hostile * 3 // 1000), 49
+    users = max(1, bench.settings.hostile * 3 // 1000)
+    cards = 49
     title = f"{users * 200:,} windows and {cards} votes at once, three nodes"
     with _board(bench, title, cards, 3) as board:
         callers, outcomes = attacks.open_windows(board.connect, users, 200)
         voter = board.connect(HONEST)
         with attacks.reading(callers):
             until_idle(board.nodes[0])
-            epoch, begin = board.nodes[0].state()["epoch"], board.work()[0]
+            epoch = board.nodes[0].state()["epoch"]
+            begin = board.work()[0]
             with board.reader() as reader:
                 outcomes += attacks.vote_for_all(voter, cards)
                 _until_done(board.nodes[0])

@@ -140,7 +140,9 @@ def _vote(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
 
 def _restart(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
     bench.say("the node is stopped and started")
-    before, losses, child = node.memory(), audience.losses.copy(), node.child
+    before = node.memory()
+    losses = audience.losses.copy()
+    child = node.child
     if child is None:
         raise ServerError("the node is not running")
     begin = time.monotonic()
@@ -220,7 +222,8 @@ class _Ballot:
     def _see(self, seen: dict[int, int], message: bytes) -> None:
         now = time.monotonic()
         for name, number in _VOTES_OF_CARD.findall(message):
-            card, votes = int(name), int(number)
+            card = int(name)
+            votes = int(number)
             if card in seen and votes > seen[card]:
                 self._delays += [now - due for due in self._times[card][seen[card] : votes]]
                 seen[card] = votes

@@ -78,7 +78,8 @@ def _read_until(page: socket.socket, text: bytes) -> None:
 
 def _windows(bench: Bench, name: str, owners: int) -> Iterator[Row]:
     bench.say(f"filters: {owners:,} windows with {name}")
-    query, rounds = WINDOWS[name], bench.settings.rounds
+    query = WINDOWS[name]
+    rounds = bench.settings.rounds
     with ExitStack() as running:
         many, one, none = nodes = [running.enter_context(bench.node()) for _ in range(3)]
         for node in nodes:

@@ -120,7 +120,8 @@ def _is_gone(connection: socket.socket) -> bool:
 
 
 def _waits(good: socket.socket, seconds: float) -> list[float]:
-    client, end = _Client(good), time.monotonic() + seconds
+    client = _Client(good)
+    end = time.monotonic() + seconds
     # An answer that is left would be taken for one to the next client of this connection.
     while time.monotonic() < end or client.is_waiting:
         client.go_on(0.0002)
@@ -164,8 +165,11 @@ def _measure(
     bench: Bench, node: Node, good: socket.socket, hostile: _Hostile
 ) -> tuple[list[float], int]:
     """The waits of the good client, and the most memory the node has had."""
-    client, (writer,) = _Client(good), node.connect(1)
-    most, changes, sent = node.memory(), 0, 0
+    client = _Client(good)
+    (writer,) = node.connect(1)
+    most = node.memory()
+    changes = 0
+    sent = 0
     begin = looked = time.monotonic()
     seconds = max(bench.settings.seconds * 10, 2 * ARRIVAL)
     while (now := time.monotonic()) < begin + seconds:
@@ -178,6 +182,7 @@ def _measure(
         hostile.go_on(min(slow, 50))
         sent += slow
         if now > looked + 0.2:
-            looked, most = now, max(most, node.memory())
+            looked = now
+            most = max(most, node.memory())
     writer.close()
     return client.waits, most

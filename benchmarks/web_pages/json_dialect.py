@@ -119,12 +119,14 @@ def run(bench: Bench, group: str) -> Iterator[Row]:
 
 def _sets(bench: Bench, node: Node) -> Iterator[Row]:
     throughput.fill(bench, node, KEY_SPACE)
-    chance, count = random.Random(1), bench.settings.connections
+    chance = random.Random(1)
+    count = bench.settings.connections
 
     def sets(depth: int, is_numbered: bool) -> Ring:
         requests = []
         for at in range(throughput.COMMANDS):
-            key, value = key_of(chance.randrange(KEY_SPACE)).decode(), value_of(at).decode()
+            key = key_of(chance.randrange(KEY_SPACE)).decode()
+            value = value_of(at).decode()
             numbers = {"once": at + 1, "answered": at - at % depth} if is_numbered else {}
             requests.append(Request(framed("set", key=key, value=value, **numbers), 1, 0))
         return replace(ring(requests, depth), mark=HYPHEN)
@@ -180,7 +182,8 @@ def _fan_out(bench: Bench, node: Node) -> Iterator[Row]:
     ):
         write = once(node.dialect.set(b"fan/1", value_of(1)))
         publish = once(Request(resp(b"PUBLISH", b"fan", value_of(1)), 1, 0))
-        change, published = Ring([], 0, 3, 0, HYPHEN), Ring([], 0, fanout.MESSAGE_LINES, 0)
+        change = Ring([], 0, 3, 0, HYPHEN)
+        published = Ring([], 0, fanout.MESSAGE_LINES, 0)
         ours = [Channel(one, change if at else write) for at, one in enumerate(pages)]
         theirs = [Channel(one, published if at else publish) for at, one in enumerate(rest)]
         for is_paced, name, title, unit in (
@@ -250,7 +253,8 @@ def _beside(bench: Bench, node: Node, work: Callable[[], object]) -> tuple[float
     with closing_all(node.connect(1)) as (other,), ThreadPoolExecutor(1) as thread:
         probe = Channel(other, once(node.dialect.set(b"probe", b"1")), record=True, paced=True)
         most = before = node.memory()
-        begin, done = time.monotonic(), thread.submit(work)
+        begin = time.monotonic()
+        done = thread.submit(work)
         while not waits or not done.done():
             waits += [one * 1000 for one in bench.engine.drive([probe], 0.05, 0.002).times]
             most = max(most, node.memory())
@@ -260,7 +264,8 @@ def _beside(bench: Bench, node: Node, work: Callable[[], object]) -> tuple[float
 
 def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     """Each page has missed up to 20 changes of its 1,000 keys, among 2,000 of other keys."""
-    count, positions = bench.settings.hostile, []
+    count = bench.settings.hostile
+    positions = []
     with connect(node) as page, closing_all(node.connect(1)) as (writer,):
         ask(writer, b"".join(b"set cards/%d old\n" % at for at in range(1_000)), 1_000)
         for at in range(20):

@@ -24,7 +24,8 @@ from benchmarks.web_pages import rules
 from benchmarks.web_pages.json_dialect import call, connect, framed
 
 ROOM = 20
-SMALL, MIDDLE = 1_000, 100_000
+SMALL = 1_000
+MIDDLE = 100_000
 FIELDS = [f"f{number}" for number in range(8)]
 """Each turn orders by another field, so that it finds no order."""
 RULES = f'[keys."rooms/{{room}}/{{id}}"]\nlist = "anyone"\norder_by = {json.dumps(FIELDS)}'
@@ -69,7 +70,8 @@ def _first(node: Node, pattern: str, is_visitor: bool) -> Turn:
 
 
 def _room(bench: Bench) -> Iterator[Row]:
-    keys, pattern = bench.settings.keys, "rooms/0000007/*"
+    keys = bench.settings.keys
+    pattern = "rooms/0000007/*"
     bench.say(f"orders: a room among {keys:,} keys")
     with bench.node() as large, bench.node() as small:
         _fill(bench, large, keys)

@@ -81,7 +81,8 @@ def come_back(
     poller = selectors.DefaultSelector()
     begin = time.monotonic()
     try:
-        missing, left = len(logins), logins[::-1]
+        missing = len(logins)
+        left = logins[::-1]
         while missing:
             # Each goes on as soon as it can, while others still connect.
             for _ in range(min(20, len(left))):
@@ -109,7 +110,8 @@ class _Client:
     """
 
     def __init__(self, address: tuple[str, int], login: bytes, path: bytes, end: bytes) -> None:
-        self._path, self._end = path, end
+        self._path = path
+        self._end = end
         self.socket = socket.socket()
         self.socket.setblocking(False)
         self.socket.connect_ex(address)

@@ -121,7 +121,8 @@ def _writes(
     turns = count()
 
     def turn() -> float:
-        first, requests = next(turns) * each, []
+        first = next(turns) * each
+        requests = []
         for client in range(CLIENTS):
             for at in range(each):
                 method, params = write(client, first + at)
@@ -175,7 +176,8 @@ def _votes(bench: Bench, ours: Node, other: Node) -> Row:
 
 
 def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
-    rounds, turns = max(1, bench.settings.deliveries // 20 // json_dialect.WATCHERS), list[Turn]()
+    rounds = max(1, bench.settings.deliveries // 20 // json_dialect.WATCHERS)
+    turns = list[Turn]()
     with ExitStack() as opened:
         for node, connect in ((ours, visitor), (other, _back_end)):
             admit_visitors(node)
@@ -216,7 +218,8 @@ def _wait(node: Node, name: str, title: str, work: Callable[[], object]) -> Iter
     """Give the time of some work, and the longest wait of another client of a node meanwhile."""
     longest = 0.0
     with closing_all(node.connect(1)) as (other,), ThreadPoolExecutor(1) as threads:
-        began, working = time.monotonic(), threads.submit(work)
+        began = time.monotonic()
+        working = threads.submit(work)
         while not longest or not working.done():
             asked = time.monotonic()
             ask(other, b"get other\n", 2)

@@ -15,7 +15,9 @@ def db(nuntwist_db: TemporaryDatabase) -> TemporaryDatabase:
 
 
 def test_only_the_author_and_a_moderator_change_a_question(db: TemporaryDatabase) -> None:
-    ann, ben, mia = db.visitor("ann"), db.visitor("ben"), db.visitor("mia", roles=["moderator"])
+    ann = db.visitor("ann")
+    ben = db.visitor("ben")
+    mia = db.visitor("mia", roles=["moderator"])
     key = ann.add("questions/", {"text": "Why?"})
     with pytest.raises(Forbidden):
         ben.merge(key, {"text": "Spam"})

@@ -61,7 +61,9 @@ class Demo(ThreadingHTTPServer):
 
     def __init__(self, harbor: TemporaryNode, ship: TemporaryNode, proxy: Proxy) -> None:
         super().__init__((HOST, 0), _Requests)
-        self.harbor, self.ship, self.proxy = harbor, ship, proxy
+        self.harbor = harbor
+        self.ship = ship
+        self.proxy = proxy
         self.url = f"http://{HOST}:{self.server_port}/"
 
     def state(self) -> dict[str, Any]:
@@ -126,7 +128,8 @@ def _serving(server: BaseServer) -> Iterator[None]:
 def running(directory: Path) -> Iterator[Demo]:
     """Start both sites with their data in a directory, link them, and serve the page."""
     with ExitStack() as stack:
-        harbor, ship = TemporaryNode(directory / "harbor"), TemporaryNode(directory / "ship")
+        harbor = TemporaryNode(directory / "harbor")
+        ship = TemporaryNode(directory / "ship")
         for site in (harbor, ship):
             site.start()
             stack.callback(site.kill)
@@ -138,7 +141,8 @@ def running(directory: Path) -> Iterator[Demo]:
             for number, text in enumerate(CARDS):
                 db.set(f"cards/{number}", {"text": text, "column": 0})
 
-        proxy, token = Proxy(harbor.port), secrets.token_hex(16)
+        proxy = Proxy(harbor.port)
+        token = secrets.token_hex(16)
         stack.enter_context(_serving(proxy))
         harbor.admin.create_user(DATABASE, "ship", token, "s *")
         url = f"http://{HOST}:{proxy.server_address[1]}"

@@ -77,11 +77,13 @@ def read_settings() -> Settings:
         # With fixed credentials, signing needs no request. Those of a role would be renewed in the
         # middle of a command, while every client waits.
         session = boto3.Session(key_id, secret, token, os.environ.get("AWS_REGION") or None)
-        s3, headers = session.client("s3", config=config), NO_COPY
+        s3 = session.client("s3", config=config)
+        headers = NO_COPY
         if s3.meta.endpoint_url.endswith(".amazonaws.com"):
             # Otherwise URLs name the global endpoint, whose redirects fail in a browser.
             config = config.merge(Config(s3={"addressing_style": "virtual"}))
-            s3, headers = session.client("s3", config=config), {}
+            s3 = session.client("s3", config=config)
+            headers = {}
     except (BotoCoreError, ValueError) as error:
         raise StartError(f"boto3 refuses the AWS_… variables ({type(error).__name__}).") from None
 
@@ -97,7 +99,9 @@ def read_settings() -> Settings:
 class Uploads:
     """The plugin. It reads its settings on first use, so only a node that runs it needs them."""
 
-    name, patterns, primary_only = "uploads", ("files/*", "uploads/*"), True
+    name = "uploads"
+    patterns = ("files/*", "uploads/*")
+    primary_only = True
 
     def __init__(self, in_thread: Callable[..., Any] = deferToThread) -> None:
         self.commands = [
@@ -106,7 +110,9 @@ class Uploads:
             Command("download", self.download, "r", "Signs the download of a file."),
         ]
         self._in_thread = in_thread
-        self._folder, self._mark, self._is_used = "", "", False
+        self._folder = ""
+        self._mark = ""
+        self._is_used = False
         self._objects: dict[str, str] = {}
         self._suspects: set[str] = set()
 
@@ -189,8 +195,11 @@ class Uploads:
         if changes.reset:
             # A new database gets a new folder, so its sweep spares the files of a lost one.
             stored = changes.values.get(f"uploads/{site}/folder")
-            self._folder, self._is_used = stored or f"{site}/{secrets.token_hex(8)}", bool(stored)
-            self._objects, self._suspects, self._mark = {}, set(), ""
+            self._folder = stored or f"{site}/{secrets.token_hex(8)}"
+            self._is_used = bool(stored)
+            self._objects = {}
+            self._suspects = set()
+            self._mark = ""
         # An object of a linked site is left to that site, which may know more about its key.
         names = {key: self._object(key, file) or "" for key, file in changes.values.items()}
         own = {key: name for key, name in names.items() if name.startswith(f"{site}/")}

@@ -46,7 +46,8 @@ class Settings(NamedTuple):
 
 def read_settings() -> Settings:
     """Read the environment, or raise StartError."""
-    url, database = os.environ.get("WEBHOOK_URL", ""), os.environ.get("WEBHOOK_DATABASE", "")
+    url = os.environ.get("WEBHOOK_URL", "")
+    database = os.environ.get("WEBHOOK_DATABASE", "")
     if not url.startswith(("http://", "https://")) or not database:
         raise StartError("Set WEBHOOK_URL to an http or https URL, and WEBHOOK_DATABASE to a name.")
     try:
@@ -82,7 +83,8 @@ def bodies(database: str, changes: Changes) -> Iterator[bytes]:
 
 def signed_headers(secret: bytes, body: bytes) -> dict[str, str]:
     """Make the headers of a request. Equal bodies have the same id."""
-    name, now = "msg_" + hashlib.sha256(body).hexdigest()[:32], int(time.time())
+    name = "msg_" + hashlib.sha256(body).hexdigest()[:32]
+    now = int(time.time())
     signature = hmac.digest(secret, f"{name}.{now}.".encode() + body, "sha256")
     return {
         "content-type": "application/json",

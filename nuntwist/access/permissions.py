@@ -47,7 +47,8 @@ def _covers_any(pattern: bytes, prefix: bytes) -> bool:
 def _ranges_of(patterns: Iterable[bytes]) -> tuple[Ranges, bool]:
     """Return the key ranges that some patterns cover, and whether that result is complete. It is
     incomplete if a pattern is neither a prefix nor an exact key, and so can match anywhere."""
-    ranges, is_exact = [], True
+    ranges = []
+    is_exact = True
     for pattern in patterns:
         if pattern.endswith(b"*"):
             ranges.append(range_of(pattern))

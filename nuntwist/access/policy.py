@@ -37,7 +37,8 @@ class Action(bytes, Enum):
     SYNC = b"s"
 
 
-_READ, _LIST = Action.READ, Action.LIST
+_READ = Action.READ
+_LIST = Action.LIST
 
 
 class Principal(Struct, frozen=True, array_like=True, gc=False):
@@ -167,7 +168,8 @@ class ListPolicy(Policy):
             raise CommandError(SECURE_KEY if key[:2] == b"$$" else DENIED)
 
     def _reaches(self, pattern: bytes) -> bool:
-        listed, prefix = self._permissions, pattern[:-1]
+        listed = self._permissions
+        prefix = pattern[:-1]
         if listed is None or pattern[:2] == b"$$" or not pattern.endswith(b"*"):
             return self.allows(_READ, pattern)
         return listed.reaches(_READ, prefix) and (listed.lists_all or listed.reaches(_LIST, prefix))
@@ -184,7 +186,9 @@ def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
 
     :param lists: the permission lists of the principal's database, by user name.
     """
-    user, admin, text = principal.user, principal.admin, principal.rights
+    user = principal.user
+    admin = principal.admin
+    text = principal.rights
     if admin or principal.is_visitor:
         return NO_RIGHTS if principal.is_visitor else ADMIN
     if text is None:

@@ -69,7 +69,8 @@ def client_endpoint(address: str, seconds: int) -> str:
     """
     match = _HOST_PORT.fullmatch(address)
     if match is not None and match["host"] not in ("", "tls"):
-        host, port = quote(_host(match["host"])), _port(match["port"])
+        host = quote(_host(match["host"]))
+        port = _port(match["port"])
         endpoint = f"tcp:host={host}:port={port}:timeout={seconds}"
     else:
         arguments, named = split_endpoint(address)

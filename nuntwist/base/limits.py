@@ -143,7 +143,9 @@ class Usage:
 
     def refusal(self, *writes: Write) -> bytes | None:
         """The error if these writes together exceed the quota; None if they fit."""
-        quota, keys, more = self.quota, 0, 0
+        quota = self.quota
+        keys = 0
+        more = 0
         for old, key, value in writes:
             held = None if old is None else old[VALUE]
             keys += held is None

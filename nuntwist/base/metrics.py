@@ -122,7 +122,8 @@ class Counters:
 
     def note_refusal(self, database: bytes, details: Mapping[str, object], kind: str) -> None:
         """Count a request that the rules have refused, by the details of its error."""
-        template, action = str(details["template"] or ""), str(details["action"])
+        template = str(details["template"] or "")
+        action = str(details["action"])
         self.refusals[database.decode(), template, action, kind] += 1
 
     def note_command(self, word: str) -> None:

@@ -280,7 +280,8 @@ def members(states: list[State]) -> list[dict[str, Any]]:
     rows = {address: _member(one, own.get(address)) for address, one in reported.items()}
     # A worker that is down is connected to no node, so only its main process reports it.
     for worker in (one for state in states for one in state.get("workers", ())):
-        address, role = worker["address"], None if worker["down"] else "reader"
+        address = worker["address"]
+        role = None if worker["down"] else "reader"
         row = rows.setdefault(address, dict.fromkeys(_COLUMNS) | {"node": address, "role": role})
         row["problem"] = worker["down"] or worker["obstacle"] or row["problem"]
     return [rows[address] for address in sorted(rows)]

@@ -149,14 +149,17 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
         raise click.UsageError("export needs one --db")
     if file.startswith(S3):
         raise CliError("export writes to a file or to standard output.")
-    began, keys, size = time.monotonic(), 0, 0
+    began = time.monotonic()
+    keys = 0
+    size = 0
     with writing(file, force) as write:
 
         def take(_: bytes, entries: list[LogEntry]) -> None:
             nonlocal keys, size
             lines = [f"{line_of(entry)}\n" for entry in entries if _is_exported(entry[KEY], secure)]
             text = "".join(lines).encode()
-            keys, size = keys + len(lines), size + len(text)
+            keys = keys + len(lines)
+            size = size + len(text)
             write(text)
 
         _fetch(node, names, take)

@@ -67,7 +67,8 @@ def exchange(
     :param timeout: seconds of inactivity after which the request fails.
     """
     has_proxy = any(name.lower() in ("http_proxy", "https_proxy") for name in os.environ)
-    host, port = url.hostname or "", url.port
+    host = url.hostname or ""
+    port = url.port
     connection = (
         HTTPConnection(host, port, timeout=timeout)
         if tls is None
@@ -147,7 +148,8 @@ class RemoteNode:
 
     def post(self, commands: str, timeout: float) -> str:
         """Send commands in one POST without logging in; return the response body."""
-        url, host = self._url(), self.host
+        url = self._url()
+        host = self.host
         tls = self._tls() if url.scheme == "https" else None
         try:
             code, content = exchange(url, tls, commands.encode(), timeout)
@@ -173,7 +175,8 @@ class RemoteNode:
 
     def send(self, commands: str) -> str:
         """Send commands as the admin; return the response without the reply to ``auth``."""
-        login, timeout = self.login, self.step_timeout
+        login = self.login
+        timeout = self.step_timeout
         answer = self.post(f"{login};{commands}" if login else commands, timeout)
         if login and answer.startswith(INVALID):
             raise Refused(f"{self.host} does not accept this user and password.")
@@ -251,7 +254,8 @@ def batches(texts: Iterable[str], size: int) -> Iterator[list[str]]:
     for text in texts:
         if batch and (len(batch) >= BATCH or length + len(text) > size):
             yield batch
-            batch, length = [], 0
+            batch = []
+            length = 0
         batch.append(text)
         length += len(text)
     if batch:

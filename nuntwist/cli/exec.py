@@ -53,7 +53,8 @@ def create_db(
     """
     if db_token is None and rules is None:
         raise click.UsageError("Missing option '--db-token' / '-t'")
-    is_random, db_token = db_token is None, db_token or secrets.token_hex(16)
+    is_random = db_token is None
+    db_token = db_token or secrets.token_hex(16)
     command = " ".join(["create-db", db_name, db_token, *filter(None, [strategy])])
     is_script = sys.stdout is None or not sys.stdout.isatty()
     if rules is not None:

@@ -63,7 +63,8 @@ COST: Final = 14
 """The scrypt cost (log2 of N) for hashing tokens; the same as a node's."""
 BATCH_SIZE: Final = 60_000
 """The maximum total length of the keys that one request reads, in characters."""
-EMPTY, HIDDEN = "<Empty>", "<hidden>"
+EMPTY = "<Empty>"
+HIDDEN = "<hidden>"
 TOO_LARGE: Final = 413
 _VALUE: Final = re.compile(r"value-version (-?[0-9]{1,19}) (.*)\Z", re.DOTALL)
 
@@ -157,7 +158,9 @@ def import_data(
 
 def _check_options(node: RemoteNode, given: dict[str, Any]) -> None:
     """Refuse the options that are missing, or that do not fit the source."""
-    names, host, nundb_dir = given["names"], given["host"], given["nundb_dir"]
+    names = given["names"]
+    host = given["host"]
+    nundb_dir = given["nundb_dir"]
     source_token = given["source_token"]
     if [given["file"], given["firebase"], host, nundb_dir].count(None) != 3:
         raise click.UsageError("import needs one of a file, --firebase, --host and --nundb-dir")

@@ -227,7 +227,8 @@ def list_keys(
 
 def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: bool) -> int:
     """Page through the results of a query and print them; return the number of lines."""
-    listed, limit = 0, query.get("limit", sys.maxsize)
+    listed = 0
+    limit = query.get("limit", sys.maxsize)
     while True:
         query["limit"] = min(BATCH_KEYS, limit - listed)
         batch = db.query(pattern, type=Raw, **query)

@@ -52,7 +52,8 @@ def client_errors(verbose: bool = False) -> Iterator[None]:
             # This raises UnicodeEncodeError for an argument that is not UTF-8.
             value.encode()
     logger = logging.getLogger("nuntwist.client")
-    handler, level = _StderrHandler() if verbose else logging.NullHandler(), logger.level
+    handler = _StderrHandler() if verbose else logging.NullHandler()
+    level = logger.level
     logger.addHandler(handler)
     logger.setLevel(logging.INFO)
     try:
@@ -76,13 +77,15 @@ def database(name: str, token: str | None, verbose: bool = False) -> Iterator[cl
     """
     context = click.get_current_context()
     node: RemoteNode = context.obj
-    user, secret = node.user, node.password
+    user = node.user
+    secret = node.password
     if context.find_root().params["pwd"]:
         # The option --pwd overrides NUN_TOKEN.
         refuse_unused("with --pwd", "token")
     elif token:
         # NUN_USER names the admin, so a token is combined only with an explicit --user.
-        user, secret = context.find_root().params["user"], token
+        user = context.find_root().params["user"]
+        secret = token
     with client_errors(verbose):
         try:
             db = client.connect(

@@ -75,7 +75,8 @@ def _options(context: click.Context, words: list[str]) -> tuple[list[click.Optio
     values, rest, order = context.command.make_parser(context).parse_args(list(words))
     options = [one for one in order if isinstance(one, click.Option)]
     for option in options:
-        name, value = option.name or "", values[option.name or ""]
+        name = option.name or ""
+        value = values[option.name or ""]
         if options.count(option) > 1 and not (option.multiple or option.is_flag):
             raise click.UsageError(f"{option.opts[0]} is given more than once", context)
         # An empty value is usually a variable that is not set, and would select the default: the

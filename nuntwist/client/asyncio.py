@@ -55,7 +55,8 @@ class Connecting:
     database."""
 
     def __init__(self, settings: Settings, wait: bool) -> None:
-        self._settings, self._wait = settings, wait
+        self._settings = settings
+        self._wait = wait
 
     def __await__(self) -> Generator[Any, None, Database]:
         return self.__aenter__().__await__()
@@ -86,7 +87,8 @@ class Driver:
 
     def __init__(self, settings: Settings, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop = loop or asyncio.get_running_loop()
-        self._tls, self._proxies = _tls_context(settings), proxies_of(settings)
+        self._tls = _tls_context(settings)
+        self._proxies = proxies_of(settings)
         self._socket: _WebSocket | None = None
         self._closing: _WebSocket | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -182,11 +184,13 @@ async def _tunnel(proxy: Proxy) -> socket.socket:
 
     :raise OSError: with a message that names the proxy.
     """
-    loop, problem = asyncio.get_running_loop(), OSError("it has no address")
+    loop = asyncio.get_running_loop()
+    problem = OSError("it has no address")
     try:
         found = await loop.getaddrinfo(proxy.host, proxy.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        found, problem = [], error
+        found = []
+        problem = error
     for family, kind, _, _, address in found:
         try:
             with ExitStack() as unless_open:
@@ -223,7 +227,8 @@ class _WebSocket(asyncio.Protocol):
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, core: Connection, url: str) -> None:
-        self._loop, self._uri = loop, parse_uri(url)
+        self._loop = loop
+        self._uri = parse_uri(url)
         self._core: Connection | None = core
         self._protocol = ClientProtocol(
             self._uri, extensions=[_Inflation()], max_size=core.settings.max_message_bytes
@@ -234,13 +239,15 @@ class _WebSocket(asyncio.Protocol):
         self.closed: asyncio.Future[None] = loop.create_future()
 
     async def connect(self, tls: ssl.SSLContext | None, proxy: Proxy | None) -> None:
-        uri, loop = self._uri, self._loop
+        uri = self._uri
+        loop = self._loop
         tls = tls if uri.secure else None
         try:
             if proxy is None:
                 await loop.create_connection(lambda: self, uri.host, uri.port, ssl=tls)
             else:
-                tunnel, name = await _tunnel(proxy), uri.host if tls else None
+                tunnel = await _tunnel(proxy)
+                name = uri.host if tls else None
                 await loop.create_connection(
                     lambda: self, sock=tunnel, ssl=tls, server_hostname=name
                 )
@@ -265,7 +272,8 @@ class _WebSocket(asyncio.Protocol):
             elif event.opcode in (Opcode.TEXT, Opcode.CONT):
                 self._parts.append(bytes(event.data))
                 if event.fin:
-                    message, self._parts = b"".join(self._parts), []
+                    message = b"".join(self._parts)
+                    self._parts = []
                     self._core.received(message)
         self._flush()
         if protocol.handshake_exc is not None or protocol.state in (State.CLOSING, State.CLOSED):

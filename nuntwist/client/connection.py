@@ -183,7 +183,9 @@ class Connection:
     """
 
     def __init__(self, settings: Settings, host: Host, chance: random.Random | None = None) -> None:
-        self.settings, self._host, self.seconds = settings, host, host.seconds
+        self.settings = settings
+        self._host = host
+        self.seconds = host.seconds
         self._chance = chance or random.SystemRandom()
         self._session = f"{self._chance.getrandbits(128):032x}"
         self.id = sha256(self._session.encode()).hexdigest()[:32]
@@ -312,7 +314,8 @@ class Connection:
         """Hold the writes back for some time; 0 ends a pause."""
 
         def resume() -> None:
-            self._pause, self.requests.is_paused = None, False
+            self._pause = None
+            self.requests.is_paused = False
             self._send_waiting()
 
         if self._pause is not None:
@@ -324,7 +327,9 @@ class Connection:
 
     def opened(self) -> None:
         """Called when the WebSocket is open."""
-        self._is_open, self._unreachable, self._quiet_ticks = True, 0, 0
+        self._is_open = True
+        self._unreachable = 0
+        self._quiet_ticks = 0
         self._fetch_token()
 
     def received(self, text: bytes) -> None:

@@ -188,7 +188,8 @@ class Database:
     """
 
     def __init__(self, driver: Driver) -> None:
-        self._driver, self._connection = driver, driver.connection
+        self._driver = driver
+        self._connection = driver.connection
         self._key_locks = _KeyLocks()
 
     @classmethod
@@ -286,7 +287,8 @@ class Database:
 
         A long result takes several requests, between which keys may change.
         """
-        params, limit = {"pattern": pattern, **params_of(query)}, query.get("limit")
+        params = {"pattern": pattern, **params_of(query)}
+        limit = query.get("limit")
         entries: Entries[T] = Entries()
         while True:
             answer = await self._call("get", params, query, Kind.READ)
@@ -347,7 +349,8 @@ class Database:
     async def add(self, prefix: str, value: object, **options: Unpack[Lifetime]) -> str:
         """Set a new key that begins with a prefix, and return it. These keys sort by the time at
         which they were sent, on the clock of the node."""
-        params, connection = {"value": encode(value), **params_of(options)}, self._connection
+        params = {"value": encode(value), **params_of(options)}
+        connection = self._connection
 
         def start(reply: Reply) -> GiveUp:
             make_key = partial(connection.new_key, prefix)
@@ -377,10 +380,12 @@ class Database:
     async def remove_matching(self, pattern: str, **options: Unpack[Timed]) -> int:
         """Remove all keys of a pattern, in transactions of 1,000 keys. Return their number, which
         is 0 for a user who may not list them."""
-        removed, more = 0, True
+        removed = 0
+        more = True
         while more:
             answer = await self._call("remove", {"pattern": pattern}, options)
-            removed, more = removed + (answer.removed or 0), answer.more
+            removed = removed + (answer.removed or 0)
+            more = answer.more
         return removed
 
     async def transaction(
@@ -412,7 +417,9 @@ class Database:
         :raise NotFound: if the key does not exist, and there is a ``type`` but no ``default``.
         :raise Invalid: if the write would round a stored number.
         """
-        timeout, ticket, is_backlog = self._timeout(options), object(), False
+        timeout = self._timeout(options)
+        ticket = object()
+        is_backlog = False
         began = self._connection.seconds()
 
         def rest() -> Timed:

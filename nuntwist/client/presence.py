@@ -35,7 +35,8 @@ class Presence:
     """
 
     def __init__(self, requests: Requests, seconds: Callable[[], float]) -> None:
-        self._requests, self._seconds = requests, seconds
+        self._requests = requests
+        self._seconds = seconds
         self._own: dict[str, _EphemeralKey] = {}
         self._unrenewed: dict[str, None] = {}
         self._refused: dict[str, None] = {}
@@ -60,7 +61,8 @@ class Presence:
                 self._unrenewed[operation["key"]] = None
 
     def _record(self, operation: dict[str, Any], value: Raw) -> None:
-        method, key = operation["op"], operation["key"]
+        method = operation["op"]
+        key = operation["key"]
         if method == "remove" or (method == "set" and not operation.get("keep_ttl")):
             self._own.pop(key, None)
         before = self._own.get(key)
@@ -80,7 +82,8 @@ class Presence:
 
     def reconnected(self) -> None:
         """Mark all keys for renewal, because losing the old connection may remove them."""
-        self._unrenewed, self._refused = dict.fromkeys(self._own), {}
+        self._unrenewed = dict.fromkeys(self._own)
+        self._refused = {}
 
     def retry_refused(self) -> None:
         """Make the next :meth:`renew` retry the keys whose renewal failed with a temporary

@@ -59,7 +59,8 @@ def proxy_for(url: str) -> Proxy | None:
     """
     parts = urlsplit(url)
     scheme, default = ("https", 443) if parts.scheme in ("https", "wss") else ("http", 80)
-    host, port = parts.hostname or "", parts.port or default
+    host = parts.hostname or ""
+    port = parts.port or default
     if _is_local(host):
         return None
     # Import late, because this import is slow and most development is on loopback addresses.

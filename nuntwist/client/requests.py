@@ -110,7 +110,8 @@ class Requests:
     """
 
     def __init__(self, send: Callable[[bytes], None], seconds: Callable[[], float]) -> None:
-        self._send, self._seconds = send, seconds
+        self._send = send
+        self._seconds = seconds
         self.message_limit: int | None = None
         self.marks_backlog = self.is_paused = False
         # An ephemeral write that is tried during a pause keeps its place here while it is sent.
@@ -159,7 +160,8 @@ class Requests:
             self._send_during_pause()
             return
         while self._waiting:
-            request, numbers = next(iter(self._waiting)), self._numbers
+            request = next(iter(self._waiting))
+            numbers = self._numbers
             if request.kind is not Kind.WRITE:
                 self._dequeue(request)
                 self._transmit(request, request.params)
@@ -217,7 +219,8 @@ class Requests:
         if request.is_backlog and self.marks_backlog:
             params["backlog"] = True
         if self._transmit(request, params):
-            request.once, self._last_number = once, max(once, self._last_number)
+            request.once = once
+            self._last_number = max(once, self._last_number)
             self._numbers[once] = None
 
     def _transmit(self, request: Request, params: dict[str, Any]) -> bool:
@@ -287,7 +290,8 @@ class Requests:
     def lost(self, reason: str) -> None:
         """Requeue the requests of a lost connection, and fail those that cannot be retried."""
         sent, self._sent, self._numbers = self._sent, {}, {}
-        unknown, repeated = [], []
+        unknown = []
+        repeated = []
         for request in reversed(sent.values()):
             request.id = 0
             if request.kind is Kind.UNNUMBERED and request.may_be_done:
@@ -304,7 +308,10 @@ class Requests:
     def fail(self, error: NuntwistError) -> None:
         """Fail all requests, because there will be no further connection."""
         failed = [one for one in self if one.kind is not Kind.OF_CONNECTION]
-        self._waiting, self._skipping, self._sent, self._numbers = OrderedDict(), {}, {}, {}
+        self._waiting = OrderedDict()
+        self._skipping = {}
+        self._sent = {}
+        self._numbers = {}
         # For a write that was already sent, ``error`` would wrongly imply that it was not applied.
         unknown = OutcomeUnknown(f"the write may have been done before the refusal: {error}")
         for request in failed:

@@ -63,7 +63,9 @@ class Subscription:
     """
 
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
-        self.pattern, self.query, self.position = pattern, query, since
+        self.pattern = pattern
+        self.query = query
+        self.position = since
         self.is_live = self.has_begun = False
         self.error: NuntwistError | None = None
         self.wake: Callable[[], object] = lambda: None
@@ -110,7 +112,8 @@ class Watch(Subscription):
 
     def put(self, entry: Entry) -> None:
         """Record the latest value of a key that matches the pattern."""
-        key, versions = entry.key, self._versions
+        key = entry.key
+        versions = self._versions
         if not entry.value:
             self._drop(key)
         elif self.query is None or key in self._window_keys:
@@ -163,7 +166,8 @@ class Watch(Subscription):
         order = None if self.query is None else self._order
         position = position if self.is_live else self.position
         delta = Delta(self._changes, order, self._prefixes, self._count, position, self._is_reset)
-        self._changes, self._added = {}, set()
+        self._changes = {}
+        self._added = set()
         self._has_news = self._is_reset = False
         return delta
 
@@ -208,7 +212,9 @@ class State:
     def __init__(
         self, requests: Requests, leave: Callable[[str], None], settled: Callable[[], None]
     ) -> None:
-        self._requests, self._leave, self._settled = requests, leave, settled
+        self._requests = requests
+        self._leave = leave
+        self._settled = settled
         self.position = ""
         self._is_connected = False
         self._asking = 0
@@ -236,7 +242,8 @@ class State:
             return
         subscription.error = error
         self._suspend(subscription)
-        pattern, query = subscription.pattern, subscription.query
+        pattern = subscription.pattern
+        query = subscription.query
         others = self._by_pattern[pattern]
         others.remove(subscription)
         if not others:
@@ -251,7 +258,8 @@ class State:
     def _suspend(self, subscription: Subscription) -> None:
         if not subscription.is_live:
             return
-        subscription.is_live, subscription.position = False, self.position
+        subscription.is_live = False
+        subscription.position = self.position
         if isinstance(subscription, Watch) and subscription.window:
             self._by_window[subscription.window].remove(subscription)
             if not self._by_window[subscription.window]:
@@ -277,8 +285,10 @@ class State:
 
     def lost(self) -> None:
         """Discard the changes received since the last position, and suspend all subscriptions."""
-        self._is_connected, self._asking = False, 0
-        self._changes, self._moves = {}, []
+        self._is_connected = False
+        self._asking = 0
+        self._changes = {}
+        self._moves = []
         for subscription in self:
             self._suspend(subscription)
 
@@ -361,8 +371,11 @@ class State:
 
         :param touched: subscriptions whose readers are woken in any case.
         """
-        changes, moves = self._changes, self._moves
-        self.position, self._changes, self._moves = position, {}, []
+        changes = self._changes
+        moves = self._moves
+        self.position = position
+        self._changes = {}
+        self._moves = []
         for move in moves:
             for watch in self._by_window.get(move.id, ()):
                 watch.move(move)

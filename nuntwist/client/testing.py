@@ -50,8 +50,11 @@ class TemporaryDatabase(Database):
 
     def __init__(self, url: str, name: str, token: str, password: str) -> None:
         super().__init__(connect(url, name, token=token).inner)
-        self.url, self.name, self.token = url, name, token
-        self.admin, self._password = Admin(url, _USER, password), password
+        self.url = url
+        self.name = name
+        self.token = token
+        self.admin = Admin(url, _USER, password)
+        self._password = password
         self._visitors = ExitStack()
         self._secret: str | None = None
 
@@ -105,7 +108,8 @@ class TemporaryNode:
     """
 
     def __init__(self, directory: Path) -> None:
-        password, log = secrets.token_hex(16), directory / "node.log"
+        password = secrets.token_hex(16)
+        log = directory / "node.log"
         variables = {name: text for name, text in os.environ.items() if not name.startswith("NUN_")}
         variables |= {"NUN_USER": _USER, "NUN_PWD": password}
         variables |= {f"NUN_{port}_ADDR": "127.0.0.1:0" for port in ("WS", "HTTP", "TCP")}
@@ -145,7 +149,8 @@ class TemporaryNode:
 
         Each database has a new name, so a client left over from an earlier test cannot reach it.
         """
-        name, token = f"test-{secrets.token_hex(6)}", secrets.token_hex(16)
+        name = f"test-{secrets.token_hex(6)}"
+        token = secrets.token_hex(16)
         self._admin.create_database(name, token)
         try:
             with TemporaryDatabase(self.url, name, token, self._password) as database:

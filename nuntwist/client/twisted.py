@@ -247,7 +247,8 @@ class _Driver:
     def open(self, url: str) -> None:
         socket = self._socket = _WebSocket(self.connection)
         factory: Any = WebSocketClientFactory(url, reactor=self._reactor)
-        factory.noisy, factory.protocol = False, lambda: socket
+        factory.noisy = False
+        factory.protocol = lambda: socket
         # Disable Autobahn's timeouts, which use the global reactor; ``Connection`` has its own.
         factory.setProtocolOptions(
             maxMessagePayloadSize=self.connection.settings.max_message_bytes,
@@ -313,7 +314,8 @@ class _Tunnel(Protocol):
     passes all data on to the protocol of the factory."""
 
     def __init__(self, reactor: Any, proxy: Proxy) -> None:
-        self._reactor, self._proxy = reactor, proxy
+        self._reactor = reactor
+        self._proxy = proxy
         self._answer = b""
         self._inner: Protocol | None = None
         self._granted: Deferred[None] = Deferred()

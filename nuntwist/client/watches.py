@@ -94,7 +94,8 @@ class Picture(Mapping[str, T]):
         self.prefixes: dict[str, int] = {}
         self.count = 0
         self.invalid: dict[str, str] = {}
-        self._pattern, self._decode = pattern, _Decoder(kind)
+        self._pattern = pattern
+        self._decode = _Decoder(kind)
         self._values: dict[str, T] = {}
         self._order: list[str] | None = None
 
@@ -121,7 +122,8 @@ class Picture(Mapping[str, T]):
 
     def apply(self, delta: Delta) -> Self:
         """Apply changes in place. Only the stream of the watch calls this."""
-        values, has_other_keys = self._values, False
+        values = self._values
+        has_other_keys = False
         for key, text in delta.changes.items():
             was_there = key in values
             value = self._decode(key, text) if text else None
@@ -138,7 +140,8 @@ class Picture(Mapping[str, T]):
         elif has_other_keys:
             self._order = None
         self.changed, self.prefixes = frozenset(delta.changes), dict(delta.prefixes)
-        self.position, self.reset = delta.position, delta.reset
+        self.position = delta.position
+        self.reset = delta.reset
         self.count = len(values) if delta.total is None else delta.total
         return self
 
@@ -180,7 +183,9 @@ class Stream(Generic[Item]):
     def __init__(
         self, driver: Driver, subscription: Subscription, show: Callable[[Any], Item | None]
     ) -> None:
-        self._driver, self._subscription, self._show = driver, subscription, show
+        self._driver = driver
+        self._subscription = subscription
+        self._show = show
         self._is_read = False
         self._update: object = None
         connection = driver.connection

@@ -32,7 +32,8 @@ class ArbitersOfSet:
     """Reports this node's arbiters to the primary, which collects the reports of all nodes."""
 
     def __init__(self, peers: Peers, arbitration: Arbitration) -> None:
-        self._peers, self._arbitration = peers, arbitration
+        self._peers = peers
+        self._arbitration = arbitration
         self._assume_until = 0.0
         self._sent: Arbiters | None = None
         self._reported: dict[int, tuple[int, ...]] = {}
@@ -40,7 +41,8 @@ class ArbitersOfSet:
 
     def follow(self) -> None:
         """Discard the reports, and report again: this node has found or lost a primary."""
-        peers, self._sent = self._peers, None
+        peers = self._peers
+        self._sent = None
         self._assume_until = peers.clock.seconds() + WAIT_SECONDS
         self._reported.clear()
         self._report()

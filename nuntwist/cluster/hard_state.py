@@ -81,7 +81,8 @@ class Identity:
     """
 
     def __init__(self, files: Files, chance: random.Random) -> None:
-        self._files, self._chance = files, chance
+        self._files = files
+        self._chance = chance
         self.epoch = NO_EPOCH
         self.hard_state = HardState()
         self.copied = False
@@ -131,7 +132,8 @@ class Identity:
 
     def _change(self, epoch: Epoch, hard_state: HardState) -> None:
         before = self.epoch, self.hard_state
-        self.epoch, self.hard_state = epoch, hard_state
+        self.epoch = epoch
+        self.hard_state = hard_state
         try:
             self.write()
         except OSError:
@@ -171,7 +173,8 @@ class Identity:
         hard_state = self.hard_state
         is_same_boot = bool(boot) and boot == hard_state.boot
         lost = not hard_state.clean and not is_same_boot and not flushed
-        incomplete, own_data = hard_state.incomplete or lost, hard_state.own_data or is_alone
+        incomplete = hard_state.incomplete or lost
+        own_data = hard_state.own_data or is_alone
         self.save(boot=boot, clean=False, incomplete=incomplete, own_data=own_data)
 
     def _read(self) -> None:

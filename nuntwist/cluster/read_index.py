@@ -59,7 +59,9 @@ class ReadIndex:
         answered: Callable[[], Deferred[int]],
     ) -> None:
         self._answered_index = answered
-        self._peers, self._oplog, self._confirm_primary = peers, oplog, confirm
+        self._peers = peers
+        self._oplog = oplog
+        self._confirm_primary = confirm
         self._numbers = count(1)
         self._asked: dict[int, Deferred[int]] = {}
         peers.handlers[ReadIndexRequest] = self._confirm

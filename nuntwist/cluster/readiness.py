@@ -50,8 +50,11 @@ class Readiness:
         forwarding: ForwardingService,
         of_log: Callable[[], Obstacle | None],
     ) -> None:
-        self._peers, self._journal, self._stalls = peers, journal, stalls
-        self._forwarding, self._of_log = forwarding, of_log
+        self._peers = peers
+        self._journal = journal
+        self._stalls = stalls
+        self._forwarding = forwarding
+        self._of_log = of_log
         self._imposed: Obstacle | None = None
         self._reported: Obstacle | None = None
         self._checks = LoopingCall(self._check)
@@ -63,7 +66,8 @@ class Readiness:
 
         :param stale: why the data of this node is stale; None if it is current.
         """
-        peers, refusal = self._peers, self._journal.oplog.refusal
+        peers = self._peers
+        refusal = self._journal.oplog.refusal
         if found := self._imposed or self._of_log() or stale:
             return found
         if peers.in_sync_with is None:

@@ -67,9 +67,14 @@ class Replica:
         info: NodeInfo,
         on_lead: Callable[[Epoch], None],
     ) -> None:
-        self.journal, self.batches, self.counters = journal, batches, counters
-        self.state, self.catalogue, self._foreign_stamps = state, catalogue, foreign_stamps
-        self.info, self._on_lead = info, on_lead
+        self.journal = journal
+        self.batches = batches
+        self.counters = counters
+        self.state = state
+        self.catalogue = catalogue
+        self._foreign_stamps = foreign_stamps
+        self.info = info
+        self._on_lead = on_lead
         self._waiting: deque[LogEntry] = deque()
         # The log entries that change the membership and are not applied yet.
         self._members: list[LogEntry] = []
@@ -234,7 +239,8 @@ class Replica:
 
     def _apply(self, last: int) -> None:
         """Apply the entries of the log up to an index."""
-        journal, waiting = self.journal, self._waiting
+        journal = self.journal
+        waiting = self._waiting
         try:
             while journal.index < last:
                 if waiting and waiting[0][INDEX] == journal.index + 1:

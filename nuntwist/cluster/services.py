@@ -75,9 +75,13 @@ class Services:
         syncs_committed: bool = False,
         answered: Callable[[], Deferred[int]] | None = None,
     ) -> None:
-        pipeline, replica = parts.pipeline, parts.replica
-        catalogue, journal = replica.catalogue, replica.journal
-        self._peers, self._journal, self._stalls = peers, journal, pipeline.batches.stalls
+        pipeline = parts.pipeline
+        replica = parts.replica
+        catalogue = replica.catalogue
+        journal = replica.journal
+        self._peers = peers
+        self._journal = journal
+        self._stalls = pipeline.batches.stalls
         self._stalls.election_timeout = peers.options.timing.election_timeout
         self.sync_sender = sender = SyncSender(
             catalogue,

@@ -33,7 +33,8 @@ class StalenessTracker:
     """Updates ``Journal.staleness`` as the node loses its primary and catches up again."""
 
     def __init__(self, peers: Peers, replica: Replica) -> None:
-        self._peers, self._replica = peers, replica
+        self._peers = peers
+        self._replica = replica
         self._journal = replica.journal
         self._timer: IDelayedCall | None = None
 

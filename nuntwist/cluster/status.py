@@ -17,7 +17,9 @@ class SetStatus(ABC):
     """Base class of the implementations of :class:`nuntwist.commit.replica_set.ReplicaSet`."""
 
     def __init__(self, peers: Peers, replica: Replica, readiness: Readiness) -> None:
-        self._peers, self.replica, self._readiness = peers, replica, readiness
+        self._peers = peers
+        self.replica = replica
+        self._readiness = readiness
 
     @abstractmethod
     def _is_primary(self) -> bool: ...

@@ -46,7 +46,9 @@ class WriteConcerns:
     """
 
     def __init__(self, journal: Journal, commit: Callable[[], None], clock: IClock) -> None:
-        self._journal, self._commit, self._clock = journal, commit, clock
+        self._journal = journal
+        self._commit = commit
+        self._clock = clock
         self._writers: dict[Deferred[None], None] = {}
         self.default = Concern(False, TIMEOUT_MS)
         self.allows_primary = True
@@ -82,7 +84,8 @@ class WriteConcerns:
     def _after(self, session: Session, result: Any) -> Any:
         if isinstance(result, Error):
             return result
-        journal, milliseconds = self._journal, self.time_of(session)
+        journal = self._journal
+        milliseconds = self.time_of(session)
         self._commit()
         met = self._when_stored(journal.index, self.of(session).majority)
         self._writers[met] = None

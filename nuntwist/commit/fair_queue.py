@@ -60,7 +60,8 @@ class FairQueue:
             address = _least(self.addresses)
             accounts = self._accounts[address]
             account = _least(accounts)
-            tasks, is_paused = account.tasks, must_pause(account)
+            tasks = account.tasks
+            is_paused = must_pause(account)
             assert tasks
             if is_paused or len(tasks) == 1:
                 heappop(accounts)
@@ -84,7 +85,8 @@ class FairQueue:
             self._list(account)
 
     def _list(self, account: Account) -> None:
-        address, number = account.address, next(self._numbers)
+        address = account.address
+        number = next(self._numbers)
         if address not in self._accounts:
             self._accounts[address] = []
             heappush(self.addresses, (address.level, number, address))

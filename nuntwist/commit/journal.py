@@ -77,7 +77,8 @@ class Journal:
         self, oplog: IOplog, stamps: StampClock, fatal: Callable[[Exception], object] | None = None
     ) -> None:
         self._fatal = fatal
-        self.oplog, self.stamps = oplog, stamps
+        self.oplog = oplog
+        self.stamps = stamps
         self.majority = self.is_stalled = False
         self.epoch = NO_EPOCH
         self.index: int = oplog.last.index
@@ -105,7 +106,8 @@ class Journal:
         if self.refusal is not None:
             raise CommandError(self.refusal)
         if kind == REMOVE:
-            value, version = None, version or TOMBSTONE_VERSION
+            value = None
+            version = version or TOMBSTONE_VERSION
         self.index += 1
         number = self.index if database is None else database
         entry: LogEntry = (value, version, self.index, self.stamps.next(), kind, number, key)
@@ -173,7 +175,8 @@ class Journal:
         :param index: the index of the last entry in the new state.
         :param committed: the highest index that is known to be committed.
         """
-        self.batch, self._tombstones = [], []
+        self.batch = []
+        self._tombstones = []
         self.index = index
         self.visible = self.committed = min(committed, index)
         waiting, self._waiting = self._waiting, []

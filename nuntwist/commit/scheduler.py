@@ -91,15 +91,20 @@ class Scheduler:
         commit: Callable[[], None],
         resume: Callable[[Session], None],
     ) -> None:
-        self.clock, self.turn_seconds = clock, turn_seconds
-        self.call_later, self.seconds = clock.callLater, clock.seconds
+        self.clock = clock
+        self.turn_seconds = turn_seconds
+        self.call_later = clock.callLater
+        self.seconds = clock.seconds
         self.deadline = NO_TURN
         self.accounts = Accounts()
         self._counters = counters
         self._call_at_end = call_at_end or partial(clock.callLater, 0.0)
-        self._end_turn, self._commit, self._resume = end_turn, commit, resume
+        self._end_turn = end_turn
+        self._commit = commit
+        self._resume = resume
         self._trusted: deque[tuple[Task, float]] = deque()
-        self._visitors, self._handshakes = FairQueue(), FairQueue()
+        self._visitors = FairQueue()
+        self._handshakes = FairQueue()
         self._slices = Cooperator(
             terminationPredicateFactory=lambda: lambda: True,
             scheduler=lambda call: clock.callLater(0.0, call),
@@ -154,7 +159,8 @@ class Scheduler:
     def assign_account(self, session: Session) -> None:
         """Choose the account that is charged for a session's CPU time; call this when its login
         changes."""
-        principal, database = session.principal, session.database
+        principal = session.principal
+        database = session.database
         if not session.address or session.closed:
             return
         if principal.admin or (database is not None and not principal.is_visitor):
@@ -209,7 +215,8 @@ class Scheduler:
                 # A visitor must not have to pause for its own handshake.
                 return
             if account is not self._last_light:
-                self._last_light, self._other_light_at = account, self._light_at
+                self._last_light = account
+                self._other_light_at = self._light_at
             self._light_at = now
             return
         others_at = self._other_light_at if account is self._last_light else self._light_at
@@ -314,7 +321,8 @@ class Scheduler:
         try:
             task(*arguments)
         finally:
-            payer, now = self._payer, self.seconds()
+            payer = self._payer
+            now = self.seconds()
             self.running = self._payer = None
             if payer is not None:
                 self._charge(payer, now - self._began, now)
@@ -323,7 +331,8 @@ class Scheduler:
 
     def _close_turn(self) -> None:
         self.deadline = NO_TURN
-        visitors, handshakes = self._visitors, self._handshakes
+        visitors = self._visitors
+        handshakes = self._handshakes
         if self._end_turn() or self._trusted or visitors.addresses or handshakes.addresses:
             self.open_turn()
             if self._trusted:

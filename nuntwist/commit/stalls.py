@@ -150,7 +150,8 @@ class Stalls:
     def _answer(self, session: Session, error: Error) -> None:
         # A watch that fails must leave no subscription behind.
         ends_watches = _is_watch_pending(session)
-        delivery, visible = self.delivery, self.journal.visible
+        delivery = self.delivery
+        visible = self.journal.visible
         parts: list[bytes] = []
         errors: list[Error] = []
         events: list[Event] = []
@@ -158,7 +159,8 @@ class Stalls:
             if count and needed <= visible and not errors:
                 parts.append(data)
                 continue
-            own, sent = [error] * count, 0
+            own = [error] * count
+            sent = 0
             for one in marked:
                 if isinstance(one, Event):
                     events.append(one)

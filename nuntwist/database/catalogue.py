@@ -83,7 +83,8 @@ class Catalogue:
         """Apply a CREATE_DATABASE entry, which also holds the database's token."""
         strategy, _, token = (entry[VALUE] or b"none ").partition(b" ")
         database = self.restore(entry[DATABASE], entry[KEY], strategy)
-        index, stamp = entry[INDEX], entry[STAMP]
+        index = entry[INDEX]
+        stamp = entry[STAMP]
         database.store((token, 0, index, stamp, SET, database.number, TOKEN_KEY))
         if not entry[KEY].startswith(STAGED):
             self._list(entry[KEY], index, stamp)

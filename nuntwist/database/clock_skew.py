@@ -31,7 +31,8 @@ class ForeignStamps:
     _logger = Logger()
 
     def __init__(self, stamps: StampClock, counters: Counters) -> None:
-        self._stamps, self._counters = stamps, counters
+        self._stamps = stamps
+        self._counters = counters
         self._is_ahead = False
 
     def observe(self, stamp: int, entries: Iterable[LogEntry] = ()) -> None:

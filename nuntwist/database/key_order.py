@@ -94,7 +94,8 @@ class Order:
 
     def scan(self, ranges: Ranges, limit: int, reverse: bool = False) -> list[bytes]:
         """Return the first items in some ranges; with ``reverse`` the last ones, last first."""
-        items, found = self._current(), list[bytes]()
+        items = self._current()
+        found = list[bytes]()
         for low, high in reversed(ranges) if reverse else ranges:
             found += islice(items.irange(low, high, (True, False), reverse), limit - len(found))
             if len(found) == limit:
@@ -164,7 +165,8 @@ class KeyOrder(Order):
         self, shards: Sequence[dict[bytes, LogEntry]], left_out: tuple[bytes, ...]
     ) -> None:
         super().__init__()
-        self._shards, self._left_out = shards, left_out
+        self._shards = shards
+        self._left_out = left_out
         # The buffer of changes not yet merged into the list: True if created, False if removed.
         self._waiting: dict[bytes, bool] = {}
         # How many shards the build has read. Their keys are in the list or in the buffer.
@@ -194,8 +196,11 @@ class KeyOrder(Order):
     def discard(self) -> None:
         """Drop the order until :meth:`build` is called, so that loading a database is faster."""
         if self._covered:
-            self._items, self._waiting = _Items(), {}
-            self._covered, self._steps, self.is_complete = 0, None, False
+            self._items = _Items()
+            self._waiting = {}
+            self._covered = 0
+            self._steps = None
+            self.is_complete = False
 
     def fill(self, keys: list[bytes]) -> None:
         """Build the order in one step, which is fast if the keys are almost sorted.
@@ -206,16 +211,21 @@ class KeyOrder(Order):
         for prefix in self._left_out:
             after = prefix[:-1] + bytes([prefix[-1] + 1])
             del keys[bisect_left(keys, prefix) : bisect_left(keys, after)]
-        self._items, self._waiting, self._frozen_size = _Items(), {}, len(keys)
+        self._items = _Items()
+        self._waiting = {}
+        self._frozen_size = len(keys)
         self._items.append_sorted(keys)
-        self._covered, self._steps, self.is_complete = len(self._shards), None, True
+        self._covered = len(self._shards)
+        self._steps = None
+        self.is_complete = True
 
     def build(self) -> Iterator[None]:
         """Build the order, one slice per step. Concurrent callers advance the same build."""
         while not self.is_complete:
             self._steps = self._steps or chain(self._sort_shards(), self._add_waiting())
             if next(self._steps, True):
-                self._steps, self.is_complete = None, True
+                self._steps = None
+                self.is_complete = True
             yield None
 
     def _sort_shards(self) -> Iterator[None]:
@@ -262,7 +272,8 @@ class KeyOrder(Order):
         return self._items
 
     def _merge(self, changed: dict[bytes, bool]) -> None:
-        add, discard = self._items.add, self._items.discard
+        add = self._items.add
+        discard = self._items.discard
         # Inserting in sorted order makes consecutive searches hit the CPU cache.
         for key in sorted(changed):
             if changed[key]:

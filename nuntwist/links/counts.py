@@ -42,7 +42,8 @@ def can_count(database: Database) -> bool:
 def recounted(database: Database, came_or_went: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
     """Return the keys whose counts changed because the given keys were created or removed, each
     with its new value."""
-    rules, found = rules_of(database), []
+    rules = rules_of(database)
+    found = []
     if rules is not None and rules.counting:
         for key in {one: None for other in came_or_went for one in rules.counting_keys(other)}:
             rule = rules.of_key(key)

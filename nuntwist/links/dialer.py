@@ -67,9 +67,12 @@ class Dialer:
         stored: bytes,
         token: Deferred[bytes | None],
     ) -> None:
-        self.site, self.status, self.stored = site, status, stored
+        self.site = site
+        self.status = status
+        self.stored = stored
         self.exchange: Exchange | None = None
-        self._parts, self._dial = parts, dial
+        self._parts = parts
+        self._dial = dial
         self._urls = deque(status.name.split(","))
         self._token = ""
         self._connection: Connection | None = None

@@ -14,7 +14,8 @@ from msgspec import Meta, Struct, structs
 from nuntwist.database.json_values import whole_number
 from nuntwist.database.link_state import VersionVector
 
-_LOWEST, _HIGHEST = -(2**63), 2**63 - 1
+_LOWEST = -(2**63)
+_HIGHEST = 2**63 - 1
 _NOT_CUT: Final = (0, 0)
 
 HexId: TypeAlias = Annotated[str, Meta(min_length=16, max_length=16)]
@@ -143,7 +144,9 @@ def after_write(held: Entries, write: Entry) -> Entries:
     if not totals:
         return [write] if write.kind is Kind.VALUE else []
     cuts = tuple(sorted((one.replica_id, one.run, one.index, one.total) for one in totals))
-    replica_id, index, stamp = write.replica_id, write.index, write.stamp
+    replica_id = write.replica_id
+    index = write.index
+    stamp = write.stamp
     return [*totals, Entry(replica_id, index, stamp, write.value, write.expires, write.kind, cuts)]
 
 
@@ -164,7 +167,8 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     # stamps, so that this increment does not lose to a site with a fast clock.
     stamp = min(_HIGHEST, max([write.stamp, *(one.stamp + 1 for one in held)]))
     total = _wrapped(total + by)
-    others, before = [one for one in held if one is not own], shown(held)
+    others = [one for one in held if one is not own]
+    before = shown(held)
     if before is not None and before.expires != write.expires:
         renewed = [one for one in _visible(held)[1] if one is not own]
     else:
@@ -186,7 +190,8 @@ def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
     """
     expired = {one for one, deadline in _deadlines(held).items() if 0 < deadline <= now}
     values = [one for one in held if one.kind is Kind.VALUE and one not in expired]
-    totals, best = [one for one in held if one.kind is Kind.TOTAL], _best_cuts(held)
+    totals = [one for one in held if one.kind is Kind.TOTAL]
+    best = _best_cuts(held)
     # The tombstone inherits the cuts of the entries that are dropped. Otherwise the increments that
     # they cancelled would be counted again.
     best |= {(one.replica_id, one.run): (one.index, one.total) for one in totals if one in expired}
@@ -260,7 +265,8 @@ def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
 def _uncancelled(entries: Entries) -> dict[Entry, int]:
     """Return the counter totals that contain uncancelled increments, each with the sum of those
     increments."""
-    cuts, found = _best_cuts(entries), {}
+    cuts = _best_cuts(entries)
+    found = {}
     for one in entries:
         index, total = cuts.get((one.replica_id, one.run), _NOT_CUT)
         if one.kind is Kind.TOTAL and one.index > index:

@@ -130,10 +130,15 @@ class Exchange:
     def __init__(
         self, parts: Parts, site: Site, status: LinkStatus, send: Callable[[str], None], user: str
     ) -> None:
-        self.site, self.status = site, status
+        self.site = site
+        self.status = status
         self.ended: Deferred[LinkEnded] = Deferred()
-        self._parts, self._journal, self._send, self._user = parts, parts.journal, send, user
-        self._call_later, self._seconds = parts.scheduler.call_later, parts.scheduler.seconds
+        self._parts = parts
+        self._journal = parts.journal
+        self._send = send
+        self._user = user
+        self._call_later = parts.scheduler.call_later
+        self._seconds = parts.scheduler.seconds
         self._inbox: deque[tuple[str, bytes]] = deque()
         self._heard_at = self._seconds()
         self._connected_at: float | None = None
@@ -293,7 +298,8 @@ class Exchange:
 
         :param last: the frame type of the last piece.
         """
-        data, words = bytearray(), ("piece", last, *["begin"] * (last == "end"))
+        data = bytearray()
+        words = ("piece", last, *["begin"] * (last == "end"))
         while True:
             word, payload = await self._take(*words)
             if word == "begin":
@@ -309,7 +315,9 @@ class Exchange:
 
     async def _greet(self) -> None:
         """Do the handshake: agree on the lineage id, and exchange positions and version vectors."""
-        site, links, journal = self.site, self.site.links, self._journal
+        site = self.site
+        links = self.site.links
+        journal = self._journal
 
         def hello() -> Hello:
             return Hello(links.site, links.lineage_id, links.is_open, self._parts.limit)
@@ -352,7 +360,8 @@ class Exchange:
             self._send(frame("ack", self.status.time()))
 
     async def _merge(self, chunk: Chunk) -> None:
-        site, self._known = self.site, chunk.vector
+        site = self.site
+        self._known = chunk.vector
         await self._sleep()
         # If the chunk lists all keys of a range, a key that it lacks may have been removed. A
         # sender with an empty version vector cannot have removed any key, so the check is skipped
@@ -420,7 +429,8 @@ class Exchange:
     # -- sending ---------------------------------------------------------------------------------
 
     async def _send_all(self, mine: Start) -> None:
-        site, status = self.site, self.status
+        site = self.site
+        status = self.status
         await self._send_pieces(msgpack.encode(mine), "start")
         await self._until(lambda: self._their_start)
         assert self._their_start is not None
@@ -484,12 +494,16 @@ class Exchange:
 
         :return: the position from which the next sync starts.
         """
-        position, bookmark, interrupted = theirs.position, theirs.bookmark, self.status.interrupted
+        position = theirs.position
+        bookmark = theirs.bookmark
+        interrupted = self.status.interrupted
         chunk_id, received = theirs.partial
-        chunk, interrupted.sent = interrupted.sent.get(chunk_id), {}
+        chunk = interrupted.sent.get(chunk_id)
+        interrupted.sent = {}
         if chunk is not None and received < len(chunk.data):
             await self._send_kept(chunk_id, chunk, received)
-            position, bookmark = chunk.finish.position if chunk.finish else position, chunk.bookmark
+            position = chunk.finish.position if chunk.finish else position
+            bookmark = chunk.bookmark
         if bookmark is None:
             return position
         await self._sleep()
@@ -502,7 +516,8 @@ class Exchange:
         self._fix_lineage_id(chunk)
         # Send only committed writes. A client retries a write that a failover has lost, so an
         # increment would be counted twice if the lost one came back from another site.
-        journal, index = self._journal, self._journal.index
+        journal = self._journal
+        index = self._journal.index
         await self._wait(journal.when(lambda: index <= min(journal.visible, journal.committed)))
         if len(data) <= self._piece_bytes:
             await self._send_pieces(data, "end")

@@ -34,14 +34,16 @@ class InterruptedChunks:
 
     def __init__(self) -> None:
         self.sent: dict[str, SentChunk] = {}
-        self.incoming, self.received = "", bytearray()
+        self.incoming = ""
+        self.received = bytearray()
         self._used_at = 0.0
 
     def receive(self, chunk_id: str) -> bytearray:
         """Return the receive buffer for a chunk, with any bytes that an earlier connection
         delivered. An empty id discards the buffer."""
         if chunk_id != self.incoming or not chunk_id:
-            self.incoming, self.received = chunk_id, bytearray()
+            self.incoming = chunk_id
+            self.received = bytearray()
         return self.received
 
     def review(self, now: float, is_connected: bool) -> None:

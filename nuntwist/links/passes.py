@@ -50,7 +50,8 @@ class Passes:
     def __init__(self, rules: Rules | None) -> None:
         self.rules = rules
         bans, rights = _forms(rules)
-        self._is_ban, self._matches = _matcher(bans), _matcher(bans | rights)
+        self._is_ban = _matcher(bans)
+        self._matches = _matcher(bans | rights)
         self.digest = blake2b(_regex(bans) + b"\n" + _regex(rights), digest_size=8).hexdigest()
         ahead = (
             Pass(_ranges(bans | rights), self.is_looked_up, only_removed=True),

@@ -51,7 +51,8 @@ class Sites:
 
         :raise CommandError: if this is the first call for it in the epoch, and writes are refused.
         """
-        site, links = self._sites.get(database), database.links
+        site = self._sites.get(database)
+        links = database.links
         if links is None or not links.lineage_id:
             return None
         return site if site is not None else self._resume(database, links)

@@ -131,14 +131,16 @@ class Links:
             return
         if database not in self._linked:
             self._linked[database] = _Linked(site, TombstoneLimit(site, self.counters))
-        linked, links = self._linked[database], site.links
+        linked = self._linked[database]
+        links = site.links
         for name, dialer in tuple(linked.dialers.items()):
             if links.dials.get(name) != dialer.stored:
                 linked.dialers.pop(name).stop()
         for name, stored in links.dials.items():
             if name not in linked.dialers:
                 user, _, sealed = stored.partition(b" ")
-                status, token = self._status(database, name, user.decode()), self.unseal(sealed)
+                status = self._status(database, name, user.decode())
+                token = self.unseal(sealed)
                 linked.dialers[name] = Dialer(self.parts, self.dial, site, status, stored, token)
         for name in sorted(links.peers.keys() - linked.callers.keys()):
             linked.callers[name] = self._status(database, name, site.peer(name).user)
@@ -170,7 +172,8 @@ class Links:
 
     def _store_lags(self, linked: _Linked) -> None:
         """Store the time since which each link has lagged, so that the lag survives a failover."""
-        site, callers = linked.site, (one for one in linked.callers.values() if one.user)
+        site = linked.site
+        callers = (one for one in linked.callers.values() if one.user)
         statuses = [*(one.status for one in linked.dialers.values()), *callers]
         for status in statuses:
             status.on_lag = partial(self._store_lag, site, status)
@@ -179,7 +182,8 @@ class Links:
             site.store(LAG_PREFIX + name.encode(), None)
 
     def _store_lag(self, site: Site, status: LinkStatus) -> None:
-        since, key = status.behind_since, LAG_PREFIX + status.name.encode()
+        since = status.behind_since
+        key = LAG_PREFIX + status.name.encode()
         is_healthy = status.is_connected and status.lag < STORED_LAG_SECONDS
         stored = None if since is None or is_healthy else b"%d" % max(0, round(since * 1e3))
         if stored != site.database.value(key):
@@ -190,7 +194,8 @@ class Links:
     def _work(self, database: Database, steps: Iterator[None]) -> None:
         """Run background work in slices, unless other work is running for the database. If the log
         refuses writes, the work is abandoned, and a later review starts it again."""
-        journal, linked = self.parts.journal, self._linked.get(database)
+        journal = self.parts.journal
+        linked = self._linked.get(database)
 
         def may_go_on() -> bool:
             is_there = self.catalogue.by_id.get(database.number) is database
@@ -247,7 +252,8 @@ class Links:
 
         :raise CommandError: if the database cannot be linked now.
         """
-        sites, limit = self.parts.sites, self.parts.limit
+        sites = self.parts.sites
+        limit = self.parts.limit
         if self.parts.journal.refusal is not None:
             raise CommandError(self.parts.journal.refusal)
         if self._has_stopped:
@@ -315,7 +321,8 @@ class Links:
         lineage_id = agreed_lineage_id(mine, theirs)
         site = site or self.parts.sites.join(database, lineage_id, mine.site)
         self.review()
-        user, callers = session.principal.name or "", self._linked[database].callers
+        user = session.principal.name or ""
+        callers = self._linked[database].callers
         check_room(callers, theirs.site)
         status = callers.setdefault(theirs.site, self._status(database, theirs.site, user))
         status.user = user
@@ -350,10 +357,13 @@ class Links:
 
     def report(self, database: Database) -> LinksReport:
         """Describe the links of a database. Only the primary knows their status."""
-        name, links, linked = database.name.decode(), database.links, self._linked.get(database)
+        name = database.name.decode()
+        links = database.links
+        linked = self._linked.get(database)
         if links is None or not links.lineage_id:
             return LinksReport(name, None, None, 0, [])
-        reports, journal = [], self.parts.journal
+        reports = []
+        journal = self.parts.journal
         if linked is not None:
             dialled = (_describe(database, one.status, "out") for one in linked.dialers.values())
             callers = (
@@ -379,7 +389,8 @@ class Links:
 def _may_link(session: Session) -> bool:
     """Whether a session was explicitly granted the right to link. The token of a database does not
     include this right, because a link bypasses rules, validators and quotas."""
-    policy, principal = session.policy, session.principal
+    policy = session.policy
+    principal = session.principal
     if principal.is_visitor or principal.user is None or (policy.text is None and not policy.admin):
         return False
     return policy.ranges(Action.SYNC, b"*") == (SHARED, True)
@@ -390,8 +401,10 @@ def _describe(database: Database, status: LinkStatus, direction: str) -> LinkRep
     stored = database.find(PEER_PREFIX + (status.site or status.name).encode())
     if contact is None and stored is not None:
         contact = stamp_milliseconds(stored[STAMP]) / 1e3
-    lag, connected = round(status.lag, 3), status.is_connected
+    lag = round(status.lag, 3)
+    connected = status.is_connected
     # Omit the clock skew of a disconnected link, because the measurement may be outdated.
     skew = round(status.clock_skew, 3) if connected and status.clock_skew is not None else None
-    name, user = status.name, status.user
+    name = status.name
+    user = status.user
     return LinkReport(name, direction, user, connected, contact, lag, status.problem, skew)

@@ -104,7 +104,8 @@ _decode_record = json.Decoder(Record).decode
 def record_of(database: Database, key: bytes) -> Record:
     """Return the record of a key, with all values filled in. If no record is stored, derive it from
     the log entry of the key."""
-    stored, entry = database.value(RECORD_PREFIX + key), database.find(key)
+    stored = database.value(RECORD_PREFIX + key)
+    entry = database.find(key)
     if stored is not None:
         record = _decode_record(stored[1:])
         # To save space, a stored record omits the value that equals the key's own value.
@@ -119,10 +120,8 @@ def record_of(database: Database, key: bytes) -> Record:
     if entry is None or entry[VALUE] is None or (lifetime and lifetime.owner):
         return Record()
     assert database.links is not None
-    replica_id, expires = (
-        database.links.replica_id_at(entry[INDEX]),
-        lifetime.expires if lifetime else 0,
-    )
+    replica_id = database.links.replica_id_at(entry[INDEX])
+    expires = lifetime.expires if lifetime else 0
     value = counts.without_counts(database, key, entry[VALUE])
     return Record([Entry(replica_id, entry[INDEX], entry[STAMP], value, expires)])
 
@@ -147,10 +146,13 @@ class Site:
         self, database: Database, state: StateMachine, journal: Journal, replica_id: str
     ) -> None:
         assert database.links is not None
-        self.database, self.links, self.replica_id = database, database.links, replica_id
+        self.database = database
+        self.links = database.links
+        self.replica_id = replica_id
         self.on_change: dict[Callable[[], None], None] = {}
         self.has_stale_contexts = True
-        self._state, self._journal = state, journal
+        self._state = state
+        self._journal = journal
         self._last_write = 0
         self._last_context = 0
         self._passes = Passes(None)
@@ -276,7 +278,8 @@ class Site:
             raise CommandError(SORTING)
         held = self.before_write(key, needs_record=True) or Record()
         # Like any removal, an expiry needs a dot. It uses the index of the next log entry.
-        index, stamp = self._journal.index + 1, self._journal.stamps.wall()
+        index = self._journal.index + 1
+        stamp = self._journal.stamps.wall()
         removal = Entry(self.replica_id, index, stamp, kind=Kind.REMOVAL)
         entries = crdt.after_expiry(held.entries, removal, now)
         if not entries and self.passes.is_looked_up(key):
@@ -294,8 +297,10 @@ class Site:
     def recount(self, key: bytes, value: bytes) -> None:
         """Store a value whose counted fields have changed. The key keeps its entries and
         lifetime."""
-        database, old = self.database, self.database.find(key)
-        held, lifetime = record_of(database, key), database.lifetimes.of(old)
+        database = self.database
+        old = self.database.find(key)
+        held = record_of(database, key)
+        lifetime = database.lifetimes.of(old)
         entry = self._state.change(database, SET, key, value, _next_version(old))
         if lifetime is not None:
             self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
@@ -359,7 +364,8 @@ class Site:
         :param known: the receiver's version vector. Values that it covers are omitted.
         :param size: the chunk is closed when its keys and values reach this many bytes.
         """
-        chunk, places = Chunk(self.vector()), dict[int, int]()
+        chunk = Chunk(self.vector())
+        places = dict[int, int]()
         for key in keys:
             record = record_of(self.database, key)
             if record.context_number not in places:
@@ -460,9 +466,12 @@ class Site:
         :param removed_as: the version field of a removal, which gives watchers the reason for it.
         :return: whether the key was created or removed, which may change the counts in other keys.
         """
-        database, state, shown = self.database, self._state, crdt.shown(entries)
+        database = self.database
+        state = self._state
+        shown = crdt.shown(entries)
         old = database.find(key)
-        value, lifetime = None if old is None else old[VALUE], database.lifetimes.of(old)
+        value = None if old is None else old[VALUE]
+        lifetime = database.lifetimes.of(old)
         expires, owner = (lifetime.expires, lifetime.owner) if lifetime else (0, b"")
         if shown is None:
             if value is not None and not owner:
@@ -471,7 +480,8 @@ class Site:
         elif (
             owner or has_new_sibling or shown.expires != expires or not self._has(key, shown.value)
         ):
-            new, version = counts.with_counts(database, key, shown.value), _next_version(old)
+            new = counts.with_counts(database, key, shown.value)
+            version = _next_version(old)
             entry = state.change(database, SET, key, new, version)
             state.set_lifetime(database, entry, shown.expires * (version >= 0), b"")
         self._store_record(key, entries, context_number)

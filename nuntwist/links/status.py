@@ -51,14 +51,16 @@ class LinkStatus:
         counters: Counters,
         behind_since: float | None = None,
     ) -> None:
-        self.database, self.name = database, name
+        self.database = database
+        self.name = name
         self.site = self.user = ""
         self.is_connected = False
         self.last_contact: float | None = None
         self.problem: str | None = None
         self.successes = 0
         self.interrupted = InterruptedChunks()
-        self._clock, self._counters = clock, counters
+        self._clock = clock
+        self._counters = counters
         # Start out as lagging: the other site may lack writes from before this node was primary.
         self._unsent_since: float | None = behind_since or clock.wall()
         self._unconfirmed_since: float | None = None
@@ -120,8 +122,10 @@ class LinkStatus:
         # The other site read its clock between the start of the sync and now, which bounds the
         # skew. Move the estimate only as far as these bounds require, so that network latency is
         # not mistaken for skew.
-        theirs, now = int.from_bytes(time) / 1e3, self._clock.wall()
-        least, most = theirs - now, theirs - min(now, self._sync_began_at)
+        theirs = int.from_bytes(time) / 1e3
+        now = self._clock.wall()
+        least = theirs - now
+        most = theirs - min(now, self._sync_began_at)
         self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
         if abs(skew) > MAX_SKEW and not self._has_logged_skew:
             self._has_logged_skew = True
@@ -144,7 +148,8 @@ class LinkStatus:
     def works(self) -> None:
         """Record that a sync has completed in each direction."""
         if not self._works:
-            self._works, self.problem = True, None
+            self._works = True
+            self.problem = None
             self.successes += 1
             self._has_worked_since_logged = True
         if not self._has_logged_recovery:

@@ -79,9 +79,12 @@ class Sync:
     def __init__(
         self, site: Site, journal: Journal, history: ChangeHistory, callbacks: SyncCallbacks
     ) -> None:
-        self._site, self._journal, self._history = site, journal, history
+        self._site = site
+        self._journal = journal
+        self._history = history
         self._callbacks = callbacks
-        self._digest, self._passes = site.passes.digest, site.passes.in_order
+        self._digest = site.passes.digest
+        self._passes = site.passes.in_order
         self._last = len(self._passes) - 1
         self._cursors: list[Cursor] = []
         self._vector: VersionVector = {}
@@ -101,7 +104,8 @@ class Sync:
         is_same = (bookmark.passes, len(bookmark.cursors)) == (self._digest, len(self._passes))
         if not is_same or bookmark.cursors[-1].key == END or self._has_lost(bookmark.vector):
             return None
-        self._cursors, self._vector = list(bookmark.cursors), bookmark.vector
+        self._cursors = list(bookmark.cursors)
+        self._vector = bookmark.vector
         await self._run(self._last)
         return self._cursors[-1].until
 
@@ -170,7 +174,9 @@ class Sync:
     async def _send_changed(self, level: int) -> bool:
         """Send the changed keys of a pass. Return False if the log lacks some of the changes."""
         cursor = self._cursors[level]
-        until, index, low = cursor.until, cursor.index, cursor.key
+        until = cursor.until
+        index = cursor.index
+        low = cursor.key
         waiting: deque[Cursor] = deque()
         remembered: set[bytes] = set()
         while self._cursors[level].key != END:
@@ -189,7 +195,8 @@ class Sync:
                     if is_due and self._takes(level, key):
                         waiting.append(Cursor(until, index, key))
                         remembered.add(key)
-                index, low = end, b""
+                index = end
+                low = b""
             chunk = self._chunk_of(level, waiting)
             rest = Cursor(until, index, END if index >= until.index else b"")
             await self._send(level, chunk, waiting[0] if waiting else rest)

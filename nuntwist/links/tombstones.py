@@ -35,7 +35,8 @@ def drop_old_tombstones(site: Site, now: float) -> Iterator[None]:
 
     :param now: wall time in seconds since 1970.
     """
-    valueless, key = site.links.valueless, b""
+    valueless = site.links.valueless
+    key = b""
     while (key := next(valueless.irange(key, END, (False, False)), END)) != END:
         stored = site.database.find(RECORD_PREFIX + key)
         is_old = stored and stamp_milliseconds(stored[STAMP]) / 1e3 < now - HORIZON_SECONDS
@@ -48,7 +49,8 @@ class TombstoneLimit:
     """Deletes the oldest tombstones of looked-up keys when a database has too many."""
 
     def __init__(self, site: Site, counters: Counters) -> None:
-        self._site, self._counters = site, counters
+        self._site = site
+        self._counters = counters
         self._checked_size = 0
         self._has_warned = False
 
@@ -61,7 +63,8 @@ class TombstoneLimit:
 
     def enforce(self) -> Iterator[None]:
         """Delete the oldest tombstones above the limit. Yields after each key."""
-        valueless, key = self._site.links.valueless, b""
+        valueless = self._site.links.valueless
+        key = b""
         newest: list[tuple[int, bytes]] = []
         size = len(valueless)
         while (key := next(valueless.irange(key, END, (False, False)), END)) != END:

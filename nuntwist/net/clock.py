@@ -100,16 +100,20 @@ class MonotonicClock:
 
     def _set_alarm(self, time: float) -> None:
         cancel_timer(self._alarm)
-        self._alarm, self._alarm_at = None, time
+        self._alarm = None
+        self._alarm_at = time
         if time < math.inf:
             self._alarm = self._reactor.callLater(max(0.0, time - monotonic()), self._run)
 
     def _run(self) -> None:
         """Call the timers that are due. Timers that they create wait for the next iteration."""
-        heap, now, newest = self._heap, monotonic(), next(self._numbers)
+        heap = self._heap
+        now = monotonic()
+        newest = next(self._numbers)
         # -inf keeps ``_add`` from rescheduling this method for each new timer; that is done once,
         # after the loop.
-        self._alarm_at, self._is_waking = -math.inf, False
+        self._alarm_at = -math.inf
+        self._is_waking = False
         while heap and heap[0][0] <= now and heap[0][1] < newest:
             time, _, call = heappop(heap)
             if call.cancelled or call.called or time != call.time:
@@ -143,7 +147,8 @@ class ConnectingReactor:
 
     def __init__(self, reactor: Any, clock: MonotonicClock) -> None:
         self._reactor = reactor
-        self.callLater, self.seconds = clock.callLater, clock.seconds
+        self.callLater = clock.callLater
+        self.seconds = clock.seconds
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._reactor, name)

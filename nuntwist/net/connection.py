@@ -126,7 +126,8 @@ class ClientConnection:
 
     def _messages(self, texts: list[bytes]) -> Chunk:
         """Wrap JSON messages as pipeline input, and drop the ids of old answered requests."""
-        session, encoding = self.session, self._json
+        session = self.session
+        encoding = self._json
         if session and encoding and len(encoding.answered) > encoding.trim_at:
             held = sum([count for _, _, count, _ in session.held])
             encoding.trim(session.answers + held + len(session.parked))
@@ -168,7 +169,8 @@ class ClientConnection:
         """Count complete commands of ``size`` bytes, which have to wait, towards the memory limit.
         They include the command that was incomplete so far."""
         if self.session is not None and not self.session.closed:
-            self._partial_size, self._waiting_size = 0, max(self._waiting_size, size)
+            self._partial_size = 0
+            self._waiting_size = max(self._waiting_size, size)
             self._policy.input_memory.set_size(self, self._waiting_size)
 
     def _is_busy(self) -> bool:

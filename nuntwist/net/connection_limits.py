@@ -118,8 +118,10 @@ class ConnectionLimit:
         refused: Callable[[str], object],
         trusted: TrustedProxies,
     ) -> None:
-        self._total, self._per_address = total, per_address
-        self._refused, self._trusted = refused, trusted
+        self._total = total
+        self._per_address = per_address
+        self._refused = refused
+        self._trusted = trusted
         self._count = 0
         self._by_address = Counter[str]()
 
@@ -186,7 +188,8 @@ class BufferMemory:
     """
 
     def __init__(self, limit: int, closed: Callable[[str], object]) -> None:
-        self._limit, self._closed = limit, closed
+        self._limit = limit
+        self._closed = closed
         self._sizes: dict[Any, int] = {}
         self.total = 0
 
@@ -263,7 +266,9 @@ class ConnectionPolicy:
         settings = settings or PolicySettings()
         self._counters = counters
         self._throttles = {name: LogThrottle(clock, partial(self._warn, name)) for name in EVENTS}
-        self.settings, self.call_later, self.seconds = settings, clock.callLater, clock.seconds
+        self.settings = settings
+        self.call_later = clock.callLater
+        self.seconds = clock.seconds
         self.trusted = TrustedProxies(settings.proxies)
         self.connections = ConnectionLimit(
             settings.connections,

@@ -145,7 +145,9 @@ class FastTransport(CountedTransport, tcp.Server):
         self.detach_sender()
         super().connectionLost(reason)
         # Free the queued output, which can no longer be sent.
-        self.dataBuffer, self._tempDataBuffer, self._tempDataLen = b"", [], 0
+        self.dataBuffer = b""
+        self._tempDataBuffer = []
+        self._tempDataLen = 0
 
     def pauseProducing(self) -> None:
         """Pause reading lazily: the socket is removed from the reactor only if input arrives.
@@ -311,7 +313,8 @@ class FastLoop:
         New events come before postponed ones, so that a single request does not wait for a burst of
         thousands. Events of other nodes are not postponed.
         """
-        selectables, earlier = self._reactor._selectables, self._postponed
+        selectables = self._reactor._selectables
+        earlier = self._postponed
         late: list[int] = []
         seconds = max(READ_SECONDS, len(events) * EVENT_SECONDS)
         deadline = monotonic() + seconds
@@ -331,7 +334,8 @@ class FastLoop:
 
     def _read_bulk(self, descriptors: list[int]) -> None:
         """Read up to ``BULK_READS`` of the connections with much input, round-robin."""
-        reactor, count = self._reactor, len(descriptors)
+        reactor = self._reactor
+        count = len(descriptors)
         if count > BULK_READS:
             self._next_bulk = start = (self._next_bulk + BULK_READS) % count
             descriptors = (descriptors + descriptors)[start : start + BULK_READS]

@@ -81,7 +81,9 @@ class PortFactory:
     def __init__(
         self, factory: Any, policy: ConnectionPolicy, proxied: bool = False, spare: int = 0
     ) -> None:
-        self._factory, self._policy, self._proxied = factory, policy, proxied
+        self._factory = factory
+        self._policy = policy
+        self._proxied = proxied
         self.limit = policy.connections
         self.spare = spare
 
@@ -114,7 +116,8 @@ class ProxyHeaderProtocol(Protocol):
     transport: Any
 
     def __init__(self, factory: Any, policy: ConnectionPolicy) -> None:
-        self._factory, self._policy = factory, policy
+        self._factory = factory
+        self._policy = policy
         self._held = b""
 
     def connectionMade(self) -> None:
@@ -122,7 +125,8 @@ class ProxyHeaderProtocol(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Parse the header, and let the next protocol take over."""
-        transport, self._held = self.transport, self._held + data
+        transport = self.transport
+        self._held = self._held + data
         try:
             found = read_header(self._held)
         except BadHeader as error:
@@ -173,7 +177,8 @@ class ListeningReactor:
         peer_ca: str = "",
         inherited: int | None = None,
     ) -> None:
-        self._inherited, self._reactor = inherited, reactor
+        self._inherited = inherited
+        self._reactor = reactor
         self._wrap = lambda factory: PortFactory(factory, policy, proxied, spare)
         self._peer_ca = peer_ca
         self.contexts: list[ReloadableContext] = []
@@ -251,8 +256,10 @@ class Listeners:
         self, reactor: Any, policy: ConnectionPolicy, certificates: Certificates, peer_ca: str
     ) -> None:
         self._ports: list[IListeningPort] = []
-        self._reactor, self._policy = reactor, policy
-        self._certificates, self._peer_ca = certificates, peer_ca
+        self._reactor = reactor
+        self._policy = policy
+        self._certificates = certificates
+        self._peer_ca = peer_ca
 
     def listen(
         self,

@@ -150,7 +150,8 @@ class Origins:
         Another web site can make its own host name resolve to this node (DNS rebinding). So a host
         name is accepted only over TLS, where the browser has checked it against the certificate.
         """
-        page, asked = urlsplit(origin.lower()), urlsplit(f"//{(host or '').lower()}")
+        page = urlsplit(origin.lower())
+        asked = urlsplit(f"//{(host or '').lower()}")
         if page.hostname is None or page.hostname != asked.hostname:
             return False
         port = page.port or _PORTS.get(page.scheme)

@@ -104,7 +104,8 @@ MAX_HEADER: Final = 4096
 _HEAD = 16
 _WORD = b"PROXY "
 _LINE = re.compile(rb"PROXY (?:UNKNOWN(?: .*)?|TCP[46] ([0-9A-Fa-f:.]+) [0-9A-Fa-f:.]+ (\d+) \d+)")
-_LOCAL, _PROXY = 0x20, 0x21
+_LOCAL = 0x20
+_PROXY = 0x21
 _ADDRESS_BYTES = {0x11: 4, 0x21: 16}
 """The length of an address, by the family of the header: TCP over IPv4 or IPv6."""
 _NO_ADDRESS = 0x00, 0x31
@@ -144,7 +145,9 @@ def _line(data: bytes) -> tuple[Client | None, int] | None:
 def _binary(data: bytes) -> tuple[Client | None, int] | None:
     if len(data) < _HEAD:
         return None
-    command, family, size = data[12], data[13], int.from_bytes(data[14:_HEAD], "big")
+    command = data[12]
+    family = data[13]
+    size = int.from_bytes(data[14:_HEAD], "big")
     if command not in (_LOCAL, _PROXY) or size > MAX_HEADER:
         raise BadHeader("its version, its command or its length is wrong")
     end = _HEAD + size
@@ -156,7 +159,8 @@ def _binary(data: bytes) -> tuple[Client | None, int] | None:
     if wide is None or size < 2 * wide + 4:
         raise BadHeader("its addresses are wrong")
     # The header holds the addresses of the client and the proxy, and then their ports.
-    address, port = data[_HEAD : _HEAD + wide], data[_HEAD + 2 * wide : _HEAD + 2 * wide + 2]
+    address = data[_HEAD : _HEAD + wide]
+    port = data[_HEAD + 2 * wide : _HEAD + 2 * wide + 2]
     return _client(str(ipaddress.ip_address(address)), int.from_bytes(port, "big")), end
 
 

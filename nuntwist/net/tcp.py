@@ -140,7 +140,8 @@ class TcpProtocol(ClientConnection, Protocol):
             self._policy.report("failed_handshakes", f"{self.session.peer} (TCP)", TLS_SPOKEN)
             self._close(NO_TLS)
         else:
-            self._is_client, self._first_bytes = True, b""
+            self._is_client = True
+            self._first_bytes = b""
             if data.startswith(HELLO):
                 self._speak_json(line)
                 self._track_input(0, True)
@@ -226,7 +227,8 @@ class TcpProtocol(ClientConnection, Protocol):
         reason = self.session.close_reason
         if reason is not None:
             self.write(ERROR % reason if self._json is None else self._json.farewell(reason))
-        self._is_ending, self._is_client = True, False
+        self._is_ending = True
+        self._is_client = False
         self._policy.forget(self)
         self._framer.clear()
         self.transport.unregisterProducer()
@@ -255,8 +257,10 @@ class TcpFactory(Factory):
         peers: Callable[[], IProtocol | None] | None = None,
         certified: bool = False,
     ) -> None:
-        self.pipeline, self.policy = pipeline, policy
-        self.peers, self.certified = peers, certified
+        self.pipeline = pipeline
+        self.policy = policy
+        self.peers = peers
+        self.certified = certified
         self.clients: dict[TcpProtocol, None] = {}
 
     def buildProtocol(self, addr: Any) -> TcpProtocol:

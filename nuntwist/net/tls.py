@@ -142,7 +142,8 @@ class ReloadableContext:
         """Use another key and certificate for new connections; raise if they do not match."""
         if self._peer_ca:
             current.trustRoot = trustRootFromCertificates(read_authorities(self._peer_ca))
-            current.verify, current.requireCertificate = True, False
+            current.verify = True
+            current.requireCertificate = False
         # Twisted's ALPN callback fails the handshake with an internal error if a client offers
         # protocols, as browsers do, and the factory lists none of them.
         current.getContext().set_alpn_select_callback(select_protocol)
@@ -261,7 +262,8 @@ class Certificates:
     _logger = Logger()
 
     def __init__(self, clock: IClock, peer_ca: str) -> None:
-        self._clock, self._peer_ca = clock, peer_ca
+        self._clock = clock
+        self._peer_ca = peer_ca
         self._listeners: list[tuple[str, ReloadableContext]] = []
         self._settings: dict[ReloadableContext, str] = {}
         self._authority_expiry: float | None = None
@@ -351,7 +353,8 @@ class Certificates:
 
     def _check(self, certificate: x509.Certificate, whose: str, remedy: str) -> None:
         now = datetime.fromtimestamp(self._clock.wall(), UTC)
-        since, until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        since = certificate.not_valid_before_utc
+        until = certificate.not_valid_after_utc
         if since <= now <= until - WARNING:
             return
         if since <= now <= until:

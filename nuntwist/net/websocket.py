@@ -106,7 +106,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def _queue_handshake(self, data: bytes) -> None:
         """Queue the upgrade request with the scheduler. The socket is still read meanwhile, so that
         a client that disconnects is noticed before any time is spent on its handshake."""
-        is_queued, self._pending = bool(self._pending), self._pending + data
+        is_queued = bool(self._pending)
+        self._pending = self._pending + data
         if is_queued:
             self.transport.pauseProducing()
         else:
@@ -262,7 +263,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def _keep(self, data: bytes) -> None:
         """Buffer input and pause reading until the scheduler runs this connection again."""
-        self._pending, self._is_feeding = data, True
+        self._pending = data
+        self._is_feeding = True
         self.transport.pauseProducing()
         self._feed_later()
 
@@ -420,7 +422,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         # collected if gc.freeze has run while the connection was open.
         self.is_closed.addCallback(lambda _: None)
         self._pending = self.data = b""
-        self.message_data, self._inflater = [], None
+        self.message_data = []
+        self._inflater = None
         self._parts.clear()
 
     def _end_session(self) -> None:
@@ -506,7 +509,8 @@ class WebSocketFactory(WebSocketServerFactory):
     ) -> None:
         # Keep version numbers out of the Server header.
         super().__init__(server="nuntwist", reactor=reactor)
-        self.pipeline, self.policy = pipeline, policy
+        self.pipeline = pipeline
+        self.policy = policy
         self.origins = Origins(origins, local_only)
         self.compression = compression
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.

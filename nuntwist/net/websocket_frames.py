@@ -50,8 +50,10 @@ def read_small_frames(
         # Fast path for exactly one frame, typical of a client that waits for each reply.
         mask = int.from_bytes((data[2:HEAD] * 32)[:size])
         return [(int.from_bytes(data[HEAD:]) ^ mask).to_bytes(size)], HEAD + size
-    at, end = 0, len(data) if len(data) < AT_ONCE else AT_ONCE
-    masks, places = [], []
+    at = 0
+    end = len(data) if len(data) < AT_ONCE else AT_ONCE
+    masks = []
+    places = []
     while at + HEAD <= end and data[at] == first:
         size = data[at + 1] - _MASKED
         start = at + HEAD

@@ -97,7 +97,8 @@ class Logins:
             if session.encoding is FRAMES and not session.admin:
                 # NunDB's browser clients retry a login only after reconnecting, so close the
                 # connection.
-                session.ending, session.close_reason = True, NOT_CAUGHT_UP.message
+                session.ending = True
+                session.close_reason = NOT_CAUGHT_UP.message
                 self.scheduler.enqueue(session)
             raise CommandError(NOT_CAUGHT_UP)
         if second == SIGNED and third.partition(b" ")[0] and name != self.catalogue.admin.name:
@@ -109,7 +110,8 @@ class Logins:
     def login(self, session: Session, given: Credentials) -> Deferred[LoggedIn]:
         """Select a database with its token, as a user, with a signed token, as a visitor or as the
         admin. Also name the session, for its ephemeral keys and retried writes."""
-        user, token = given.user, given.token
+        user = given.user
+        token = given.token
         if session.admin and not self._is_password(token):
             # A session never loses admin status, so this login would give the user admin rights.
             raise CommandError(ADMINS_CONNECTION, ErrorKind.FORBIDDEN)
@@ -117,7 +119,8 @@ class Logins:
             user = SIGNED
 
         def logged_in(new_token: str | None) -> LoggedIn:
-            database, principal = selected(session), session.principal
+            database = selected(session)
+            principal = session.principal
             self.presence.name(session, given.session)
             rights = b"rules" if principal.is_visitor else session.policy.text
             saved = self.idempotency.find(database, session.idempotency_name(session.name))
@@ -376,7 +379,8 @@ class Logins:
     def _unchecked(self, reason: Failure) -> Failure:
         """Count a login that the full hash queue has refused; warn at most once a minute."""
         reason.trap(CommandError)
-        counters, now = self.counters, self.scheduler.seconds()
+        counters = self.counters
+        now = self.scheduler.seconds()
         counters.refused_logins += 1
         if now >= self._logged_at + TELL_SECONDS:
             self._logged_at = now

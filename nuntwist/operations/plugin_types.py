@@ -62,10 +62,15 @@ class ProposedWrite:
         ttl_ms: int | None = None,
         ephemeral: bool = False,
     ) -> None:
-        self.principal, self.database, self.key = principal, database, key
-        self.is_new, self.is_removal = held is None, text is None
-        self.ttl_ms, self.ephemeral = ttl_ms, ephemeral
-        self._held, self._text = held, text
+        self.principal = principal
+        self.database = database
+        self.key = key
+        self.is_new = held is None
+        self.is_removal = text is None
+        self.ttl_ms = ttl_ms
+        self.ephemeral = ephemeral
+        self._held = held
+        self._text = text
 
     @property
     def text(self) -> bytes | None:
@@ -90,7 +95,8 @@ class ProposedWrite:
         """
         if self._text is None:
             raise ValueError("a removal has no value to replace")
-        self._text, self.new = stored_text(value), value
+        self._text = stored_text(value)
+        self.new = value
 
 
 class CommandContext(Protocol):

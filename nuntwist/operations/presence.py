@@ -57,10 +57,13 @@ class Presence:
         reachable: Callable[[], set[bytes] | None],
         has_primary: Callable[[], bool],
     ) -> None:
-        self._pipeline, self._catalogue = pipeline, catalogue
-        self._expiry, self._address = expiry, address
+        self._pipeline = pipeline
+        self._catalogue = catalogue
+        self._expiry = expiry
+        self._address = address
         self._grace = pipeline.limits.presence_grace
-        self._reachable, self._has_primary = reachable, has_primary
+        self._reachable = reachable
+        self._has_primary = has_primary
         self._without_primary_since: float | None = None
         # The connected sessions, by the owner of their ephemeral keys.
         self._connected: dict[bytes, Session] = {}
@@ -93,9 +96,11 @@ class Presence:
         name = session_name(secret)
         if self._connected.get(session.owner) is session:
             del self._connected[session.owner]
-        session.name, session.owner = name, name + b"@" + self._address
+        session.name = name
+        session.owner = name + b"@" + self._address
         if name:
-            before, self._connected[session.owner] = self._connected.get(session.owner), session
+            before = self._connected.get(session.owner)
+            self._connected[session.owner] = session
             if before is not None:
                 # Drop the old connection's queued writes; the client resends them on the new one.
                 before.backlog.clear()
@@ -124,7 +129,8 @@ class Presence:
     def _check_owners(self) -> Iterator[None]:
         """Remove the keys of owners whose grace period is over. This runs in slices, because
         thousands may have disconnected at once."""
-        now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
+        now = self._pipeline.scheduler.seconds()
+        reachable = self._reachable()
         yield from self._close_owners_without_primary(now)
         # An owner may be reconnecting but stuck in this node's handshake queue, so wait longer.
         own_grace = self._grace + CROWD_SECONDS * self._pipeline.scheduler.keeps_clients_waiting
@@ -144,9 +150,11 @@ class Presence:
             work += 1
             node = owner.partition(b"@")[2]
             if node == self._address:
-                is_alive, grace = owner in self._connected, own_grace
+                is_alive = owner in self._connected
+                grace = own_grace
             elif reachable is not None:
-                is_alive, grace = node in reachable, self._grace + NODE_SECONDS
+                is_alive = node in reachable
+                grace = self._grace + NODE_SECONDS
             else:
                 continue
             alive_at = self._last_alive.setdefault(
@@ -176,7 +184,8 @@ class Presence:
         """Ask the primary to remove the ephemeral keys of an owner."""
         local = LocalSession(self._pipeline, "this node")
         # Skip ``select``, so that this session is not counted in ``$connections``.
-        local.session.principal, local.session.database = Principal(admin=True), database
+        local.session.principal = Principal(admin=True)
+        local.session.database = database
         local.send(Call("end_owner", (owner, self._pipeline.journal.index), "end-session"))
         self._pipeline.connections.finish(local.session)
 

@@ -76,7 +76,9 @@ class Reads:
         self, session: Session, pattern: bytes
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
         """List key names in sorted order. A long result is returned as a ``Listing``, in slices."""
-        database, policy, now = selected(session), session.policy, self.clock.wall()
+        database = selected(session)
+        policy = session.policy
+        now = self.clock.wall()
         if (unsorted := self.orders.when_sorted(database, session)) is not None:
             return unsorted.addCallback(lambda _: self.keys(session, pattern))
 
@@ -96,7 +98,8 @@ class Reads:
         self, session: Session, query: Query
     ) -> Entries | Counted | Deferred[Entries | Counted]:
         """Read or count the entries that match a query."""
-        database, now = selected(session), self.clock.wall()
+        database = selected(session)
+        now = self.clock.wall()
         check_query(self.limits, session, query)
         selection = self.orders.select(session, database, query)
         if isinstance(selection, Deferred):
@@ -106,11 +109,14 @@ class Reads:
         if query.count:
             return Counted(selection.count(), position)
         limit = min(query.limit, MAX_IN_WINDOW if query.shallow else MAX_LISTED)
-        names, size, taken = selection.names(limit + 1), 0, 0
+        names = selection.names(limit + 1)
+        size = 0
+        taken = 0
         entries: list[LogEntry] = []
         levels: list[tuple[bytes, int]] = []
         while taken < min(limit, len(names)) and size <= MAX_ANSWER:
-            name, taken = names[taken], taken + 1
+            name = names[taken]
+            taken = taken + 1
             entry = database.find(selection.order.key_of(name))
             if selection.is_level(name):
                 levels.append((name, selection.count(name)))
@@ -159,7 +165,8 @@ def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
     If not, the session must not resume from that index: it would learn the names of keys that were
     removed while it could not see them.
     """
-    principal, policy = session.principal, session.policy
+    principal = session.principal
+    policy = session.policy
     if principal.admin or principal.rights is not None:
         # An admin may see everything. With a signed token, the resume position has a checksum of
         # the token's permission list, so it is valid only with the same rights.

@@ -130,8 +130,11 @@ class Watches:
     def _watch_patterns(
         self, session: Session, wanted: list[bytes], position: str
     ) -> Deferred[Watching]:
-        database, scope, journal = selected(session), session.read_scope, self.journal
-        patterns, until = Patterns(wanted, scope), journal.index
+        database = selected(session)
+        scope = session.read_scope
+        journal = self.journal
+        patterns = Patterns(wanted, scope)
+        until = journal.index
         since = self.history.find(scope, position)
         bans = None if since is None else ban_keys(session)
         if since is not None and (bans is None or not has_had_rights(session, wanted, since)):

@@ -58,7 +58,9 @@ class Arbitration:
         batches: Batches,
         limits: Limits,
     ) -> None:
-        self._journal, self._scheduler, self._batches = journal, scheduler, batches
+        self._journal = journal
+        self._scheduler = scheduler
+        self._batches = batches
         self._most = limits.arbiter_conflicts
         self._bytes = limits.output_limit // OUTPUT_DIVISOR
         self._outboxes: dict[Session, _Outbox] = {}
@@ -118,7 +120,8 @@ class Arbitration:
 
     def _offer(self, session: Session, again: bool) -> None:
         """Queue all open conflicts; without ``again`` only those that were not sent."""
-        outbox, database = self._outboxes[session], session.database
+        outbox = self._outboxes[session]
+        database = session.database
         if again:
             outbox.sent.clear()
             outbox.size = 0
@@ -126,7 +129,8 @@ class Arbitration:
         outbox.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
     def _conflict_changed(self, database: Database, entry: LogEntry) -> None:
-        conflict, now_open = entry[KEY], _is_open(entry)
+        conflict = entry[KEY]
+        now_open = _is_open(entry)
         for session in database.arbiters:
             outbox = self._outboxes[session]
             if now_open:
@@ -139,7 +143,9 @@ class Arbitration:
 
     def _take(self, session: Session) -> list[LogEntry]:
         """Dequeue and return as many conflicts as an arbiter's flow-control limit allows."""
-        outbox, database, taken = self._outboxes[session], session.database, list[LogEntry]()
+        outbox = self._outboxes[session]
+        database = session.database
+        taken = list[LogEntry]()
         assert database is not None
         for _ in range(min(len(outbox.waiting), AT_ONCE)):
             conflict = outbox.waiting[0]

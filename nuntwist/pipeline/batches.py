@@ -51,8 +51,12 @@ class Batches:
         counters: Counters,
         operations: Mapping[str, Operation],
     ) -> None:
-        self._journal, self._scheduler, self._delivery = journal, scheduler, delivery
-        self._subscriptions, self._changes, self._counters = subscriptions, changes, counters
+        self._journal = journal
+        self._scheduler = scheduler
+        self._delivery = delivery
+        self._subscriptions = subscriptions
+        self._changes = changes
+        self._counters = counters
         self.concerns = WriteConcerns(journal, self.commit, scheduler.clock)
         self.stalls = Stalls(
             journal,
@@ -70,7 +74,8 @@ class Batches:
 
     def answer(self, session: Session, call: Call, result: Any) -> None:
         """Add the result of a call, or its error, to a session's output."""
-        journal, must_wait = self._journal, bool(session.parked)
+        journal = self._journal
+        must_wait = bool(session.parked)
         if session.watch_count and session.speaks_json and not must_wait:
             # While commits are stalled no changes are sent, so an answer must not wait for them.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
@@ -83,7 +88,8 @@ class Batches:
                 listener(session, call, result)
         if must_wait:
             session.parked.append(data)
-            session.parked_needed, session.waiting = journal.index, True
+            session.parked_needed = journal.index
+            session.waiting = True
             return
         is_ahead = journal.majority and journal.visible < journal.index
         if is_ahead and not self._operations[call.operation].writes:
@@ -123,7 +129,8 @@ class Batches:
 
     def commit(self) -> None:
         """Write the batch to the log, then send the output that depends on it."""
-        journal, delivery = self._journal, self._delivery
+        journal = self._journal
+        delivery = self._delivery
         if journal.batch:
             journal.write()
             if journal.committed < journal.index:

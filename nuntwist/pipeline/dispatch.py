@@ -37,7 +37,8 @@ from nuntwist.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Input, Session
 
-_ADMIN, _DATABASE = int(Needs.ADMIN), int(Needs.DATABASE)
+_ADMIN = int(Needs.ADMIN)
+_DATABASE = int(Needs.DATABASE)
 _ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
 _logger = Logger()
 
@@ -60,7 +61,9 @@ class Dispatcher:
         self.registry = registry
         self.operations = registry.operations
         self.audit: Audit | None = None
-        self._journal, self._idempotency, self._counters = journal, idempotency, counters
+        self._journal = journal
+        self._idempotency = idempotency
+        self._counters = counters
         text = b"command too long: the limit is %d bytes" % longest
         self._too_long = Error(ErrorKind.TOO_LARGE, text)
 
@@ -77,7 +80,8 @@ class Dispatcher:
 
     def outcome(self, session: Session, call: Call) -> Any:
         """Authorise and run a call."""
-        operation, journal = self.operations[call.operation], self._journal
+        operation = self.operations[call.operation]
+        journal = self._journal
         outcome: Any = unmet_need(session, operation, call)
         # A call with a sequence number always writes to the log: its answer is saved for retries.
         needs_log = not operation.only_reports or call.numbering is not None

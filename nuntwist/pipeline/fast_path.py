@@ -68,7 +68,8 @@ def fast_database(pipeline: Core, session: Session) -> Database | None:
     The fast paths are off in ``$admin``, in a database with rules, validators or links, for a
     session with its own read or write concern, and until the node has caught up after its start.
     """
-    database, validated = session.database, pipeline.validated
+    database = session.database
+    validated = pipeline.validated
     if database is None or database.number == ADMIN_ID or session.has_concern:
         return None
     if database.rules is not None or database.links is not None:
@@ -98,7 +99,8 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
             pipeline.journal.interrupted(error)
             raise
     elif single == b"get " and session.direct and not session.dirty:
-        key, journal = lines[0][4:], pipeline.journal
+        key = lines[0][4:]
+        journal = pipeline.journal
         entry = database.shards[hash(key) & MASK].get(key)
         if (
             entry
@@ -132,10 +134,13 @@ def _gets(
     pipeline: Core, session: Session, database: Database, lines: list[bytes], are_last: bool
 ) -> int:
     """Run the ``get`` commands at the start of ``lines``; return how many were run."""
-    shards, room, visible = database.shards, session.room, pipeline.journal.visible
+    shards = database.shards
+    room = session.room
+    visible = pipeline.journal.visible
     # If all log entries are visible, skip reading each entry's index, which is a cache miss.
     is_ahead = pipeline.journal.index > visible
-    values, expiring = [], database.lifetimes.by_key
+    values = []
+    expiring = database.lifetimes.by_key
     for line in lines:
         key = line.removeprefix(b"get ")
         if key == line or (expiring and key in expiring):
@@ -179,7 +184,9 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     """Run the ``set`` commands at the start of ``lines``; return how many were run."""
     if (journal := pipeline.journal).refusal is not None:
         return 0
-    shards, watchers, entries = database.shards, database.watchers, journal.batch
+    shards = database.shards
+    watchers = database.watchers
+    entries = journal.batch
     order = database.order
     usage = database.usage
     must_store = usage.has_quota or database.scans
@@ -273,8 +280,11 @@ def apply_sets(
     database = by_id.get(entries[0][DATABASE])
     if database is None or database.pattern_lengths:
         return
-    shards, watchers, number = database.shards, database.watchers, database.number
-    order, applied = database.order, 0
+    shards = database.shards
+    watchers = database.watchers
+    number = database.number
+    order = database.order
+    applied = 0
     created = 0
     grown = 0
     while entries and not order.followers:

@@ -57,11 +57,9 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
 
     :return: the index of the first message that was not run.
     """
-    database, journal, encoding = (
-        fast_database(pipeline, session),
-        pipeline.journal,
-        session.encoding,
-    )
+    database = fast_database(pipeline, session)
+    journal = pipeline.journal
+    encoding = session.encoding
     if database is None or database.usage.has_quota or journal.refusal:
         return at
     # A substring search is cheaper than decoding a message of another method twice.
@@ -85,7 +83,8 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:
         session.parked += answers
-        session.parked_needed, session.waiting = journal.index, True
+        session.parked_needed = journal.index
+        session.waiting = True
     else:
         pipeline.delivery.add_answers(session, answers)
     return at + len(numbers)
@@ -95,11 +94,16 @@ def _sets(
     pipeline: Core, session: Session, database: Database, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
     """Run the writes at the start of ``lines``; return their request ids and their versions."""
-    journal, stamps, expiring = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
-    policy, shards, longest = session.policy, database.shards, pipeline.limits.key
+    journal = pipeline.journal
+    stamps = pipeline.journal.stamps
+    expiring = database.lifetimes.by_key
+    policy = session.policy
+    shards = database.shards
+    longest = pipeline.limits.key
     numbers: list[int] = []
     versions: list[bytes] = []
-    kept, has_added = None, False
+    kept = None
+    has_added = False
     room = database.usage.memory.room
     grown = 0
     created = 0
@@ -112,13 +116,16 @@ def _sets(
             value = to_text(bytes(params.value))
         except (MsgspecError, ValueError, RecursionError, MemoryError, CommandError):
             break
-        name, once = params.key, params.once
+        name = params.key
+        once = params.once
         if not _is_ordinary(name):
             break
-        key, version = name.encode(), 0
+        key = name.encode()
+        version = 0
         shard = shards[hash(key) & MASK]
         if (old := shard.get(key)) is not None:
-            version, key = old[VERSION] + 1, old[KEY]
+            version = old[VERSION] + 1
+            key = old[KEY]
         if version < 0 or key in expiring or len(key) > longest or not 0 < message.id < _IDS:
             break
         if policy.text is not None and not policy.allows(Action.WRITE, key):
@@ -127,7 +134,8 @@ def _sets(
         more = KEY_MEMORY + len(key) + len(value) if held is None else len(value) - len(held)
         if more > 0 and grown + more > room:
             break
-        index, stamp = journal.index + 1, stamps.last + 1
+        index = journal.index + 1
+        stamp = stamps.last + 1
         shown = b"%d-%x" % (index, stamp)
         if once:
             # Leave retries, and a session's first write with ``once``, to the general path.
@@ -138,7 +146,8 @@ def _sets(
                 break
             kept.add(once, max(params.answered, once - UNANSWERED) + 1, _KEPT % shown)
             has_added = True
-        journal.index, stamps.last = index, stamp
+        journal.index = index
+        stamps.last = stamp
         if database.scans:
             database.before_replace(key, old)
         shard[key] = entry = (value, version, index, stamp, SET, database.number, key)

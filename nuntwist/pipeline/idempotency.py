@@ -146,7 +146,8 @@ class IdempotencyTable:
     """Reads and writes the idempotency table of each database; only the primary writes."""
 
     def __init__(self, state: StateMachine, clock: IClock) -> None:
-        self._change, self._clock = state.change, clock
+        self._change = state.change
+        self._clock = clock
         self._unlogged = Recent[tuple[int, bytes], SavedAnswers](UNLOGGED)
 
     def once(
@@ -156,7 +157,9 @@ class IdempotencyTable:
 
         :param run: does the write.
         """
-        database, once, answered = session.database, numbering.once, numbering.answered
+        database = session.database
+        once = numbering.once
+        answered = numbering.answered
         name = session.name if numbering.session is None else numbering.session
         if database is None or not name:
             return NO_DATABASE if database is None else _UNNAMED
@@ -181,14 +184,16 @@ class IdempotencyTable:
             return _UNKNOWN
         if not kept.follows(once, answered):
             return _out_of_order(numbering)
-        before, result = database.last_index, run()
+        before = database.last_index
+        result = run()
         if numbering.backlog and isinstance(result, Error) and _is_worth_waiting(result):
             result = structs.replace(result, retry=True)
         # Errors are saved too: a retry could otherwise succeed after later writes, out of order.
         # Nothing is saved for a retryable error, or for a session without write permission.
         if not (kept.answers or may_write) or (isinstance(result, Error) and result.retry):
             return result
-        lowest, encoded = max(answered, once - UNANSWERED) + 1, encode_results([result])
+        lowest = max(answered, once - UNANSWERED) + 1
+        encoded = encode_results([result])
         if session.principal.is_visitor and database.last_index == before:
             unlogged = self._unlogged[place] = unlogged or SavedAnswers(kept.lowest, {})
             unlogged.add(once, lowest, encoded)
@@ -205,7 +210,8 @@ class IdempotencyTable:
         """Whether the table may have lost recent answers of a session: because of a restore after
         its last saved write, or because the table, or the visitor's part of it, has evicted
         sessions."""
-        own, sessions = database.find(SESSION_PREFIX + session), database.sessions
+        own = database.find(SESSION_PREFIX + session)
+        sessions = database.sessions
         losses = [database.find(RESTORED)]
         if own is not None and own[VALUE] is not None:
             losses = [one for one in losses if one is not None and one[INDEX] > own[INDEX]]

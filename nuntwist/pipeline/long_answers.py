@@ -86,7 +86,8 @@ class LongAnswers:
             self._delivery.send_ready(session)
 
     def _write(self, session: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
-        head, encoding = None, session.encoding
+        head = None
+        encoding = session.encoding
         assert isinstance(encoding, Encoding)
         for piece in chain(listing.pieces(), [b"\n" + encoding.ok]):
             while session.paused and not session.closed:
@@ -101,5 +102,6 @@ class LongAnswers:
             yield None
 
     def _begin(self, session: Session, listing: Listing) -> None:
-        session.streaming, session.direct = True, False
+        session.streaming = True
+        session.direct = False
         listing.begin()

@@ -59,7 +59,9 @@ class Pipeline:
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         validated: Set[bytes] = frozenset(),
     ) -> None:
-        self.journal, self.limits, self.counters = journal, limits, counters
+        self.journal = journal
+        self.limits = limits
+        self.counters = counters
         self.validated = validated
         scheduler = self.scheduler = Scheduler(
             limits.turn_seconds,
@@ -110,7 +112,9 @@ class Pipeline:
         """
         if session.closed or session.ending:
             return
-        (lines, plain), scheduler, account = chunk, self.scheduler, session.account
+        (lines, plain) = chunk
+        scheduler = self.scheduler
+        account = session.account
         if account is None:
             scheduler.trusted_at = scheduler.seconds()
         elif not (is_admitted or account is scheduler.running):
@@ -185,7 +189,8 @@ class Pipeline:
 
         :return: whether all were run.
         """
-        session.room, account = self.limits.output_high_water, session.account
+        session.room = self.limits.output_high_water
+        account = session.account
         while True:
             stop = at + self.limits.slice_commands
             if stop > len(lines):
@@ -209,7 +214,8 @@ class Pipeline:
 
     def _run_call(self, session: Session, item: Input) -> bool:
         """Parse and run one request; return False if it must be forwarded to the primary."""
-        call, forwarder = self.dispatcher.parse(session, item), self.journal.log.forwarder
+        call = self.dispatcher.parse(session, item)
+        forwarder = self.journal.log.forwarder
         operation = self.dispatcher.operations[call.operation]
         if operation.writes and forwarder.takes(session, call):
             forwarder.take_over(session)

@@ -135,7 +135,8 @@ class Access:
         """Recompute which keys a session of the JSON dialect may be sent, and end all its watches
         if that has changed. With more rights the client's view would lack keys; with fewer it would
         keep keys that it may no longer read."""
-        before, database = session.read_scope, session.database
+        before = session.read_scope
+        database = session.database
         if not session.speaks_json or database is None:
             return
         policy = session.policy
@@ -221,7 +222,8 @@ class Access:
         the database token."""
         listed = [one for one in database.selected if not one.principal.is_visitor]
         for session in [one for one in listed if one.principal.user == user]:
-            before, watches = session.read_scope, session.watch_count
+            before = session.read_scope
+            watches = session.watch_count
             self._update_read_scope(session)
             if session.read_scope is not before and not watches:
                 # Notify it even without watches: one that was refused earlier may be allowed now.

@@ -111,7 +111,8 @@ class StateMachine:
             self.change(database, REMOVE, LIFETIME_PREFIX + key)
 
     def _store(self, database: Database, entry: LogEntry) -> None:
-        old, key = database.store(entry), entry[KEY]
+        old = database.store(entry)
+        key = entry[KEY]
         if entry[VALUE] is None:
             self._journal.purge_when_visible(database, entry)
         if key[:1] == b"$":
@@ -142,7 +143,8 @@ class StateMachine:
 
     def apply(self, entry: LogEntry) -> None:
         """Apply a log entry, and notify the sessions concerned."""
-        kind, catalogue = entry[KIND], self._catalogue
+        kind = entry[KIND]
+        catalogue = self._catalogue
         if kind == CREATE_DATABASE:
             catalogue.create(entry)
             self._notify_listed(entry)
@@ -205,7 +207,8 @@ class StateMachine:
 
     def _notify_listed(self, log_entry: LogEntry) -> None:
         """Notify the watchers of the key in ``$admin`` that lists a created or dropped database."""
-        name, admin = log_entry[KEY], self._catalogue.admin
+        name = log_entry[KEY]
+        admin = self._catalogue.admin
         if name.startswith(STAGED):
             return
         entry = admin.find(name)

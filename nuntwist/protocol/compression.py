@@ -157,8 +157,11 @@ class Inflater:
     __slots__ = ("_limit", "_restarts", "_stream", "_window", "size")
 
     def __init__(self, limit: int) -> None:
-        self._stream, self._limit, self.size = zlib.decompressobj(-zlib.MAX_WBITS), limit, 0
-        self._restarts, self._window = 0, b""
+        self._stream = zlib.decompressobj(-zlib.MAX_WBITS)
+        self._limit = limit
+        self.size = 0
+        self._restarts = 0
+        self._window = b""
 
     def feed(self, data: bytes) -> bytes:
         """Inflate the next piece.

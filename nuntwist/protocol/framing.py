@@ -78,7 +78,8 @@ class LineFramer:
         if end < 0:
             self._keep(data)
             return None
-        overlong, complete = self._overlong, b"".join([*self._parts, data[:end]])
+        overlong = self._overlong
+        complete = b"".join([*self._parts, data[:end]])
         self.clear()
         if end + 1 < len(data):
             self._keep(data[end + 1 :])
@@ -91,7 +92,9 @@ class LineFramer:
 
     def clear(self) -> None:
         """Discard the incomplete line."""
-        self._parts, self._overlong, self.pending = [], False, 0
+        self._parts = []
+        self._overlong = False
+        self.pending = 0
         self.begun = False
 
     def _keep(self, data: bytes) -> None:
@@ -104,7 +107,9 @@ class LineFramer:
             self._parts = [b"".join(self._parts)]
         self.pending += len(data)
         if self.pending > self._limit:
-            self._parts, self._overlong, self.pending = [], True, 0
+            self._parts = []
+            self._overlong = True
+            self.pending = 0
 
 
 AT_ONCE = 8 << 10
@@ -113,7 +118,8 @@ AT_ONCE = 8 << 10
 
 def parts_of(text: bytes) -> Iterator[bytes]:
     """Split a long message at ``;`` into parts of about ``AT_ONCE`` bytes."""
-    at, size = 0, len(text)
+    at = 0
+    size = len(text)
     while at < size:
         end = text.find(b";", at + AT_ONCE)
         end = size if end < 0 else end

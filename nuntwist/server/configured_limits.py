@@ -42,12 +42,11 @@ def allowed_connections(config: NodeConfig, reactor: Any, *, may_raise: bool) ->
         return most
     fitting = max(1, allowed - own)
     if allowed < watchable:
-        reason, remedy = "this process may open", f"ulimit -n {wanted}"
+        reason = "this process may open"
+        remedy = f"ulimit -n {wanted}"
     else:
-        reason, remedy = (
-            "Twisted's select reactor can watch",
-            "another reactor (twistd --reactor)",
-        )
+        reason = "Twisted's select reactor can watch"
+        remedy = "another reactor (twistd --reactor)"
     _logger.info(
         "{reason} {allowed} files, so {fitting} connections are allowed and not {most}"
         " (NUN_MAX_CONNECTIONS); {remedy} allows them",

@@ -79,7 +79,8 @@ class DeletedFiles:
 
     def _report(self, missing: list[str]) -> None:
         if missing:
-            count, names = counted(len(missing), "file"), ", ".join(missing[:SHOWN])
+            count = counted(len(missing), "file")
+            names = ", ".join(missing[:SHOWN])
             more = f" and {len(missing) - SHOWN} more" if len(missing) > SHOWN else ""
             self._refuse(f"something has deleted {count} in {self.directory} ({names}{more})")
 

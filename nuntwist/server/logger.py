@@ -115,12 +115,14 @@ class LineWriter:
     """
 
     def __init__(self, put: Put, render: Render) -> None:
-        self._put, self._render = put, render
+        self._put = put
+        self._render = render
         self._queue: SimpleQueue[tuple[int, str | Callable[[], object]] | None] = SimpleQueue()
         self._dropped = 0
         self._missing = 0
         self._thread: threading.Thread | None = None
-        self.lost, self.reason = 0, ""
+        self.lost = 0
+        self.reason = ""
 
     def start(self) -> None:
         """Start the thread, which first writes the lines that are already queued."""
@@ -204,12 +206,15 @@ class AuditFile:
     _logger = Logger()
 
     def __init__(self, path: str, clock: IClock, source: object = None) -> None:
-        self._path, self._clock, self._source = path, clock, source
+        self._path = path
+        self._clock = clock
+        self._source = source
         is_fifo = os.path.exists(path) and stat.S_ISFIFO(os.stat(path).st_mode)
         # To open a FIFO only for writing would block until there is a reader.
         access = os.O_RDWR if is_fifo else os.O_WRONLY
         self._file = os.open(path, access | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._told, self._again = 0, -math.inf
+        self._told = 0
+        self._again = -math.inf
         self.writer = LineWriter(partial(write_unbuffered, self._file), render_json)
         globalLogPublisher.addObserver(self)
 
@@ -280,7 +285,8 @@ class _FloodLimit:
 
     def __call__(self, event: LogEvent) -> None:
         """Pass an event on, or count it."""
-        now, kind = event.get("log_time", 0.0), str(event.get("log_format"))
+        now = event.get("log_time", 0.0)
+        kind = str(event.get("log_format"))
         # The wall clock may be set back.
         if not self._began <= now < self._began + ALIKE_SECONDS:
             counts, self._counts, self._began = self._counts, Counter(), now
@@ -308,7 +314,9 @@ def render_text(event: LogEvent) -> str:
     # Leave classes and private modules out of the logger's name.
     parts = [part for part in record["logger"].split(".") if part[:1].islower()]
     name = ".".join(parts) or record["logger"]
-    message, failure, below = record["message"], record.get("failure", ""), ""
+    message = record["message"]
+    failure = record.get("failure", "")
+    below = ""
     if "traceback" in record:
         lines = record["traceback"].rstrip("\n").split("\n")
         below = "".join(f"    {clean(line)}\n" for line in lines)

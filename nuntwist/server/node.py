@@ -116,8 +116,13 @@ class Node:
         fatal: Callable[[Exception], object] | None = None,
     ) -> None:
         check_plugins(plugins)
-        self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
-        self.clock, self.plugins, self._is_new = clock, plugins, is_new
+        self.info = info
+        self.oplog = oplog
+        self.storage = storage
+        self.secrets = secrets
+        self.clock = clock
+        self.plugins = plugins
+        self._is_new = is_new
         # The databases, and the pipeline that runs, logs and answers client commands.
         limits = self.limits = limits or Limits()
         counters = self.counters = Counters()
@@ -148,13 +153,17 @@ class Node:
 
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build the parts that exchange writes with linked sites."""
-        pipeline, journal, state, counters = self.pipeline, self.journal, self.state, self.counters
+        pipeline = self.pipeline
+        journal = self.journal
+        state = self.state
+        counters = self.counters
         self._history = ChangeHistory(journal, counters)
         sites = Sites(state, journal, self.secrets.random_bytes)
         parts = Parts(
             sites, journal, self._history, self.orders, pipeline.scheduler, self.limits.line
         )
-        batches, unseal = pipeline.batches, self.secrets.unseal
+        batches = pipeline.batches
+        unseal = self.secrets.unseal
         self.links = Links(
             parts, self.catalogue, state, batches, counters, dial, unseal, self.clock
         )
@@ -163,9 +172,16 @@ class Node:
 
     def _add_services(self, validators: Validators) -> None:
         """Build the parts that write keys or react to applied log entries."""
-        pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
-        scheduler, batches, connections = pipeline.scheduler, pipeline.batches, pipeline.connections
-        state, limits, counters, stamps = self.state, self.limits, self.counters, self.stamps
+        pipeline = self.pipeline
+        catalogue = self.catalogue
+        journal = self.journal
+        scheduler = pipeline.scheduler
+        batches = pipeline.batches
+        connections = pipeline.connections
+        state = self.state
+        limits = self.limits
+        counters = self.counters
+        stamps = self.stamps
         clock = self.clock
         self.arbitration = Arbitration(state.feed, connections, journal, scheduler, batches, limits)
         self.access = Access(
@@ -209,8 +225,12 @@ class Node:
 
     def _add_local_access(self) -> None:
         """Build the parts that serve plugins and an embedding program."""
-        pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
-        scheduler, limits, info = pipeline.scheduler, self.limits, self.info
+        pipeline = self.pipeline
+        catalogue = self.catalogue
+        journal = self.journal
+        scheduler = pipeline.scheduler
+        limits = self.limits
+        info = self.info
         own = partial(NodeSession, pipeline)
         self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
         calls = self.plugin_calls
@@ -227,15 +247,23 @@ class Node:
 
     def _add_operations(self) -> None:
         """Register the built-in operations, then the commands of plugins."""
-        pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
-        scheduler, batches, writer = pipeline.scheduler, pipeline.batches, self.writer
-        limits, counters, snapshots = self.limits, self.counters, self.snapshots
+        pipeline = self.pipeline
+        catalogue = self.catalogue
+        journal = self.journal
+        scheduler = pipeline.scheduler
+        batches = pipeline.batches
+        writer = self.writer
+        limits = self.limits
+        counters = self.counters
+        snapshots = self.snapshots
         signing_keys = SigningKeys(self.secrets)
         hashing = Hashing(self.secrets, catalogue, batches.commit)
         reads = Reads(journal, self.orders, limits, self.clock)
         writes = Writes(writer, catalogue, self.state, hashing, self.orders)
-        history, subscriptions = self._history, pipeline.subscriptions
-        changes, orders = pipeline.changes, self.orders
+        history = self._history
+        subscriptions = pipeline.subscriptions
+        changes = pipeline.changes
+        orders = self.orders
 
         def replica_set() -> ReplicaSet:
             return self.replica_set
@@ -300,11 +328,13 @@ class Node:
         recovery = Recovery(self.catalogue, self.oplog, self.storage, self._is_new)
         received = state_file.load(files, self.catalogue)
         if received is None:
-            replayed, committed = recovery.run(), recovery.applied
+            replayed = recovery.run()
+            committed = recovery.applied
             self.snapshots.after_recovery()
         else:
             # The state from a full sync may include entries that are not committed yet.
-            replayed, committed = recovery.run_after(received.position), self.oplog.committed
+            replayed = recovery.run_after(received.position)
+            committed = self.oplog.committed
             self.stamps.observe(received.stamp)
             self.snapshots.run_exclusively(self.snapshots.discard_all)
         self.journal.reset(recovery.applied, committed)

@@ -39,7 +39,9 @@ class ReadyNotice:
         clock: IClock,
         logger: Logger,
     ) -> None:
-        self._not_serving, self._notify, self._clock = not_serving, notify, clock
+        self._not_serving = not_serving
+        self._notify = notify
+        self._clock = clock
         self._logger = logger
         self._deadline = 0.0
         self._is_late = False

@@ -94,7 +94,9 @@ def replica_of(node: Node) -> Replica:
 
 def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
     """Build the component that replaces all data of a node with a copy from the primary."""
-    pipeline, journal, batches = node.pipeline, node.journal, node.pipeline.batches
+    pipeline = node.pipeline
+    journal = node.journal
+    batches = node.pipeline.batches
     swap = StateSwap(
         node.catalogue,
         journal,
@@ -147,7 +149,9 @@ class Replicas(ABC):
         # concern "majority", hide them until they are committed.
         journal.reset(journal.index, journal.committed)
         node.pipeline.batches.concerns.default = concern
-        self._node, self._identity, self._world = node, identity, world
+        self._node = node
+        self._identity = identity
+        self._world = world
         self._parts = parts_of(node, files, world.in_thread)
         self.expelled: Deferred[str] = Deferred()
 
@@ -157,7 +161,8 @@ class Replicas(ABC):
         :param run: distinguishes two processes with the same node id.
         """
         peers = self.member.peers
-        options, clock = peers.options, peers.clock
+        options = peers.options
+        clock = peers.clock
         self._manager = ConnectionManager(
             Peer(peers.me, options.address, run),
             options.key,
@@ -347,7 +352,8 @@ class SharedLogReplicas(Replicas):
 
 
 def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> SetOptions:
-    address, has_workers = node.info.address, is_alone and config.workers > 1
+    address = node.info.address
+    has_workers = is_alone and config.workers > 1
     key = world.chance.randbytes(32) if has_workers else b"" if is_alone else world.key()
     return SetOptions(
         address,

@@ -125,7 +125,8 @@ class NodeService(Service):
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
-        self.config, self._plugins = config, tuple(plugins)
+        self.config = config
+        self._plugins = tuple(plugins)
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
         self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
@@ -358,7 +359,8 @@ class NodeService(Service):
         )
 
     def _listen(self) -> None:
-        pipeline, config = self.node.pipeline, self.config
+        pipeline = self.node.pipeline
+        config = self.config
         certificates = self._certificates = Certificates(self._clock, config.peer_ca)
         certificates.check_authority()
         connections = allowed_connections(config, self._reactor, may_raise=self._owns_process)
@@ -368,7 +370,8 @@ class NodeService(Service):
         self._closing.callback(listeners.close)
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
-        allowed, local_only = config.allowed_origins, not config.credentials_configured
+        allowed = config.allowed_origins
+        local_only = not config.credentials_configured
         self._frames = WebSocketFactory(
             pipeline,
             policy,
@@ -416,7 +419,8 @@ class NodeService(Service):
                         self._logger.info("open http://127.0.0.1:{port}/", port=number)
 
     def _plan_workers(self) -> None:
-        config, node = self.config, self.node
+        config = self.config
+        node = self.node
         if config.workers == 1:
             return
         accept = self._replicas.accept_worker
@@ -443,7 +447,8 @@ class NodeService(Service):
             self._reactor,
             self._clock,
         )
-        self._monitoring.gather, node.workers = self._workers.metrics, self._workers.views
+        self._monitoring.gather = self._workers.metrics
+        node.workers = self._workers.views
         clean_workers_too(node, self._workers.clean)
         FreshSessions(node.pipeline, node.info)
 
@@ -459,11 +464,13 @@ class NodeService(Service):
         if self._fast_loop is not None:
             self._fast_loop.install()
             self._closing.callback(self._fast_loop.uninstall)
-        node, seconds = self.node, self.config.declutter_seconds
+        node = self.node
+        seconds = self.config.declutter_seconds
         self._schedule = Schedule(node.snapshots, self._clock, seconds)
         # If the log was trimmed after snapshots to a different storage, the snapshots in this
         # storage do not reach its beginning, so take new ones now.
-        base, covered = self._oplog.base, node.catalogue.admin.saved_index
+        base = self._oplog.base
+        covered = node.catalogue.admin.saved_index
         self._schedule.start(at_once=base > 0 and covered < base)
         self._deleted_files = DeletedFiles(self._oplog, self._files, self.config.dbs_dir)
         self._deleted_files.start(self._clock)

@@ -67,7 +67,9 @@ class Account(Usage):
 
     def __init__(self, name: str, address: Usage, user: Hashable) -> None:
         super().__init__()
-        self.name, self.address, self.user = name, address, user
+        self.name = name
+        self.address = address
+        self.user = user
         self.tasks: deque[tuple[Task, float]] | None = None
 
 
@@ -83,5 +85,6 @@ class Accounts:
         if (account := self._accounts.get((address, user))) is None:
             usage = self._addresses.get(address) or Usage()
             account = Account(address, usage, user)
-        self._addresses[address], self._accounts[address, user] = account.address, account
+        self._addresses[address] = account.address
+        self._accounts[address, user] = account
         return account

@@ -56,7 +56,8 @@ class Audit:
         self, catalogue: Catalogue, operations: Mapping[str, Operation], source: object = None
     ) -> None:
         self._logger = Logger(namespace=NAMESPACE, source=source)
-        self._catalogue, self._operations = catalogue, operations
+        self._catalogue = catalogue
+        self._operations = operations
 
     def outcome(self, session: Session, call: Call, outcome: _Outcome) -> _Outcome:
         """Log a call when its outcome is known; returns the outcome."""
@@ -101,7 +102,8 @@ class Audit:
             # set-permissions.
             texts[-1] = _text(words[-1], MAX_LIST)
         if command.word == "use-db" and len(texts) == 3 and not session.admin:
-            database, user = self._catalogue.by_name.get(words[0]), words[1]
+            database = self._catalogue.by_name.get(words[0])
+            user = words[1]
             if database is not None and (user == SIGNED or database.user_token(user) is not None):
                 texts[1] = _text(user)
         return texts

@@ -30,7 +30,9 @@ class Guard:
     def __init__(
         self, database: Database, wanted: bytes, on_change: Callable[[Guard], None]
     ) -> None:
-        self.database, self.wanted, self._on_change = database, wanted, on_change
+        self.database = database
+        self.wanted = wanted
+        self._on_change = on_change
         # The number of watches, by field and outcome, then by expected state, then by session.
         self._watches: dict[tuple[Path, bool], dict[State, dict[Session, int]]] = {}
         self._field_watches = 0

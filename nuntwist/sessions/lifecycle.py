@@ -77,7 +77,8 @@ class Connections:
 
     def set_paused(self, session: Session, paused: bool) -> None:
         """Handle that the transport's buffer has become full (``paused``), or empty again."""
-        session.paused, session.direct = paused, False
+        session.paused = paused
+        session.direct = False
         if paused and session.revoked:
             session.connection.abort("signed out")
         elif not paused and not session.closed:
@@ -89,7 +90,8 @@ class Connections:
 
         :param close_reason: the reason to give the client; None at shutdown or if it has closed.
         """
-        session.ending, session.close_reason = True, session.close_reason or close_reason
+        session.ending = True
+        session.close_reason = session.close_reason or close_reason
         self.end_if_answered(session)
 
     def database_gone(self, database: Database, replaced: bool) -> None:
@@ -118,7 +120,8 @@ class Connections:
                 session.forget_database()
         close_reason = REPLACED if replaced else DROPPED
         for session in everyone if replaced else watching:
-            session.ending, session.close_reason = True, session.close_reason or close_reason
+            session.ending = True
+            session.close_reason = session.close_reason or close_reason
             # Close it later, so that the command that has dropped the database is answered first.
             self.enqueue(session)
 
@@ -138,7 +141,8 @@ class Connections:
                 session.revoked = True
                 session.connection.abort("full sync")
                 continue
-            session.ending, session.close_reason = True, session.close_reason or FULL_SYNC
+            session.ending = True
+            session.close_reason = session.close_reason or FULL_SYNC
             self.enqueue(session)
 
     def revoke(self, session: Session) -> None:
@@ -153,7 +157,8 @@ class Connections:
             return
         session.connection.pause_reading()
         self.deselect(session)
-        session.ending, session.close_reason = True, session.close_reason or SIGNED_OUT
+        session.ending = True
+        session.close_reason = session.close_reason or SIGNED_OUT
         # Close it later, because the revoking command may not have finished yet.
         self.enqueue(session)
 

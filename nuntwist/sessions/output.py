@@ -37,7 +37,9 @@ class Delivery:
     def __init__(
         self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
     ) -> None:
-        self._limits, self._resume, self._counters = limits, resume, counters
+        self._limits = limits
+        self._resume = resume
+        self._counters = counters
         self._queue: deque[Session] = deque()
         self._held: dict[Session, None] = {}
         self._drained: dict[Session, Deferred[None]] = {}
@@ -61,7 +63,8 @@ class Delivery:
 
         :param index: the log index that must be visible before the event is sent.
         """
-        event, dirty = Event(data), self.dirty
+        event = Event(data)
+        dirty = self.dirty
         event.needed = index
         self._counters.deliveries += len(sessions)
         for session in sessions:
@@ -84,7 +87,8 @@ class Delivery:
         """Add to the batch the answers that were delayed until the session had been sent its own
         changes. The caller must call ``Scheduler.open_turn``."""
         answers = ParkedAnswers(b"".join(session.parked))
-        answers.place, answers.calls = session.answers, len(session.parked)
+        answers.place = session.answers
+        answers.calls = len(session.parked)
         answers.needed = session.parked_needed
         session.parked.clear()
         self.add_answers(session, [answers])
@@ -138,7 +142,8 @@ class Delivery:
                 session.connection.abort("out of memory")
                 continue
             out.clear()
-            at_once, session.answers = are_few or session.answers > 0, 0
+            at_once = are_few or session.answers > 0
+            session.answers = 0
             if not (at_once and session.direct):
                 self.send(session, data, at_once)
                 continue
@@ -215,7 +220,8 @@ class Delivery:
         waiting, self._held = self._held, {}
         are_few = len(waiting) <= self._limits.sends
         for session in waiting:
-            held, parts = session.held, []
+            held = session.held
+            parts = []
             while held and held[0][0] <= visible:
                 parts.append(held.popleft()[1])
             if held:
@@ -278,7 +284,8 @@ class Delivery:
     def _fits(self, session: Session, size: int) -> bool:
         if session.closed:
             return False
-        limit, before = self._limits.output_limit, session.unsent
+        limit = self._limits.output_limit
+        before = session.unsent
         session.unsent += size
         if session.unsent <= limit:
             self._waiting_for[session] = None
@@ -302,7 +309,8 @@ class Delivery:
         closed_above = self._limits.output_limit
         sizes = {one: one.unsent for one in self._waiting_for if 0 < one.unsent <= closed_above}
         self._waiting_for = dict.fromkeys(sizes)
-        limit, waits = self._limits.output_total, sum(sizes.values())
+        limit = self._limits.output_total
+        waits = sum(sizes.values())
         if waits <= limit:
             return
         for session in victims(sizes, waits, limit, holder_of):

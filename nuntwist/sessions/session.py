@@ -65,7 +65,9 @@ class ReadAnswers(bytes):
     def of(cls, data: bytes, place: int, calls: int, is_watch: bool = False) -> ReadAnswers:
         """Wrap encoded answers in this class."""
         marked = cls(data)
-        marked.place, marked.calls, marked.is_watch = place, calls, is_watch
+        marked.place = place
+        marked.calls = calls
+        marked.is_watch = is_watch
         return marked
 
 
@@ -369,5 +371,6 @@ class Session:
 
     def set_concerns(self, concern: Concern | None, linearizable: bool) -> None:
         """Set the write concern and the read concern of this session."""
-        self.concern, self.linearizable = concern, linearizable
+        self.concern = concern
+        self.linearizable = linearizable
         self.has_concern = linearizable or concern is not None

@@ -68,7 +68,8 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     found = [] if own is None else [own]
     if database.pattern_lengths:
         least = 1 if key[:1] != b"$" else 3 if key[:2] == b"$$" else 2
-        lengths, most = database.pattern_lengths, len(key) + 1
+        lengths = database.pattern_lengths
+        most = len(key) + 1
         for length in lengths if len(lengths) < most else range(least, most + 1):
             if length in lengths and least <= length <= most:
                 matching = watchers.get(key[: length - 1] + b"*")
@@ -100,13 +101,16 @@ class Subscriptions:
 
     def __init__(self, limits: Limits, counters: Counters, delivery: Delivery) -> None:
         self._limit = limits.watch_total
-        self._most, self._most_of_visitor_session = limits.watches, limits.visitor_watches
-        self._counters, self._delivery = counters, delivery
+        self._most = limits.watches
+        self._most_of_visitor_session = limits.visitor_watches
+        self._counters = counters
+        self._delivery = delivery
         self._holders: dict[Session, None] = {}
         self.tracker = ChangeTracker()
         self._windows: dict[tuple[Database, bytes, object], WindowTopic] = {}
         self._groups: dict[tuple[Order, bytes], WindowGroup] = {}
-        self._most_windows, self._most_of_visitor = limits.windows, limits.visitor_windows
+        self._most_windows = limits.windows
+        self._most_of_visitor = limits.visitor_windows
         self._visitor_windows: dict[tuple[Database, object], int] = {}
         # The terms on which each subscription depends, with their outcomes; and the guards by key.
         self._guards: dict[tuple[Session, bytes], dict[Lookup, bool]] = {}
@@ -117,10 +121,12 @@ class Subscriptions:
 
     def notify(self, database: Database, entry: LogEntry) -> None:
         """Notify the watchers of the key that a log entry has changed, in the current batch."""
-        key, value = entry[KEY], entry[VALUE]
+        key = entry[KEY]
+        value = entry[VALUE]
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
-        found, lists = watchers_of(database, key), database.permissions
+        found = watchers_of(database, key)
+        lists = database.permissions
         notified: set[Session] = set()
         for watchers in found:
             is_named = watchers is database.watchers.get(key)
@@ -148,7 +154,8 @@ class Subscriptions:
 
     def changed_for(self, session: Session) -> list[KeyTopic]:
         """Return the watched keys and patterns with changes that a session has not been sent."""
-        topics, known = self.tracker.key_topics, session.known
+        topics = self.tracker.key_topics
+        known = session.known
         if len(topics) <= session.watch_count:
             return [one for one in topics.values() if one.last > known and session in one.sessions]
         return [
@@ -230,7 +237,8 @@ class Subscriptions:
 
         :raise CommandError: if the session or its user has reached the limit of live queries.
         """
-        name, scope = selection.query.name, session.read_scope
+        name = selection.query.name
+        scope = session.read_scope
         if name not in session.windows and len(session.windows) >= self._most_windows:
             text = b"too many live queries: the limit is %d" % self._most_windows
             raise CommandError(text, ErrorKind.TOO_LARGE)
@@ -241,9 +249,11 @@ class Subscriptions:
             raise CommandError(text, ErrorKind.TOO_LARGE)
         self.subscribe(session, database, name)
         if (topic := self._windows.get((database, name, scope))) is None:
-            sessions, group = database.watchers[name][scope], self._group_of(selection)
+            sessions = database.watchers[name][scope]
+            group = self._group_of(selection)
             topic = WindowTopic(sessions, Window(database, selection), group)
-            self._windows[database, name, scope], group.topics[topic] = topic, None
+            self._windows[database, name, scope] = topic
+            group.topics[topic] = None
             self.total += topic.window.growth()
         if name not in session.windows:
             session.windows[name] = topic
@@ -251,7 +261,8 @@ class Subscriptions:
                 self._visitor_windows[visitor] = count + 1
 
     def _group_of(self, selection: Selection) -> WindowGroup:
-        order, ranges = selection.order, selection.ranges
+        order = selection.order
+        ranges = selection.ranges
         prefix = common_prefix(ranges)[:MAX_GROUP_PREFIX] if ranges else END
         if (group := self._groups.get((order, prefix))) is None:
             group = self._groups[order, prefix] = WindowGroup(self.tracker, order, prefix)

@@ -133,10 +133,12 @@ class Topic(Source):
         """Note the sequence number of a change."""
         self.last = sequence
         if self._is_settled:
-            self._is_settled, self.floor = False, sequence - 1
+            self._is_settled = False
+            self.floor = sequence - 1
 
     def passed(self, sequence: int) -> None:
-        self._is_settled, self.floor = self.last <= sequence, max(self.floor, sequence)
+        self._is_settled = self.last <= sequence
+        self.floor = max(self.floor, sequence)
 
 
 class KeyTopic(Topic):
@@ -176,11 +178,14 @@ class WindowTopic(Topic):
 
     def __init__(self, sessions: Sessions, window: Window, group: WindowGroup) -> None:
         super().__init__(sessions)
-        self.window, self.group, self.matched = window, group, group.last
+        self.window = window
+        self.group = group
+        self.matched = group.last
 
     def match(self) -> bool:
         """Examine the new writes; return whether the query's result may be out of date."""
-        group, window = self.group, self.window
+        group = self.group
+        window = self.window
         if self.matched < group.last:
             was_stale = window.is_stale
             window.on_writes(group.items_since(self.matched))
@@ -208,7 +213,9 @@ class WindowGroup(Source):
 
     def __init__(self, tracker: ChangeTracker, order: Order, prefix: bytes) -> None:
         super().__init__()
-        self.tracker, self.order, self.prefix = tracker, order, prefix
+        self.tracker = tracker
+        self.order = order
+        self.prefix = prefix
         self.topics: dict[WindowTopic, None] = {}
         self.last = 0
         # The sort key (item) of each write, with its sequence number, oldest first.

@@ -104,7 +104,8 @@ class DiskHandle(io.FileIO):
             immediately.
         :return: after how many more bytes to call this again; None if the disk is full.
         """
-        disk, file = os.fstatvfs(self.fileno()), os.fstat(self.fileno())
+        disk = os.fstatvfs(self.fileno())
+        file = os.fstat(self.fileno())
         reserve = min(RESERVE, disk.f_blocks * disk.f_frsize // 16)
         missing = min(reserve, file.st_size + reserve - file.st_blocks * 512)
         if disk.f_bavail * disk.f_frsize < (2 * reserve if was_full else missing):
@@ -291,7 +292,8 @@ class WriteBack:
         :param written: bytes written so far.
         """
         if written - self._asked_at >= WRITE_BACK_EVERY and not self._running:
-            self._asked_at, self._running = written, True
+            self._asked_at = written
+            self._running = True
             self._in_thread(handle.write_back).addBoth(self._done)
 
     def _done(self, _: object) -> None:

@@ -51,7 +51,8 @@ from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage, SnapshotHeader
 from nuntwist.storage.snapshots.contents import Loader
 
-_index, _stamp = itemgetter(INDEX), itemgetter(STAMP)
+_index = itemgetter(INDEX)
+_stamp = itemgetter(STAMP)
 _REPAIR = "see what `nun-db oplog repair` can do: the node loses writes that only the log had"
 
 
@@ -72,7 +73,9 @@ class Recovery:
     ) -> None:
         self.applied = 0
         self._held_to = 0
-        self._catalogue, self._oplog, self._storage = catalogue, oplog, storage
+        self._catalogue = catalogue
+        self._oplog = oplog
+        self._storage = storage
         self._gone: set[int] = set()
         self._loader: Loader | None = None
         self._listed: dict[int, bytes] = {}
@@ -203,7 +206,8 @@ class Recovery:
     # -- the log -----------------------------------------------------------------------------
 
     def _replay(self, covered: int) -> int:
-        catalogue, replayed = self._catalogue, 0
+        catalogue = self._catalogue
+        replayed = 0
         by_id = catalogue.by_id
         self._check_begin(covered)
         known = max(self._held_to, self._oplog.base, self._oplog.committed)
@@ -215,7 +219,8 @@ class Recovery:
             for entry in entries:
                 if entry[INDEX] > last:
                     break
-                kind, database = entry[KIND], by_id.get(entry[DATABASE])
+                kind = entry[KIND]
+                database = by_id.get(entry[DATABASE])
                 if kind == DROP_DATABASE:
                     apply(entry)
                     self._gone.add(entry[DATABASE])

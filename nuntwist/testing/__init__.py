@@ -356,7 +356,8 @@ class MemoryNode:
         self._make_transports(policy, public)
 
     def _make_transports(self, policy: PolicySettings | None, public: str | None) -> None:
-        pipeline, clock = self.node.pipeline, self.clock
+        pipeline = self.node.pipeline
+        clock = self.clock
         self.policy = ConnectionPolicy(self.node.counters, clock, policy)
         self.lines = TcpFactory(pipeline, self.policy)
         self.frames = WebSocketFactory(pipeline, self.policy, clock)

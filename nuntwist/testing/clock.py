@@ -151,8 +151,10 @@ class SkewedClock:
     """
 
     def __init__(self, process: Process, skew: Callable[[], float]) -> None:
-        self._process, self._skew = process, skew
-        self.seconds, self.callLater = process.seconds, process.callLater
+        self._process = process
+        self._skew = skew
+        self.seconds = process.seconds
+        self.callLater = process.callLater
         self.getDelayedCalls = process.getDelayedCalls
 
     def wall(self) -> float:
@@ -179,7 +181,8 @@ class HeapClock(Process):
 
     def advance(self, amount: float) -> None:
         """Move the time, and make the calls that become due, in order."""
-        until, heap = self.now + amount, self._heap
+        until = self.now + amount
+        heap = self._heap
         while heap and heap[0][0] <= until:
             time, _, function, argument = heappop(heap)
             if time > self.now:

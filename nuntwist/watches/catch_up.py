@@ -143,7 +143,9 @@ class CatchUp:
         """
         one, is_new = self._state_of(session)
         done: Deferred[bool] = Deferred()
-        one.source, one.source_ready, one.done = keys, ready, done
+        one.source = keys
+        one.source_ready = ready
+        one.done = done
         if window is not None:
             one.collected[window] = UNKNOWN
         if is_new and not (are_few and not ready and session.direct and self._step(session, one)):
@@ -242,10 +244,13 @@ class CatchUp:
     def _collect_windows(self, session: Session, one: _Behind) -> bool:
         """Refresh the live queries of a session and queue their changes, until a time or size limit
         is reached. Return whether all of them are up to date."""
-        scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
-        now, size = scheduler.seconds(), sum(map(len, one.windows))
+        scheduler = self._scheduler
+        sequence = self._subscriptions.tracker.sequence
+        now = scheduler.seconds()
+        size = sum(map(len, one.windows))
         deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, MAX_STEP)
-        has_room, is_setback = size <= MAX_UNSENT_QUERY_BYTES, False
+        has_room = size <= MAX_UNSENT_QUERY_BYTES
+        is_setback = False
         for name, topic in session.windows.items():
             known = one.collected.get(name, one.since)
             is_stale = topic.match()
@@ -306,7 +311,8 @@ class CatchUp:
                 wait = self._delivery.drained(session)
                 if session.paused:
                     # The client causes this delay, so do not blame it on fast-changing queries.
-                    one.setbacks, one.is_slow = 0, True
+                    one.setbacks = 0
+                    one.is_slow = True
             elif self._step(session, one):
                 return
         except Exception:

@@ -65,7 +65,8 @@ class Notifications:
 
     def refresh(self, topic: WindowTopic) -> None:
         """Update the result of a live query, and charge its watchers equally for the CPU time."""
-        scheduler, sessions = self._scheduler, topic.sessions
+        scheduler = self._scheduler
+        sessions = topic.sessions
         began = scheduler.seconds()
         self._subscriptions.refresh(topic)
         spent = scheduler.seconds() - began
@@ -80,7 +81,9 @@ class Notifications:
         for those that read slowly."""
         self.review()
         message = json.decode(entry[VALUE] or b"", type=Published)
-        key, name, text = entry[KEY], message.session.encode(), b'"key":%b,"value":%b,"from":%b'
+        key = entry[KEY]
+        name = message.session.encode()
+        text = b'"key":%b,"value":%b,"from":%b'
         sender = json.encode(message.user or message.session)
         fields = text % (encode_key(key), message.value, sender)
         scopes: dict[ReadScope, dict[Session, None]] = {}

@@ -165,7 +165,8 @@ class OrderCache:
         """
         if (unsorted := self.when_sorted(database, session)) is not None:
             return unsorted
-        policy, shown = session.policy, EVERYTHING
+        policy = session.policy
+        shown = EVERYTHING
         if isinstance(policy, VisitorPolicy):
             policy.check_query(query)
             if not query.paths:
@@ -203,7 +204,8 @@ class OrderCache:
         # A count needs a positional index of all keys, whose cost follows the size of the database.
         if (count := len(keys.scan(ranges, BATCH))) == BATCH:
             count = keys.count(ranges)
-        address, charge = _address(session), self._account(session, database)
+        address = _address(session)
+        charge = self._account(session, database)
         charge(MIN_WORK + count * weight)
         charge(self._make_room_for_keys(keys, prefix, session))
         while (
@@ -230,7 +232,8 @@ class OrderCache:
     def _build(
         self, cached: _Cached, weight: int, charge: Callable[[int], None], session: Session
     ) -> Iterator[None]:
-        order, size = cached.order, 0
+        order = cached.order
+        size = 0
         for work in order.build(weight):
             self._size, size = self._size + order.size - size, order.size
             try:
@@ -271,13 +274,15 @@ class OrderCache:
             it when the build turns out large, if either has used up the budget for those.
         """
         if (now := self._scheduler.seconds()) >= self._period_ends:
-            self._work, self._period_ends = (Counter(), Counter()), now + IDLE_SECONDS
+            self._work = (Counter(), Counter())
+            self._period_ends = now + IDLE_SECONDS
         payers: list[object] = [] if session.admin else [address_of(session.peer)]
         # All clients with the database token are one principal, so they are limited only by
         # address.
         if payers and session.principal.user is not None:
             payers.append((database.number, session.principal.user))
-        (small, large), spent = self._work, 0
+        (small, large) = self._work
+        spent = 0
 
         def check(budget: Counter[object]) -> None:
             if any(budget[payer] >= WORK for payer in payers):
@@ -312,8 +317,10 @@ class OrderCache:
         for place in below:
             while not place.startswith(stack[-1][0]):
                 stack.pop()
-            here, (_, orders, owned) = places.get(place, []), stack[-1]
-            orders, owned = orders + here, owned + sum(map(own.__contains__, here))
+            here = places.get(place, [])
+            (_, orders, owned) = stack[-1]
+            orders = orders + here
+            owned = owned + sum(map(own.__contains__, here))
             stack.append((place, orders, owned))
             if owned >= OF_KEY // ADDRESS_DIVISOR or len(orders) >= OF_KEY:
                 self._thin_out(orders, session)
@@ -336,7 +343,8 @@ class OrderCache:
         """
         if (lacking := self._size + size - self._limits.order_total) <= 0:
             return
-        everything, chosen = self._cached.values(), []
+        everything = self._cached.values()
+        chosen = []
         unused = (one for one in everything if one.is_unused)
         for cached in chain(unused, _by_memory(everything, session, size)):
             chosen.append(cached)
@@ -375,7 +383,8 @@ class OrderCache:
         self._drop(chosen)
 
     def _drop(self, cached: _Cached) -> None:
-        order, places = cached.order, self._by_prefix[cached.order.keys]
+        order = cached.order
+        places = self._by_prefix[cached.order.keys]
         del self._cached[cached.identity], self._by_address[cached.address][cached]
         places[order.prefix].remove(cached)
         if not places[order.prefix]:

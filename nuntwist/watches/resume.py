@@ -102,7 +102,9 @@ class Patterns:
 
     def choose(self, keys: Sequence[bytes]) -> list[bytes]:
         """The keys that match and may be read."""
-        exact, prefixes, shows = self.exact, self.prefixes, self._scope.shows
+        exact = self.exact
+        prefixes = self.prefixes
+        shows = self._scope.shows
         return [
             key
             for key in keys
@@ -166,7 +168,8 @@ class _Block:
     size: int = 0
 
     def changed(self, number: int, patterns: Wanted, since: int) -> list[bytes]:
-        names, indexes = self.names, self.indexes
+        names = self.names
+        indexes = self.indexes
         found = [key for key in patterns.exact if indexes.get((number, key), 0) > since]
         for prefix in patterns.prefixes:
             # UTF-8 never has the byte 0xff, so ``prefix + 0xff`` sorts after all keys with the
@@ -184,13 +187,15 @@ class ChangeHistory:
     _logger = Logger()
 
     def __init__(self, journal: Journal, counters: Counters) -> None:
-        self._counters, self._journal = counters, journal
+        self._counters = counters
+        self._journal = journal
         self._blocks: dict[int, _Block] = {}
         self._size = 0
 
     def is_ahead(self, position: str) -> bool:
         """Whether a client's log position is later than the last visible entry of this node."""
-        found, journal = _POSITION.fullmatch(position), self._journal
+        found = _POSITION.fullmatch(position)
+        journal = self._journal
         epoch = journal.oplog.epoch_at(journal.visible) or NO_EPOCH
         return found is not None and (int(found[1]), int(found[2])) > (
             epoch.number,
@@ -199,7 +204,8 @@ class ChangeHistory:
 
     def find(self, scope: ReadScope, position: str) -> int | None:
         """Return the log index of a position; None if the client cannot resume from it."""
-        found, journal = _POSITION.fullmatch(position), self._journal
+        found = _POSITION.fullmatch(position)
+        journal = self._journal
         index = 0 if found is None else int(found[2])
         if found is None or not journal.index - MAX_READ <= index <= journal.index:
             return None
@@ -219,7 +225,8 @@ class ChangeHistory:
             # The keys of ``$admin`` also change by entries that create or drop databases.
             return False
         # ``$connections`` changes without a log entry, so it is always reported.
-        found, work = {CONNECTIONS_KEY: None}, 0
+        found = {CONNECTIONS_KEY: None}
+        work = 0
         while since < until:
             block = self._block(since // BLOCK)
             if block.after > since:
@@ -256,7 +263,8 @@ class ChangeHistory:
         return is_whole and not probe.has_found
 
     def _block(self, number: int) -> _Block:
-        oplog, block = self._journal.oplog, self._blocks.get(number)
+        oplog = self._journal.oplog
+        block = self._blocks.get(number)
         # A partial block cannot be completed if its remaining entries were removed from the log.
         is_stuck = block is not None and block.last < min(oplog.first - 1, (number + 1) * BLOCK)
         if block is None or is_stuck or block.epoch != oplog.epoch_at(block.last):
@@ -272,7 +280,10 @@ class ChangeHistory:
 
     def _read(self, block: _Block) -> bool:
         """Add the next entries of the log to a block; return whether there were any."""
-        oplog, before, size, old_size = self._journal.oplog, block.last, 0, block.size
+        oplog = self._journal.oplog
+        before = block.last
+        size = 0
+        old_size = block.size
         end = min((before // BLOCK + 1) * BLOCK, self._journal.index)
         try:
             for entries in oplog.read(before):

@@ -124,8 +124,11 @@ class ChangeSender:
         limits: Limits,
         counters: Counters,
     ) -> None:
-        self._journal, self._scheduler, self._delivery = journal, scheduler, delivery
-        self._subscriptions, self._tracker = subscriptions, subscriptions.tracker
+        self._journal = journal
+        self._scheduler = scheduler
+        self._delivery = delivery
+        self._subscriptions = subscriptions
+        self._tracker = subscriptions.tracker
         self._most_sends = limits.sends
         self.notifications = Notifications(journal, scheduler, delivery, subscriptions, counters)
         self.catch_up = CatchUp(self.notifications, scheduler, delivery, subscriptions, counters)
@@ -174,10 +177,13 @@ class ChangeSender:
 
         :return: whether work is left for the next reactor iteration.
         """
-        due, long_passes, scheduler = self._tracker.due, self._long_passes, self._scheduler
+        due = self._tracker.due
+        long_passes = self._long_passes
+        scheduler = self._scheduler
         if due or long_passes:
             is_owed = bool(long_passes)
-            deadline, room = scheduler.seconds() + scheduler.turn_seconds, self._most_sends
+            deadline = scheduler.seconds() + scheduler.turn_seconds
+            room = self._most_sends
             while due and room > 0 and scheduler.seconds() <= deadline:
                 room -= self._advance(self._begin(due.popleft()))
             # The long passes always get a slice, so that new ones cannot starve them.
@@ -206,8 +212,11 @@ class ChangeSender:
 
     def _advance(self, one: _Pass) -> int:
         """Serve the next followers of a pass; return how many sessions were among them."""
-        source, scheduler, before = one.source, self._scheduler, one.done
-        began, weight = scheduler.seconds(), 1.0
+        source = one.source
+        scheduler = self._scheduler
+        before = one.done
+        began = scheduler.seconds()
+        weight = 1.0
         followers = one.followers[before : before + min(SLICE, self._most_sends)]
         if isinstance(source, Topic):
             one.done += self._serve(source, followers, one.sequence, began)
@@ -244,13 +253,17 @@ class ChangeSender:
         :param began: when this slice began.
         :return: how many of the sessions were visited before the time ran out.
         """
-        scheduler, watching, behind = self._scheduler, topic.sessions, self.catch_up.sessions
-        is_large, visited = len(watching) > LARGE_TOPIC, len(sessions)
+        scheduler = self._scheduler
+        watching = topic.sessions
+        behind = self.catch_up.sessions
+        is_large = len(watching) > LARGE_TOPIC
+        visited = len(sessions)
         messages: _Messages = {}
         # Sessions with the same watches and the same ``known`` get the same message, so their
         # topics need not be examined. If no other source has changed, their other watches do not
         # matter either.
-        is_only_source, alike = self._tracker.scheduled == 1, dict[object, _Message]()
+        is_only_source = self._tracker.scheduled == 1
+        alike = dict[object, _Message]()
         floor = topic.floor
         for session in sessions:
             known = session.known
@@ -284,7 +297,8 @@ class ChangeSender:
         return visited
 
     def _send(self, message: _Message) -> None:
-        journal, delivery = self._journal, self._delivery
+        journal = self._journal
+        delivery = self._delivery
         text, sequence, sessions = message
         for session in sessions:
             session.known = sequence
@@ -306,7 +320,9 @@ class ChangeSender:
             needs no separate limit.
         :param is_shared: whether a new message is likely to serve many sessions.
         """
-        tracker, scheduler, known = self._tracker, self._scheduler, session.known
+        tracker = self._tracker
+        scheduler = self._scheduler
+        known = session.known
         looked_at = min(session.watch_count, len(tracker.key_topics))
         if looked_at > FEW_TOPICS and not is_own_turn:
             return None

@@ -180,13 +180,19 @@ class Rules:
         banned: tuple[Condition, ...] = (),
         claims: Sequence[str] = (),
     ) -> None:
-        self.digest, self.keys, self.anonymous, self.upload = digest, keys, anonymous, upload
-        self.providers, self.claims = providers, claims
+        self.digest = digest
+        self.keys = keys
+        self.anonymous = anonymous
+        self.upload = upload
+        self.providers = providers
+        self.claims = claims
         self.has_node_fields = any(rule.node_fields for rule in keys)
         self.has_requirements = any(rule.requirements for rule in keys)
         self.counting = [rule for rule in keys if rule.counts]
         conditions = [one for rule in keys for some in rule.conditions.values() for one in some]
-        self.superusers, self.banned, self.granting = superusers, banned, (*conditions, *superusers)
+        self.superusers = superusers
+        self.banned = banned
+        self.granting = (*conditions, *superusers)
         self.granting_roles = _roles_of(self.granting)
         self.roles = self.granting_roles | _roles_of(banned)
         self.roles.update(*(one.roles for rule in keys for one in rule.expressions))

@@ -108,10 +108,13 @@ class Expression:
     def __init__(self, text: str, places: Mapping[str, int]) -> None:
         if taken := sorted(places.keys() & BUILT_IN):
             raise ValueError(f"{taken[0]} is a built-in name, so rename the variable")
-        tree, compiler = _parse(text), _Compiler(places)
-        self._code, self._steps = compiler.compile(tree, MAX_DEPTH), compiler.nodes
+        tree = _parse(text)
+        compiler = _Compiler(places)
+        self._code = compiler.compile(tree, MAX_DEPTH)
+        self._steps = compiler.nodes
         self.text = " ".join(text.split())
-        self.roles, self.claims = _named_roles(tree), frozenset(compiler.claims)
+        self.roles = _named_roles(tree)
+        self.claims = frozenset(compiler.claims)
 
     def holds(self, scope: Scope) -> bool:
         """Evaluate the expression.
@@ -231,7 +234,8 @@ def _same(scope: Scope, left: Any, right: Any, names: Any) -> bool:
     if type(left) is not dict or type(right) is not dict or type(names) is not list:
         raise _wrong("same", left, right, names)
     scope.spend(8 + len(names) + (len(left) + len(right)) // 4)
-    left, right = dict(left), dict(right)
+    left = dict(left)
+    right = dict(right)
     for name in names:
         if type(name) is not str:
             raise EvaluationError("the names for `same` must be strings")
@@ -298,7 +302,9 @@ def _parse(text: str) -> ast.expr:
 def _named_roles(tree: ast.expr) -> frozenset[bytes]:
     """Return the roles that an expression tests as in ``'admin' in roles``. If it uses ``roles`` in
     another way too, each of its strings may be a role."""
-    tested, strings, uses = [], [], 0
+    tested = []
+    strings = []
+    uses = 0
     for node in ast.walk(tree):
         match node:
             case ast.Compare(
@@ -358,7 +364,9 @@ class _Compiler:
                 tests = [_OPERATORS[type(one)] for one in signs]
                 return _compared(tests, [part(one) for one in (left, *others)])
             case ast.IfExp(test, body, otherwise):
-                asked, yes, no = part(test), part(body), part(otherwise)
+                asked = part(test)
+                yes = part(body)
+                no = part(otherwise)
                 return lambda scope: (yes if _truth("if", asked(scope)) else no)(scope)
             case ast.Call(ast.Name(name), arguments, []):
                 return self._call(name, [part(one) for one in arguments])
@@ -442,7 +450,8 @@ def _logical(is_or: bool, operands: list[_Code]) -> _Code:
 def _compared(tests: list[Callable[[Scope, Any, Any], Any]], operands: list[_Code]) -> _Code:
     if len(tests) == 1:
         return _applied(tests[0], operands)
-    first, links = operands[0], list(zip(tests, operands[1:], strict=True))
+    first = operands[0]
+    links = list(zip(tests, operands[1:], strict=True))
 
     def chained(scope: Scope) -> bool:
         left = first(scope)

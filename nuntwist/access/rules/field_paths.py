@@ -69,7 +69,8 @@ def first_obstacle(value: object, paths: Iterable[str]) -> str | None:
     """Return the JSON Pointer of a part of a decoded value that must be an object to hold one of
     the paths, and is not; None if all of them can be set."""
     for path in paths:
-        part, pointer = value, ""
+        part = value
+        pointer = ""
         for name in path.split("."):
             if not isinstance(part, dict):
                 return pointer

@@ -120,9 +120,11 @@ def parse(text: str, is_stored: bool = False) -> Rules:
         top = _Table("", tomllib.loads(text))
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise CommandError(f"the rules are not TOML: {error}".encode()) from None
-    auth, keys = top.table("auth"), top.table("keys").tables(MAX_TEMPLATES)
+    auth = top.table("auth")
+    keys = top.table("keys").tables(MAX_TEMPLATES)
     top.finish()
-    anonymous, upload = auth.get("anonymous", _rate), auth.get("upload", _byte_rate)
+    anonymous = auth.get("anonymous", _rate)
+    upload = auth.get("upload", _byte_rate)
     providers = [_provider(*one, is_stored) for one in auth.table("providers").tables(16).items()]
     for_all = {one: auth.get(one, _conditions_for_all) or () for one in ("superusers", "banned")}
     claims = auth.get("claims", _claim_names) or ()
@@ -151,7 +153,8 @@ class _Table:
     """
 
     def __init__(self, place: str, settings: Mapping[str, Any]) -> None:
-        self._place, self._settings = place, settings
+        self._place = place
+        self._settings = settings
         self._known: list[str] = []
 
     def fail(self, setting: str, why: object) -> NoReturn:
@@ -342,7 +345,8 @@ def _conditions_for_all(value: object) -> tuple[Condition, ...]:
 
 
 def _field_test(field: str, key: str, value: str, template: Template) -> FieldTest:
-    path, expected = tuple(field.split(".")), None
+    path = tuple(field.split("."))
+    expected = None
     if not all(path) or any(one in field for one in "{}\"'"):
         raise ValueError(f"{field} is not a field, such as type or settings.type")
     if key.endswith("*"):

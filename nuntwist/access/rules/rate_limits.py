@@ -42,7 +42,9 @@ class TokenBuckets:
         :return: None on success; otherwise the name of the bucket that lacks tokens for the longest
             time, and the milliseconds to wait.
         """
-        now, after, waits = self._clock.seconds(), {}, {}
+        now = self._clock.seconds()
+        after = {}
+        waits = {}
         for name, (rate, amount) in costs.items():
             full_at = max(now, self._full_at.get((name, rate), now))
             after[name, rate] = full_at = full_at + amount * rate.seconds / rate.amount
@@ -66,7 +68,8 @@ class TokenBuckets:
         """
         if error.kind is ErrorKind.RATE_LIMITED or error.code == _NEVER_FITS or error.retry:
             return
-        rate, now = rules.upload, self._clock.seconds()
+        rate = rules.upload
+        now = self._clock.seconds()
         name = (database, visitor.user), rate
         full_at = max(now, self._full_at.get(name, now)) + size * rate.seconds / rate.amount
         self._full_at[name] = min(full_at, now + rate.seconds)
@@ -108,7 +111,8 @@ class TokenBuckets:
         rule = next((one for its, one in names.items() if its == name), None)
         what = "a user may write" if rule is None else f'the rate for "{rule.template.text}" is'
         rate, amount = costs[name]
-        why, about = f"{what} {rate.text}", rule or next(iter(counts))
+        why = f"{what} {rate.text}"
+        about = rule or next(iter(counts))
         if wait is not None:
             raise CommandError(
                 rule_error(about, action, why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)

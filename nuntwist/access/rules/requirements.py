@@ -65,9 +65,14 @@ class RequirementChecker(Scope):
         max_decoded: int,
         planned: dict[bytes, bytes | None],
     ) -> None:
-        self._database, self._principal, self._planned = database, principal, planned
-        self.me, self.now, self.steps = principal.name, int(now * 1000), MAX_STEPS
-        self._room, self.is_exhausted = max_decoded, False
+        self._database = database
+        self._principal = principal
+        self._planned = planned
+        self.me = principal.name
+        self.now = int(now * 1000)
+        self.steps = MAX_STEPS
+        self._room = max_decoded
+        self.is_exhausted = False
         self._claims: Any = None
         self._decoded: dict[tuple[bytes, bool], Any] = {}
         # The keys that the request creates, and those that it removes, both sorted.
@@ -84,7 +89,8 @@ class RequirementChecker(Scope):
         :return: the error for a visitor who may read the key; None if all requirements hold.
         :raise CommandError: if a count needs the key order, which is still being built.
         """
-        self.key, self.action = key, action
+        self.key = key
+        self.action = action
         for requirement in rule.requirements.get(action, ()) if only is None else only:
             try:
                 if requirement.expression.holds(self):
@@ -126,7 +132,8 @@ class RequirementChecker(Scope):
     def count(self, pattern: bytes) -> int:
         if pattern[:1] == b"$":
             return 0
-        database, ranges = self._database, matched_by(pattern)
+        database = self._database
+        ranges = matched_by(pattern)
         if not database.order.is_complete:
             raise CommandError(SORTING)
         if self._moved is None:
@@ -134,7 +141,8 @@ class RequirementChecker(Scope):
             for key, text in sorted(self._planned.items()):
                 if (text is None) != (database.value(key) is None):
                     self._moved[text is None].append(key)
-        total, (created, removed) = database.order.count(ranges), self._moved
+        total = database.order.count(ranges)
+        (created, removed) = self._moved
         goes_too = self.action == "delete" and self._text_after(self.key) is not None
         for low, high in ranges:
             total += bisect_left(created, high) - bisect_left(created, low)

@@ -83,7 +83,8 @@ class _Search:
     """A search through one schema."""
 
     def __init__(self, root: dict[str, Any], unseen: Collection[str]) -> None:
-        self._root, self._unseen = root, {tuple(one.split(".")) for one in unseen}
+        self._root = root
+        self._unseen = {tuple(one.split(".")) for one in unseen}
         self._draft = _DRAFTS[jsonschema_rs.validator_cls_for(root)]
         self._target = Expansion(root).target
 

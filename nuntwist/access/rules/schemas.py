@@ -225,7 +225,8 @@ class Expansion:
         """
         if id(schema) in above:
             raise _Unbounded("its references form a cycle")
-        above, self._count = (*above, id(schema)), self._count + 1
+        above = (*above, id(schema))
+        self._count = self._count + 1
         if self._count > MAX_SUBSCHEMAS:
             raise _Unbounded(f"it has over {MAX_SUBSCHEMAS} subschemas with references expanded")
         for keyword in _UNBOUNDED:
@@ -238,7 +239,8 @@ class Expansion:
             copy["allOf"] = [*copy.get("allOf", ()), self.target(schema)]
         # The costs of subschemas add up, except in `properties` and `prefixItems`: only one of
         # their subschemas applies to a given field or item, so take the maximum.
-        added, named = [_Width(1, _comparisons(copy)) if is_repeated else _Width()], [_Width()]
+        added = [_Width(1, _comparisons(copy)) if is_repeated else _Width()]
+        named = [_Width()]
         for keyword in (one for one in APPLICATORS if one in copy):
             given = copy[keyword]
             is_named = keyword in ("properties", "prefixItems")

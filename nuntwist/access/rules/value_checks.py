@@ -230,7 +230,8 @@ def without_counts(rule: KeyRule, text: bytes) -> bytes:
 
 
 def _counts(rule: KeyRule, database: Database, key: bytes) -> dict[str, int]:
-    segments, count = key.split(b"/"), database.order.count
+    segments = key.split(b"/")
+    count = database.order.count
     return {
         name: count(matched_by(form.fill(segments) or b"")) for name, form in rule.counts.items()
     }

@@ -90,7 +90,8 @@ class VisitorPolicy(Policy):
     def __init__(self, database: Database, principal: Principal) -> None:
         self.built_from = rules = rules_of(database)
         self.rules = rules if rules is not None and rules.digest == principal.rules else NO_RULES
-        self.database, self.principal = database, principal
+        self.database = database
+        self.principal = principal
         self.text = b"rules " + self.rules.digest
         self.looked_up: dict[Lookup, bool] | None = None
         self.since: int | None = None
@@ -151,7 +152,8 @@ class VisitorPolicy(Policy):
         return keys
 
     def _holds(self, term: Term, rule: KeyRule, segments: Sequence[bytes], is_new: bool) -> bool:
-        user, (kind, argument) = self.principal.user, term
+        user = self.principal.user
+        (kind, argument) = term
         if user is None:
             return False
         if kind == "variable":
@@ -175,7 +177,8 @@ class VisitorPolicy(Policy):
 
     def _lookup(self, term: Term, segments: Sequence[bytes]) -> Lookup | None:
         """Fill in a term; None if it reads no key, or needs a segment that is not given."""
-        user, form = self.principal.user or b"", term.form
+        user = self.principal.user or b""
+        form = term.form
         if form is None or (wanted := form.fill(segments, user)) is None:
             return None
         if term.kind != "field":
@@ -305,7 +308,8 @@ class VisitorPolicy(Policy):
         if pattern.endswith(b"*"):
             reached, segments = self.rules.reached_by(pattern[:-1])
         else:
-            reached, segments = [self.check_template(pattern, "delete")], pattern.split(b"/")
+            reached = [self.check_template(pattern, "delete")]
+            segments = pattern.split(b"/")
         for rule in reached:
             if self.principal.user is None:
                 raise CommandError(rule_error(rule, "delete", "only a user can write: sign in"))
@@ -322,7 +326,8 @@ class VisitorPolicy(Policy):
         :raise CommandError: if the write is refused and the visitor may be told at once.
         """
         key = attempt.key
-        rule, segments = self._writable(key, "write"), key.split(b"/")
+        rule = self._writable(key, "write")
+        segments = key.split(b"/")
         error = self._write_refusal(rule, segments, attempt)
         if error is not None and self.allowing(rule, "read", segments):
             raise CommandError(error)
@@ -359,7 +364,8 @@ class VisitorPolicy(Policy):
     def _write_refusal(
         self, rule: KeyRule, segments: list[bytes], attempt: Attempt
     ) -> Error | None:
-        database, key = self.database, attempt.key
+        database = self.database
+        key = attempt.key
         is_new = attempt.only_creates or database.value(key) is None
         action = "delete" if attempt.removes else "create" if is_new else "update"
         if not self.allowing(rule, action, segments):

@@ -41,7 +41,8 @@ def of_provider_token(token: Token, keys: Sequence[Key]) -> str:
 
     :param keys: the keys of the provider that have the name which the token gives.
     """
-    algorithm, provider = token.header.get("alg"), f"the provider {token.provider.name}"
+    algorithm = token.header.get("alg")
+    provider = f"the provider {token.provider.name}"
     key = _quoted(token.header.get("kid"))
     if algorithm not in PUBLIC_KEY_ALGORITHMS:
         return (
@@ -121,7 +122,8 @@ class CauseLog:
         :param now: the time of a monotonic clock, in seconds.
         """
         if now >= self._since + TELL_SECONDS:
-            self._logged, self._since = set(), now
+            self._logged = set()
+            self._since = now
         if (database, cause) in self._logged or len(self._logged) >= MAX_LOGGED:
             return
         self._logged.add((database, cause))

@@ -185,7 +185,8 @@ def check(
     if database.decode() not in as_list(claims.get("db")):
         raise CommandError(b"the token is for another database")
     expires = checked_expiry(claims, now)
-    permissions, subject = _permissions(claims), claims.get("sub")
+    permissions = _permissions(claims)
+    subject = claims.get("sub")
     if permissions is not None or not has_visitors:
         return Claims(_subject(claims), expires, permissions)
     if not isinstance(subject, str) or not subject.isprintable():

@@ -67,7 +67,8 @@ class LoginThrottle:
     """
 
     def __init__(self, limit: int, clock: IClock) -> None:
-        self._limit, self._clock = limit, clock
+        self._limit = limit
+        self._clock = clock
         self._records = Recent[str, _Record](ADDRESSES)
         self._key = os.urandom(32)
         self._right = Recent[bytes, None](REMEMBERED)
@@ -133,7 +134,8 @@ class LoginThrottle:
     def _record(self, peer: str) -> _Record:
         now = self._clock.seconds()
         record = self._records.get(address_of(peer)) or _Record(now, free=now)
-        passed, record.now = now - record.now, now
+        passed = now - record.now
+        record.now = now
         record.failures = max(0.0, record.failures - passed / FORGIVEN_SECONDS)
         record.guesses = max(0.0, record.guesses - passed / GUESS_SECONDS)
         return record

@@ -84,7 +84,8 @@ def may_follow(source: str, target: str) -> bool:
     """
     if not is_safe_url(target, allow_http=True):
         return False
-    old, new = urlsplit(source), urlsplit(target)
+    old = urlsplit(source)
+    new = urlsplit(target)
     if new.scheme == "https":
         return True
     is_local = is_safe_url(source) and is_safe_url(target)
@@ -222,7 +223,9 @@ class ProviderKeys:
     """Fetches and caches the public keys of the OpenID providers that the rules name."""
 
     def __init__(self, fetch: Fetch, clock: IClock, counters: Counters) -> None:
-        self._fetch, self._clock, self._counters = fetch, clock, counters
+        self._fetch = fetch
+        self._clock = clock
+        self._counters = counters
         self._cache: dict[tuple[tuple[str, ...], str | None], _Cached] = {}
         self._fetches: set[Deferred[list[Key]]] = set()
         self._is_stopped = False
@@ -235,7 +238,8 @@ class ProviderKeys:
         """
         if token.header.get("alg") not in PUBLIC_KEY_ALGORITHMS:
             return succeed([])
-        cached, now = self._cached(token.provider), self._clock.seconds()
+        cached = self._cached(token.provider)
+        now = self._clock.seconds()
         known = cached.named_by(token)
         pause = FIRST_PAUSE_SECONDS if cached.keys is None else PAUSE_SECONDS
         is_wanted = not known or now >= cached.fetched_at + REFRESH_SECONDS
@@ -299,7 +303,8 @@ class ProviderKeys:
                 self._failed(provider, cached, result.getErrorMessage())
             else:
                 # An empty JWK set also replaces the cached keys: the provider has revoked them.
-                cached.keys, cached.fetched_at = result, cached.tried_at
+                cached.keys = result
+                cached.fetched_at = cached.tried_at
                 if result:
                     cached.failure = None
                 else:
@@ -314,7 +319,8 @@ class ProviderKeys:
         fetch.addBoth(finish)
 
     def _failed(self, provider: Provider, cached: _Cached, why: str) -> None:
-        was_failing, cached.failure = cached.failure is not None, why
+        was_failing = cached.failure is not None
+        cached.failure = why
         if self._is_stopped:
             return
         self._counters.provider_failures += 1
@@ -338,7 +344,8 @@ class ProviderKeys:
         issuer = issuers[0]
         text = await self._fetch(issuer.removesuffix("/") + "/.well-known/openid-configuration")
         document = json_object(text) or {}
-        named, url = document.get("issuer"), document.get("jwks_uri")
+        named = document.get("issuer")
+        url = document.get("jwks_uri")
         if named not in issuers:
             raise FetchError(f"its discovery document names the issuer {named!r:.200}")
         if not isinstance(url, str) or not may_follow(issuer, url):

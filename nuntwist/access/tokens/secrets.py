@@ -32,7 +32,8 @@ from nuntwist.errors import CommandError, Error, ErrorKind
 
 LENGTH: Final = 32
 """The length of the output of scrypt, in bytes."""
-SALT_BYTES, NONCE_BYTES = 16, 12
+SALT_BYTES = 16
+NONCE_BYTES = 12
 HIGHEST_COST: Final = 15
 """The highest accepted ``ln`` (log2 of scrypt's N), twice the default cost. A stored string may
 come from an archive, whose author must not be able to make logins arbitrarily slow.
@@ -51,7 +52,8 @@ TOO_MANY: Final = Error(
 
 K = TypeVar("K")
 V = TypeVar("V")
-_HASH, _SEALED = b"scrypt", b"sealed"
+_HASH = b"scrypt"
+_SEALED = b"sealed"
 _TAG: Final = b"$sealed$"
 _COSTS: Final = re.compile(rb"ln=([0-9]{1,2}),r=8,p=1")
 
@@ -107,7 +109,8 @@ def seal(text: bytes, secret: bytes, random: bytes, log_n: int) -> bytes:
 
     :param random: ``SALT_BYTES + NONCE_BYTES`` random bytes that are never used again.
     """
-    salt, nonce = random[:SALT_BYTES], random[SALT_BYTES:]
+    salt = random[:SALT_BYTES]
+    nonce = random[SALT_BYTES:]
     sealed = nonce + AESGCM(derive(secret, salt, log_n)).encrypt(nonce, text, _TAG)
     return _to_text(_SEALED, log_n, salt, sealed)
 
@@ -253,8 +256,10 @@ class ScryptSecrets:
         sealing: bytes = b"",
         threads: int = 4,
     ) -> None:
-        self._in_thread, self.random_bytes = in_thread, random_bytes
-        self._log_n, self._sealing = log_n, sealing
+        self._in_thread = in_thread
+        self.random_bytes = random_bytes
+        self._log_n = log_n
+        self._sealing = sealing
         self._key = random_bytes(32)
         self.hash_of_no_token = _to_text(_HASH, log_n, random_bytes(16), random_bytes(LENGTH))
         self._right = Results[bool](REMEMBERED)

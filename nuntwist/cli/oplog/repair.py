@@ -73,7 +73,8 @@ def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:
     :raise CorruptData: if one is damaged.
     :raise StartError: if they cannot be read.
     """
-    covered, last = 0, 0
+    covered = 0
+    last = 0
 
     def database(header: SnapshotHeader) -> None:
         nonlocal covered, last

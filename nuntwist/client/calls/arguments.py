@@ -108,7 +108,8 @@ def checked(function: _Function) -> _Function:
     what = function.__qualname__.removesuffix(".__init__") + "()"
 
     def call(*args: object, **kwargs: object) -> Any:
-        known, taken = _parameters(function), list(args)
+        known = _parameters(function)
+        taken = list(args)
         for place, name in enumerate(names[: len(args)]):
             if name in known:
                 taken[place] = known[name].take(args[place])

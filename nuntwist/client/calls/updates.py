@@ -95,7 +95,9 @@ def _merge(key: str, stored: Raw, base: Raw, new: Raw, in_lists: bool) -> Raw:
         return new
     brackets = {bytes(memoryview(one)[:1]) for one in (stored, base, new)}
     if brackets == {b"{"}:
-        old, known, fields = _fields(stored), _fields(base), _fields(new)
+        old = _fields(stored)
+        known = _fields(base)
+        fields = _fields(new)
         for name in fields.keys() & known.keys() & old.keys():
             fields[name] = _merge(key, old[name], known[name], fields[name], in_lists)
         if old.keys() - known.keys():

@@ -31,7 +31,9 @@ class HandOver:
     """Transfers the role of primary from this node to another member."""
 
     def __init__(self, voter: Voter, replica: Replica, primary: Primary) -> None:
-        self._voter, self._replica, self._primary = voter, replica, primary
+        self._voter = voter
+        self._replica = replica
+        self._primary = primary
         self._refused_since: float | None = None
 
     def run(self, for_good: bool = True) -> Deferred[None]:
@@ -44,14 +46,17 @@ class HandOver:
         return Deferred.fromCoroutine(self._run(for_good))
 
     async def _run(self, for_good: bool) -> None:
-        voter, peers, primary = self._voter, self._voter.peers, self._primary
+        voter = self._voter
+        peers = self._voter.peers
+        primary = self._primary
         if primary.successor() is None:
             return
         # Lower this node's rank: with a complete log and the longest uptime it would win again.
         voter.reluctant |= for_good
         peers.set_in_sync_with(None)
         self._replica.pause()
-        number, until = peers.number, peers.clock.seconds() + HAND_OVER_SECONDS
+        number = peers.number
+        until = peers.clock.seconds() + HAND_OVER_SECONDS
         while peers.failed is None and peers.clock.seconds() < until:
             is_elected_again = primary.leads and peers.number != number and not for_good
             if is_elected_again or peers.primary not in (None, peers.me):
@@ -74,11 +79,13 @@ class HandOver:
 
     def check_log(self) -> None:
         """Hand over if the log of this primary refuses writes: the disk is full or has failed."""
-        voter, peers = self._voter, self._voter.peers
+        voter = self._voter
+        peers = self._voter.peers
         if voter.can_write or not self._primary.leads:
             self._refused_since = None
             return
-        now, found = peers.clock.seconds(), self._primary.successor()
+        now = peers.clock.seconds()
+        found = self._primary.successor()
         if self._refused_since is None:
             self._refused_since = now
         if found is not None and (not found[1] or now >= self._refused_since + FAILOVER_SECONDS):

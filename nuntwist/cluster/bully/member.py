@@ -69,12 +69,15 @@ class Member:
         chance: random.Random,
         connector: Connector,
     ) -> None:
-        replica, scheduler = parts.replica, parts.pipeline.scheduler
-        oplog, started = replica.journal.oplog, replica.info.process_id
+        replica = parts.replica
+        scheduler = parts.pipeline.scheduler
+        oplog = replica.journal.oplog
+        started = replica.info.process_id
         self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
         self.running = self.withdrawn = False
         kind = READER if options.is_reader else kind
-        self.replica, self._kind = replica, kind
+        self.replica = replica
+        self._kind = kind
         self.peers = peers = BullyPeers(
             identity.node_id, options, clock, decode_members(replica.members), self._in_sync_changed
         )
@@ -202,7 +205,8 @@ class Member:
         self._waiting.tick()
 
     def _check_election(self) -> None:
-        peers, election = self.peers, self.voter.election
+        peers = self.peers
+        election = self.voter.election
         if (election.number, election.primary) == (peers.number, peers.primary):
             return
         peers.set_in_sync_with(None)
@@ -240,7 +244,9 @@ class Member:
 
     def connected(self, connection: PeerConnection) -> None:
         """A connection to another node is established."""
-        peer, me, connections = connection.peer, self.peers.me, self.peers.connections
+        peer = connection.peer
+        me = self.peers.me
+        connections = self.peers.connections
         assert peer is not None
         if peer.node == me and not self.withdrawn:
             if peer.run < self.run:

@@ -46,13 +46,17 @@ class ClusterStatus(SetStatus):
         readiness: Readiness,
     ) -> None:
         super().__init__(voter.peers, replica, readiness)
-        self.voter, self.primary, self.secondary = voter, primary, secondary
-        self.discovery, self.hand_over = discovery, hand_over
+        self.voter = voter
+        self.primary = primary
+        self.secondary = secondary
+        self.discovery = discovery
+        self.hand_over = hand_over
 
     # -- what is shown -----------------------------------------------------------------------
 
     def view(self) -> SetView:
-        set_id, is_formed = self.voter.peers.set_id, self.discovery.hello().formed
+        set_id = self.voter.peers.set_id
+        is_formed = self.discovery.hello().formed
         return self._view(set_id, is_formed, self.secondary.trouble, self._replicas())
 
     def _is_primary(self) -> bool:
@@ -74,7 +78,8 @@ class ClusterStatus(SetStatus):
         return max(0, self.secondary.promised - self.replica.last.index)
 
     def _replicas(self) -> list[ReplicaView]:
-        peers, hello = self.voter.peers, self.discovery.hello()
+        peers = self.voter.peers
+        hello = self.discovery.hello()
         mine = self._own_view(_role(hello), peers.is_member)
         found = [mine, *map(self._other, {*peers.members, *peers.connections} - {peers.me})]
         if not hello.formed:
@@ -89,11 +94,9 @@ class ClusterStatus(SetStatus):
 
     def _other(self, node: int) -> ReplicaView:
         peers = self.voter.peers
-        hello, connection, progress = (
-            peers.hellos.get(node),
-            peers.connections.get(node),
-            peers.progress[node],
-        )
+        hello = peers.hellos.get(node)
+        connection = peers.connections.get(node)
+        progress = peers.progress[node]
         index = durable = lag = epoch = None
         stream = progress.stream
         role = "StartingUp" if hello is None else _role(hello)
@@ -103,11 +106,14 @@ class ClusterStatus(SetStatus):
             # A removed node may still be connected.
             role = "Secoundary"
         if stream is not None:
-            index, durable, lag = stream.appended, stream.durable, stream.lag
+            index = stream.appended
+            durable = stream.durable
+            lag = stream.lag
             known = self.voter.oplog.epoch_at(index)
             epoch = None if known is None else known.number
         elif hello is not None:
-            index, epoch = hello.position.index, hello.position.epoch.number
+            index = hello.position.index
+            epoch = hello.position.epoch.number
         return ReplicaView(
             peers.address_of(node),
             role,
@@ -136,7 +142,8 @@ class ClusterStatus(SetStatus):
         return {node: one for node, one in self.primary.streams.items() if node not in readers}
 
     def pending(self) -> Sequence[str]:
-        oplog, count = self.voter.oplog, self.pending_count()
+        oplog = self.voter.oplog
+        count = self.pending_count()
         entries = chain.from_iterable(oplog.read(max(oplog.last.index - count, oplog.first - 1)))
         return [self._line(entry) for entry in islice(entries, min(count, MAX_SHOWN))]
 

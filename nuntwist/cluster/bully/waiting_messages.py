@@ -30,14 +30,16 @@ class WaitingMessages:
     def __init__(self, voter: Voter, secondary: Secondary, discovery: Discovery) -> None:
         self._voter = voter
         self._peers = voter.peers
-        self._secondary, self._discovery = secondary, discovery
+        self._secondary = secondary
+        self._discovery = discovery
         self._delay = DELAY * max(1.0, voter.peers.options.timing.election_timeout)
         self._since: float | None = None
         self._told_at: float | None = None
 
     def tick(self) -> None:
         """Log a message, if one is due."""
-        peers, now = self._peers, self._peers.clock.seconds()
+        peers = self._peers
+        now = self._peers.clock.seconds()
         reason = self.reason()
         if reason is None:
             if self._told_at is not None and peers.primary is not None:
@@ -86,7 +88,8 @@ class WaitingMessages:
         return self._of_a_majority() if peers.is_member else self._of_joining()
 
     def _of_a_set(self) -> str:
-        peers, options = self._peers, self._peers.options
+        peers = self._peers
+        options = self._peers.options
         if self._voter.identity.hard_state.formed:
             return (
                 "this node has lost its data, and waits for the other members of its replica set:"

@@ -28,7 +28,8 @@ class CallChecker:
     """
 
     def __init__(self, registry: Registry) -> None:
-        self._operations, self._kinds = registry.operations, registry.write_kinds
+        self._operations = registry.operations
+        self._kinds = registry.write_kinds
         self._parameters: dict[str, list[tuple[str, type]]] = {}
 
     def decode(self, data: bytes, is_alone: bool) -> Call | None:

@@ -61,8 +61,12 @@ class Executor:
         scheduler: Scheduler,
         limits: Limits,
     ) -> None:
-        self._dispatcher, self._idempotency, self._catalogue = dispatcher, idempotency, catalogue
-        self._journal, self._scheduler, self._limits = journal, scheduler, limits
+        self._dispatcher = dispatcher
+        self._idempotency = idempotency
+        self._catalogue = catalogue
+        self._journal = journal
+        self._scheduler = scheduler
+        self._limits = limits
         self._checker = CallChecker(dispatcher.registry)
         # The requests that wait while a thread hashes a token, by sender and request number.
         self._waiting: dict[tuple[int, int], Session] = {}
@@ -80,8 +84,10 @@ class Executor:
         :param sender: the address of the forwarding node, for messages.
         :param answer: called once, now or later; not at all if this node stops being primary first.
         """
-        journal, admin = self._journal, self._catalogue.admin
-        session, number = message.session, message.request
+        journal = self._journal
+        admin = self._catalogue.admin
+        session = message.session
+        number = message.request
         if session == 0:
             try:
                 self._idempotency.keep(admin, session := journal.index + 1, SavedAnswers(1, {}))
@@ -111,7 +117,8 @@ class Executor:
         results: list[WriteResult] = []
         to_keep: list[WriteResult] = []
         spent: list[int] = []
-        before, room = self._journal.index, self._limits.output_high_water
+        before = self._journal.index
+        room = self._limits.output_high_water
         now = self._scheduler.seconds()
         deadline = now + (1 if message.is_heavy else REQUEST_TURNS) * self._limits.turn_seconds
         for identity, data in message.items:
@@ -185,8 +192,10 @@ class Executor:
         answer(message.session, self._journal.index, tuple(results), tuple(microseconds))
 
     def _session_of(self, sender: str, identity: ClientIdentity) -> Session:
-        database, principal = identity.database, identity.principal
-        name, owner = identity.name, identity.owner
+        database = identity.database
+        principal = identity.principal
+        name = identity.name
+        owner = identity.owner
         session = Session(GONE, LINES, sender, principal=principal, name=name, owner=owner)
         now = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
         # The session gets no database if that was dropped, or if the client's signed token expired

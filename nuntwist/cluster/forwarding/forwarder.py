@@ -128,8 +128,10 @@ class Forwarder(WriteForwarder):
     def __init__(
         self, pipeline: Pipeline, clock: IClock, wait: float, obstacle: Callable[[], Error | None]
     ) -> None:
-        self._pipeline, self._clock = pipeline, clock
-        self._wait, self._obstacle = wait, obstacle
+        self._pipeline = pipeline
+        self._clock = clock
+        self._wait = wait
+        self._obstacle = obstacle
         self._send: Send | None = None
         self._address = b""
         self._lost_at = clock.seconds()
@@ -169,7 +171,8 @@ class Forwarder(WriteForwarder):
     def pull(self, session: Session) -> None:
         """Queue the writes at the start of a session's unprocessed input for the primary, as far as
         the limits allow."""
-        forwards, backlog = session.forwards, session.backlog
+        forwards = session.forwards
+        backlog = session.backlog
         if forwards is None or session.closed:
             return
         while backlog and not session.paused and (not forwards.count or session in self._queue):
@@ -192,7 +195,8 @@ class Forwarder(WriteForwarder):
 
         :return: the index in ``lines`` of the first command that was not queued.
         """
-        now, dispatcher = self._clock.seconds(), self._pipeline.dispatcher
+        now = self._clock.seconds()
+        dispatcher = self._pipeline.dispatcher
         identity = identity_of(session)
         while at < len(lines):
             call = dispatcher.parse(session, lines[at])
@@ -245,7 +249,8 @@ class Forwarder(WriteForwarder):
         """
         self._send, self._address = send, address.encode()
         self._clear_timer()
-        self._is_opening, self._opening = False, None
+        self._is_opening = False
+        self._opening = None
         for number, request in self._requests.items():
             request.drop_outcome()
             self._send_request(number, request)
@@ -320,7 +325,8 @@ class Forwarder(WriteForwarder):
         ``waiting``, and those of the following sessions as far as they fit."""
         time_of = self._pipeline.batches.concerns.time_of
         taken: list[_Entry] = []
-        sessions, size = [], 0
+        sessions = []
+        size = 0
         for session in waiting:
             entries = self._queue[session]
             first = (taken or entries)[0]
@@ -391,8 +397,10 @@ class Forwarder(WriteForwarder):
     def _opened(self, outcome: Outcome) -> None:
         """Handle the answer to this node's request for an id in the primary's idempotency table. If
         the primary has refused it, fail all queued commands with that error."""
-        self._opening, self._is_opening = None, False
-        self._session, self._last = outcome.session, 0
+        self._opening = None
+        self._is_opening = False
+        self._session = outcome.session
+        self._last = 0
         if outcome.session == 0:
             refused = [entry for entries in self._queue.values() for entry in entries]
             self._queue.clear()
@@ -412,7 +420,8 @@ class Forwarder(WriteForwarder):
 
     def _are_met(self, request: _Open) -> bool:
         """Whether the write concerns of all clients in a request are met."""
-        journal, outcome = self._pipeline.journal, request.outcome
+        journal = self._pipeline.journal
+        outcome = request.outcome
         return outcome is not None and (
             outcome.index <= journal.committed
             or not any(_wants_majority(entry.session) for entry in request.entries)
@@ -458,7 +467,8 @@ class Forwarder(WriteForwarder):
 
     def _answer(self, answers: Sequence[_Answer]) -> None:
         """Answer clients, and forward what they have sent meanwhile."""
-        batches, counters = self._pipeline.batches, self._pipeline.counters
+        batches = self._pipeline.batches
+        counters = self._pipeline.counters
         sessions: dict[Session, None] = {}
         for entry, result in answers:
             self._forget(entry)
@@ -487,7 +497,8 @@ class Forwarder(WriteForwarder):
     def _give_up(self) -> None:
         """Answer commands that have waited too long for a primary."""
         self._timer = None
-        now, obstacle = self._clock.seconds(), self._obstacle()
+        now = self._clock.seconds()
+        obstacle = self._obstacle()
         unknown = outcome_unknown(b"no primary answered" if obstacle is None else obstacle.message)
         failed: list[_Answer] = []
         for number, request in tuple(self._requests.items()):

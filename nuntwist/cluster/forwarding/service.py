@@ -43,7 +43,8 @@ class ForwardingService:
         trouble: Callable[[], str | None],
     ) -> None:
         self._cipher = RequestCipher(peers.options.key)
-        self._peers, self._trouble = peers, trouble
+        self._peers = peers
+        self._trouble = trouble
         self._held_by: Error | None = None
         self._scheduler = pipeline.scheduler
         self._executor = Executor(
@@ -54,7 +55,8 @@ class ForwardingService:
             pipeline.scheduler,
             pipeline.limits,
         )
-        clock, wait = peers.clock, WAIT_TIMEOUTS * peers.options.timing.election_timeout
+        clock = peers.clock
+        wait = WAIT_TIMEOUTS * peers.options.timing.election_timeout
         self.forwarder = Forwarder(pipeline, clock, wait, self._obstacle)
         peers.handlers[Forward] = self._received
         peers.handlers[Outcome] = self._answered
@@ -62,7 +64,8 @@ class ForwardingService:
     def follow(self) -> None:
         """Redirect the forwarding after a change of the primary. The new primary may be this node,
         or there may be none."""
-        peers, primary = self._peers, self._peers.in_sync_with
+        peers = self._peers
+        primary = self._peers.in_sync_with
         self._executor.stop()
         if primary is None:
             self.forwarder.lost()
@@ -85,7 +88,8 @@ class ForwardingService:
 
     def _obstacle(self) -> Error | None:
         """Why this node forwards nothing, although there may be a primary."""
-        peers, trouble = self._peers, self._trouble()
+        peers = self._peers
+        trouble = self._trouble()
         if peers.failed is not None:
             return NO_PART
         if trouble is not None:
@@ -109,7 +113,8 @@ class ForwardingService:
         self._scheduler.run_soon(None, partial(self._run, sender, connection, message))
 
     def _run(self, sender: int, connection: PeerConnection | None, message: Forward) -> None:
-        peers, number = self._peers, message.number
+        peers = self._peers
+        number = message.number
         # The requests of a lost connection are sent again over the next one.
         is_current = connection is peers.connections.get(sender) and number == peers.number
         if peers.in_sync_with != peers.me or not is_current:

@@ -80,7 +80,8 @@ class Installer:
         lost = 0 if staged.discarded else (await self._keep_end(common))
         if staged.discarded:
             return
-        position, counters = staged.begin.position, self.counters
+        position = staged.begin.position
+        counters = self.counters
         try:
             self.journal.oplog.replace(position, staged.put_in_place)
             told = self.swap.run(staged)

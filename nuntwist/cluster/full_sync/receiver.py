@@ -95,7 +95,9 @@ class SyncReceiver:
     def end(self) -> None:
         """Abandon the full sync, because this node no longer follows its primary."""
         self._forget()
-        self.is_wanted, self._common, self._number = False, None, 0
+        self.is_wanted = False
+        self._common = None
+        self._number = 0
 
     def _forget(self) -> None:
         cancel_timer(self._timer)

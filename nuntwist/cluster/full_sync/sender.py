@@ -65,7 +65,8 @@ class _Transfer:
     """
 
     def __init__(self, backup: Backup, timer: IDelayedCall) -> None:
-        self.backup, self.timer = backup, timer
+        self.backup = backup
+        self.timer = timer
         self.in_flight = 0
         self.all_sent = False
         self.room: Deferred[None] | None = None
@@ -170,7 +171,8 @@ class SyncSender:
 
         :return: the index after which the log must keep all entries; None without a full sync.
         """
-        journal, limits = self.journal, self.limits
+        journal = self.journal
+        limits = self.limits
         if self._transfers and journal.oplog.size > LONG_LOG * limits.replay:
             self._logger.warn(
                 "full syncs to {count} nodes begin again, because the log grew too long meanwhile:"

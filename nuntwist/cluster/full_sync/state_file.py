@@ -40,7 +40,8 @@ class StateLoader:
     """
 
     def __init__(self, begin: SyncBegin, catalogue: Catalogue) -> None:
-        self.begin, self.catalogue = begin, catalogue
+        self.begin = begin
+        self.catalogue = catalogue
         self.complete = False
         self._reader = Reader(NAME)
         self._databases = deque(begin.databases)
@@ -86,7 +87,8 @@ class StagedState(StateLoader):
     ) -> None:
         super().__init__(begin, catalogue)
         self.discarded = False
-        self._files, self._in_thread = files, in_thread
+        self._files = files
+        self._in_thread = in_thread
         self._write_back = WriteBack(in_thread)
         self._unwritten = _first_line(json.encode(begin))
         self._file = files.create(NAME + NEW)

@@ -71,8 +71,11 @@ class StateSwap:
 
         :return: each database that exists in both states, paired with its old content.
         """
-        catalogue, coming, pairs = self._catalogue, staged.catalogue, []
-        old_by_id, new_by_id = catalogue.by_id, coming.by_id
+        catalogue = self._catalogue
+        coming = staged.catalogue
+        pairs = []
+        old_by_id = catalogue.by_id
+        new_by_id = coming.by_id
         stays = [
             number
             for number, old in old_by_id.items()
@@ -80,7 +83,8 @@ class StateSwap:
         ]
         catalogue.by_id = new_by_id | {number: old_by_id[number] for number in stays}
         for number in stays:
-            database, content = old_by_id[number], new_by_id[number]
+            database = old_by_id[number]
+            content = new_by_id[number]
             database.exchange(content)
             local = content.find(CONNECTIONS_KEY)
             if local is not None:
@@ -104,9 +108,11 @@ class StateSwap:
         return pairs
 
     def _tell(self, database: Database, before: Database, visible: int) -> int:
-        told, last = 0, self._journal.index
+        told = 0
+        last = self._journal.index
         for key in tuple(database.watchers):
-            old, new = before.find(key), database.find(key)
+            old = before.find(key)
+            new = database.find(key)
             if differ(old, new) or (old is not None and old[INDEX] > visible):
                 told += 1
                 gone: LogEntry = (None, -1, last, 0, REMOVE, database.number, key)
@@ -120,7 +126,8 @@ def is_same(admin: Database, coming: Database, old: Database, new: Database | No
     database at that index."""
     if new is None or old.name != new.name:
         return False
-    here, there = admin.find(old.name), coming.find(old.name)
+    here = admin.find(old.name)
+    there = coming.find(old.name)
     if here is None or there is None:
         return here is there
     # A stamp of 0 means that the time of the creation is unknown.

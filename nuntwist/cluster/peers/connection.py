@@ -167,7 +167,8 @@ class PeerProtocol(Protocol):
         return rest
 
     def _read_line(self, line: bytes) -> None:
-        handshake, peer = self.handshake, peer_name(self.transport)
+        handshake = self.handshake
+        peer = peer_name(self.transport)
         if self.connecting and handshake.stage is Stage.BEGUN and line == GREETING:
             return
         is_proof = not self.connecting and handshake.stage is Stage.GREETED

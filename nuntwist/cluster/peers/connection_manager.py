@@ -306,7 +306,8 @@ class ConnectionManager:
         now = self.clock.seconds()
         for address in tuple(self._addresses.values()):
             if self._is_connected(address):
-                address.failures, address.next_at = 0, now
+                address.failures = 0
+                address.next_at = now
                 self._reached(address)
             elif now >= address.next_at and address.attempt is None and address.connection is None:
                 self._connect(address)
@@ -328,7 +329,8 @@ class ConnectionManager:
         attempt.addBoth(self._attempted, address)
 
     def _build(self, address: _Address, _: object) -> PeerProtocol:
-        settled, lost = partial(self._settled, address), partial(self._lost, address)
+        settled = partial(self._settled, address)
+        lost = partial(self._lost, address)
         address.connection = connection = self._make(True, settled, lost)
         if address.why_not_connected is None:
             address.why_not_connected = SILENT
@@ -372,7 +374,8 @@ class ConnectionManager:
             if self.clock.seconds() - established_at < LASTING_SECONDS:
                 self._delay(address)
             else:
-                address.failures, address.next_at = 0, 0.0
+                address.failures = 0
+                address.next_at = 0.0
         self._gone(connection)
 
     def _failed(self, address: _Address, why: str) -> None:

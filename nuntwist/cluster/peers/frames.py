@@ -92,7 +92,8 @@ class FrameReader:
             # Join the pieces only when the frame is complete, because a large frame comes in
             # thousands of pieces.
             return []
-        buffer, at = b"".join(self._pieces), 0
+        buffer = b"".join(self._pieces)
+        at = 0
         view = memoryview(buffer)
         found: list[Message] = []
         while len(buffer) - at >= _HEAD.size:
@@ -107,7 +108,8 @@ class FrameReader:
             at = end
             self._wanted = _HEAD.size
         rest = buffer[at:]
-        self._pieces, self._held = [rest] if rest else [], len(rest)
+        self._pieces = [rest] if rest else []
+        self._held = len(rest)
         return found
 
 

@@ -109,7 +109,8 @@ class Handshake:
     """
 
     def __init__(self, me: Peer, key: bytes, chance: random.Random, connecting: bool) -> None:
-        self._me, self._key = me, key
+        self._me = me
+        self._key = key
         nonce = chance.randbytes(16).hex().encode()
         self._mine = b"peer %d %016x %016x %b" % (VERSION, me.node, me.run, nonce)
         self._greetings = b""
@@ -129,12 +130,14 @@ class Handshake:
         if self.stage in (Stage.WELCOME, Stage.REFUSED):
             raise ValueError("the handshake is over")
         if refused := _REFUSED.fullmatch(line):
-            self.refusal, self.stage = f"the other node says: {refused[1].decode()}", Stage.REFUSED
+            self.refusal = f"the other node says: {refused[1].decode()}"
+            self.stage = Stage.REFUSED
             return b""
         try:
             return self._answer(line)
         except _Refused as why:
-            self.refusal, self.stage = str(why), Stage.REFUSED
+            self.refusal = str(why)
+            self.stage = Stage.REFUSED
             return b"refused %b\n" % self.refusal.encode()
 
     def _answer(self, line: bytes) -> bytes:
@@ -148,12 +151,14 @@ class Handshake:
             self.stage = Stage.PROVED
             return self._prove(b"proof", self._me.address)
         address = self._read_proof(b"proof" if self.connecting else b"welcome", line)
-        self.peer, self.stage = Peer(self._node, address, self._run), Stage.WELCOME
+        self.peer = Peer(self._node, address, self._run)
+        self.stage = Stage.WELCOME
         return self._prove(b"welcome", self._me.address) if self.connecting else b""
 
     def _read_greeting(self, line: bytes) -> tuple[int, int]:
         """Check the first line of the other side; return its node id and the id of its process."""
-        version, match = _VERSION.fullmatch(line), _FIRST.fullmatch(line)
+        version = _VERSION.fullmatch(line)
+        match = _FIRST.fullmatch(line)
         if version is not None and int(version[1]) != VERSION:
             raise _Refused(f"version {VERSION} is spoken here, not {int(version[1])}")
         if match is None:

@@ -58,7 +58,8 @@ class ConnectionTable(dict[int, PeerConnection]):
 
     def __init__(self, me: int, clock: IClock) -> None:
         super().__init__()
-        self._me, self._clock = me, clock
+        self._me = me
+        self._clock = clock
         # For each node id, the id of the last refused process and when it was first refused.
         self._refused: dict[int, tuple[int, float]] = {}
 
@@ -202,7 +203,9 @@ class Peers:
     def __init__(
         self, me: int, options: SetOptions, clock: IClock, on_in_sync: Callable[[], None]
     ) -> None:
-        self.me, self.options, self.clock = me, options, clock
+        self.me = me
+        self.options = options
+        self.clock = clock
         self.is_alone = options.is_alone
         self.is_followed = options.has_workers or not options.is_alone
         self.connections = ConnectionTable(me, clock)

@@ -50,10 +50,16 @@ class Appender:
         claimant: Claimant,
         clock: IClock,
     ) -> None:
-        self._log, self._follower, self._journal = log, follower, replica.journal
-        self.epoch, self._claimant, self._clock = epoch, claimant, clock
+        self._log = log
+        self._follower = follower
+        self._journal = replica.journal
+        self.epoch = epoch
+        self._claimant = claimant
+        self._clock = clock
         self.heard_at: float = clock.seconds()
-        self.took, self.reach, self.appended_at = 0.0, 0, self.heard_at
+        self.took = 0.0
+        self.reach = 0
+        self.appended_at = self.heard_at
         self._has_ended = self._is_heartbeat_due = False
         # The records that are not in a batch yet, each with the index of its last log entry.
         self._waiting: deque[tuple[int, bytes]] = deque()
@@ -63,12 +69,15 @@ class Appender:
         self._is_begun = False
         # A retried append must have identical bytes, so ``reach`` is copied when a batch begins.
         self._batch_reach = 0
-        self._end, self._began_at = follower.end, 0.0
+        self._end = follower.end
+        self._began_at = 0.0
         self._asking: list[Deferred[None]] = []
         self._confirming: list[Deferred[None]] = []
-        oplog, after = self._journal.oplog, follower.end.index
+        oplog = self._journal.oplog
+        after = follower.end.index
         while data := oplog.records(after, BATCH):
-            first, after = after + 1, split(data, "the log")[-1].entries[-1][INDEX]
+            first = after + 1
+            after = split(data, "the log")[-1].entries[-1][INDEX]
             self._written(first, after, data)
         oplog.written = self._written
 
@@ -112,7 +121,9 @@ class Appender:
         self._fail_confirmations()
 
     def _fail_confirmations(self) -> None:
-        waiting, self._asking, self._confirming = self._asking + self._confirming, [], []
+        waiting = self._asking + self._confirming
+        self._asking = []
+        self._confirming = []
         for done in waiting:
             done.errback(CommandError(NO_PRIMARY))
 
@@ -134,12 +145,14 @@ class Appender:
                 raise EngineUnavailable(
                     f"it ends at entry {result.last}, before this node's last one"
                 )
-            is_primary, follower.known = result.last == follower.number, result.last
+            is_primary = result.last == follower.number
+            follower.known = result.last
         self.heard_at = self._clock.seconds()
         return is_primary
 
     async def _append(self) -> bool:
-        follower, rest = self._follower, self._gather() if self._rest is None else self._rest
+        follower = self._follower
+        rest = self._gather() if self._rest is None else self._rest
         end = self._end if len(rest) <= PIECE else None
         piece = bytes(rest[:PIECE])
         entry = follower.next_entry(
@@ -149,7 +162,8 @@ class Appender:
         if not await self._log.append(follower.number, data) or self._has_ended:
             follower.known = max(follower.known, follower.number + 1)
             return False
-        self._rest, self._is_begun = rest[PIECE:] if end is None else None, end is None
+        self._rest = rest[PIECE:] if end is None else None
+        self._is_begun = end is None
         self._size, self.appended_at = self._size - len(piece), self._clock.seconds()
         if self._size <= MAX_WAITING // 2:
             self._journal.congestion = None
@@ -164,7 +178,8 @@ class Appender:
     def _gather(self) -> memoryview:
         """Start the next batch from the queued records, and return its bytes."""
         parts: list[bytes] = []
-        last, size = self._follower.end.index, 0
+        last = self._follower.end.index
+        size = 0
         while self._waiting and (not parts or size + len(self._waiting[0][1]) <= BATCH):
             last, data = self._waiting.popleft()
             parts.append(data)
@@ -172,6 +187,7 @@ class Appender:
         if parts:
             self._end = Position(self._journal.oplog.epoch_at(last) or NO_EPOCH, last)
         self._confirming, self._asking = self._asking, []
-        self._batch_reach, self._is_heartbeat_due = self.reach, False
+        self._batch_reach = self.reach
+        self._is_heartbeat_due = False
         self._rest, self._began_at = memoryview(b"".join(parts)), self._clock.seconds()
         return self._rest

@@ -45,9 +45,13 @@ class CatchUp:
         follower: Follower,
         checkpoints: Checkpoints,
     ) -> None:
-        self._peers, self._parts, self._replica = peers, parts, parts.replica
-        self._staleness, self._full_sync = services.staleness, services.sync_receiver
-        self._follower, self._checkpoints = follower, checkpoints
+        self._peers = peers
+        self._parts = parts
+        self._replica = parts.replica
+        self._staleness = services.staleness
+        self._full_sync = services.sync_receiver
+        self._follower = follower
+        self._checkpoints = checkpoints
         self.at_end_at = -math.inf
         peers.handlers |= dict.fromkeys((SyncNeeded, SyncBegin, SyncData), self._sync_received)
 
@@ -56,7 +60,8 @@ class CatchUp:
 
         A follower is in sync if its log has reached the primary's epoch and it does not lag.
         """
-        peers, follower = self._peers, self._follower
+        peers = self._peers
+        follower = self._follower
         keeps_up = self._was_at_end_within(LAG_TIMEOUTS * peers.options.timing.election_timeout)
         # During a failover of the engine nothing is committed, so a follower that has reached the
         # primary's commit index does not lag.
@@ -80,7 +85,8 @@ class CatchUp:
         A node becomes current when it has read the engine's log to its end. It stays current for
         ``WRITE_SECONDS`` after that, which is longer than a failover of the engine takes.
         """
-        follower, last = self._follower, self._replica.last.index
+        follower = self._follower
+        last = self._replica.last.index
         # An empty local log proves nothing, and records that the engine lacks may never commit.
         if follower.lacks is not None or not 0 < last <= follower.end.index:
             return False
@@ -96,7 +102,8 @@ class CatchUp:
 
         :return: whether a checkpoint was installed.
         """
-        peers, follower = self._peers, self._follower
+        peers = self._peers
+        follower = self._follower
         if self._full_sync.is_wanted:
             return False
         # Before the local state is discarded, check that the engine still has the same history.

@@ -91,8 +91,12 @@ class Checkpoints:
     """
 
     def __init__(self, log: TimedLog, entries: TimedLog, follower: Follower, parts: Parts) -> None:
-        self._log, self._entries, self._follower, self._parts = log, entries, follower, parts
-        self._journal, self._scheduler = parts.pipeline.journal, parts.pipeline.scheduler
+        self._log = log
+        self._entries = entries
+        self._follower = follower
+        self._parts = parts
+        self._journal = parts.pipeline.journal
+        self._scheduler = parts.pipeline.scheduler
         self._least = parts.pipeline.limits.replay // 4
         self._newest: Checkpoint | None = None
 
@@ -105,7 +109,8 @@ class Checkpoints:
 
     async def _read_newest(self) -> tuple[int, int]:
         """Update ``_newest`` from the checkpoint log; return its last entry's number and epoch."""
-        last, newest = await self._log.last(), self._follower.newest
+        last = await self._log.last()
+        newest = self._follower.newest
         part = None if last is None else decode(last[1], Part)
         if last is not None and part is None:
             raise EngineUnavailable(f"entry {last[0]}, the last of its checkpoint log, is damaged")
@@ -129,7 +134,8 @@ class Checkpoints:
         # appends are conditional, so they fail if a later primary writes after this check.
         if written_in > epoch or own_epoch() != epoch or not self.is_due:
             return
-        follower, before = self._follower, self._newest
+        follower = self._follower
+        before = self._newest
         assert follower.head is not None
         self._parts.pipeline.batches.commit()
         begin, backup = whole_state(self._parts.replica.catalogue, self._journal, epoch)
@@ -171,13 +177,15 @@ class Checkpoints:
         :param part: the first entry, without its data.
         """
         # The list of databases in the first entry may be long, so that entry has no data.
-        number, size = new.first, 0
+        number = new.first
+        size = 0
         while own_epoch() == part.epoch and await self._log.append(number - 1, encode(part)):
             if part.newest is not None and part.newest.last == number:
                 return part.newest
             slices: list[bytes] = []
             await self._scheduler.work(_read(backup, slices))
-            data, number = b"".join(slices), number + 1
+            data = b"".join(slices)
+            number = number + 1
             size += len(data)
             is_last = len(data) < PIECE
             newest = structs.replace(new, last=number, size=size) if is_last else part.newest
@@ -214,7 +222,8 @@ class Checkpoints:
             it.
         :raise StorageUnavailable: if the checkpoint cannot be installed. OSError means the same.
         """
-        installer, newest = self._parts.installer, self._newest
+        installer = self._parts.installer
+        newest = self._newest
         staged: StagedState | None = None
         is_installed = False
 

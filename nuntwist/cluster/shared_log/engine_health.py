@@ -30,7 +30,9 @@ class EngineHealth:
     """
 
     def __init__(self, description: str, counters: Counters, clock: IClock) -> None:
-        self._description, self._counters, self._clock = description, counters, clock
+        self._description = description
+        self._counters = counters
+        self._clock = clock
         self.away: Obstacle | None = None
         self._away_since = 0.0
         self._reasons: set[str] = set()
@@ -73,7 +75,8 @@ class EngineHealth:
                 engine=self._description,
                 why=why,
             )
-        self._refusal, self._refused_after = Obstacle(REFUSED, why, is_stalled=True), last
+        self._refusal = Obstacle(REFUSED, why, is_stalled=True)
+        self._refused_after = last
 
     def answers(self, last: int) -> None:
         """Record a successful call; ``last`` is the number of the last entry that this node has."""

@@ -101,7 +101,8 @@ class TimedLog:
     """A shared log whose calls fail with EngineUnavailable if they take too long."""
 
     def __init__(self, log: ISharedLog, clock: IClock) -> None:
-        self._log, self._clock = log, clock
+        self._log = log
+        self._clock = clock
 
     def _timed(self, call: Deferred[_Kind]) -> Deferred[_Kind]:
         return call.addTimeout(CALL_SECONDS, self._clock).addErrback(_too_late)

@@ -53,7 +53,10 @@ class Follower:
     def __init__(
         self, log: TimedLog, replica: Replica, identity: Identity, secret: SetSecret
     ) -> None:
-        self._log, self._replica, self._identity, self._secret = log, replica, identity, secret
+        self._log = log
+        self._replica = replica
+        self._identity = identity
+        self._secret = secret
         self.number = self.known = 0
         self.head: Entry | None = None
         self.newest: Entry | None = None
@@ -91,11 +94,15 @@ class Follower:
 
     def doubt(self) -> None:
         """Make the next :meth:`step` check that the shared log was not rolled back in an outage."""
-        self._is_in_doubt, self._offered = True, None
+        self._is_in_doubt = True
+        self._offered = None
 
     def start_again(self) -> None:
         """Make the next :meth:`step` search again where to continue, as after a full sync."""
-        self._is_located, self.lacks, self.is_divergent, self.common = False, None, False, None
+        self._is_located = False
+        self.lacks = None
+        self.is_divergent = False
+        self.common = None
 
     def next_entry(
         self,
@@ -196,14 +203,19 @@ class Follower:
         return last[0], entry
 
     async def _locate(self) -> None:
-        replica, last = self._replica, await self._look_at_end()
+        replica = self._replica
+        last = await self._look_at_end()
         committed = replica.journal.committed
         if (0 if last is None else last[1].end.index) < max(committed, replica.committed):
             raise self._shortfall(0 if last is None else last[0])
-        self.number, self.head, self._checksum, self._pieces = 0, None, 0, []
+        self.number = 0
+        self.head = None
+        self._checksum = 0
+        self._pieces = []
         # Binary search for the last complete batch that ends at or before the commit index. Its
         # number is always between `low` and `high`.
-        low, high = 0, 0 if last is None else last[0]
+        low = 0
+        high = 0 if last is None else last[0]
         while low < high:
             middle = (low + high + 1) // 2
             found = await self._complete_entry(middle, high)
@@ -219,7 +231,9 @@ class Follower:
         epoch = replica.journal.oplog.epoch_at(self.end.index)
         if self.end.index and epoch not in (None, self.end.epoch):
             raise Contradiction(f"its epoch at index {self.end.index} differs from this node's")
-        self._is_located, self._is_in_doubt, self._missed = True, False, 0
+        self._is_located = True
+        self._is_in_doubt = False
+        self._missed = 0
 
     async def _complete_entry(self, first: int, last: int) -> tuple[int, Entry, bytes] | None:
         """Find the first entry in a range that completes a batch."""
@@ -255,7 +269,8 @@ class Follower:
             raise Contradiction(f"its entry {number} is of epoch {entry.epoch}, and not of {epoch}")
         if number >= self._newest_number or self.lacks is not None or not self._is_located:
             self._secret.check(entry)
-            self._newest_number, self.newest = number, entry
+            self._newest_number = number
+            self.newest = entry
 
     def _take(self, number: int, data: bytes) -> bool:
         """Process an entry of the engine; return False if it could not be processed."""
@@ -274,7 +289,8 @@ class Follower:
             try:
                 self._copy(b"".join([*self._pieces[: entry.piece], entry.data]))
             except NeedsFullSync as error:
-                self.lacks, self.is_divergent = str(error), True
+                self.lacks = str(error)
+                self.is_divergent = True
                 return False
         self.advance(entry, data)
         return True
@@ -282,8 +298,11 @@ class Follower:
     def advance(self, entry: Entry, data: bytes) -> None:
         """Make an entry the new ``head``. If it completes a batch, commit that batch, whose records
         must already be in the local log."""
-        self.number, self.head, self._missed = self.number + 1, entry, 0
-        self._checksum, self._size = checksum_of(data), len(data)
+        self.number = self.number + 1
+        self.head = entry
+        self._missed = 0
+        self._checksum = checksum_of(data)
+        self._size = len(data)
         self._reached = max(self._reached, (self.number, entry.epoch))
         self._see(self.number, entry)
         self._pieces = [] if entry.is_last else [*self._pieces[: entry.piece], entry.data]
@@ -295,14 +314,17 @@ class Follower:
 
         :raise NeedsFullSync: if this node has already applied different records at these indexes.
         """
-        replica, oplog = self._replica, self._replica.journal.oplog
+        replica = self._replica
+        oplog = self._replica.journal.oplog
         try:
             records = split(batch, "a batch of the engine")
         except CorruptData as error:
             raise Contradiction(str(error)) from None
         for place, record in enumerate(records):
-            first, last = record.entries[0][INDEX], record.entries[-1][INDEX]
-            epoch, committed = oplog.epoch_at(last), replica.journal.committed
+            first = record.entries[0][INDEX]
+            last = record.entries[-1][INDEX]
+            epoch = oplog.epoch_at(last)
+            committed = replica.journal.committed
             # Skip a record that the local log has, or had: the epoch is unknown for committed
             # records that were removed after a snapshot.
             if epoch == record.epoch or (epoch is None and last <= committed):

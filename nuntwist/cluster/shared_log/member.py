@@ -95,13 +95,14 @@ class SharedLogMember:
         is_refused: Callable[[str], bool],
     ) -> None:
         self._is_refused = is_refused
-        self.identity, self.replica, self.is_reader = identity, parts.replica, options.is_reader
-        self._engine, self._dial = engine, dial
-        self._clock, self._chance, self._election_timeout = (
-            clock,
-            chance,
-            options.timing.election_timeout,
-        )
+        self.identity = identity
+        self.replica = parts.replica
+        self.is_reader = options.is_reader
+        self._engine = engine
+        self._dial = dial
+        self._clock = clock
+        self._chance = chance
+        self._election_timeout = options.timing.election_timeout
         self.peers = peers = Peers(identity.new_id(), options, clock, self._in_sync_changed)
         self._me = Claimant(peers.me, options.address)
         self._entries = log = TimedLog(engine.entries, clock)
@@ -183,7 +184,8 @@ class SharedLogMember:
         return Deferred.fromCoroutine(self._hand_over())
 
     async def _hand_over(self) -> None:
-        appender, journal = self.appender, self.replica.journal
+        appender = self.appender
+        journal = self.replica.journal
         if appender is None:
             return
         self.peers.set_in_sync_with(None)
@@ -216,7 +218,8 @@ class SharedLogMember:
         """Return the commit index after a short wait for the appends in flight. The wait is needed
         because another node may learn of a commit, and acknowledge the write, just before this node
         does. It is bounded so that a slow engine does not block reads."""
-        journal, concerns = self.replica.journal, self.replica.batches.concerns
+        journal = self.replica.journal
+        concerns = self.replica.batches.concerns
         done = concerns.when_committed(journal.index, IN_FLIGHT_MS)
         return done.addBoth(lambda _: journal.committed)
 
@@ -277,7 +280,8 @@ class SharedLogMember:
                 await self._sleep
 
     async def _step(self) -> None:
-        follower, appender = self.follower, self.appender
+        follower = self.follower
+        appender = self.appender
         self._polled_at = self._clock.seconds()
         if appender is not None:
             if gap := self._heartbeats.gap(self._takeover.full_reach):
@@ -447,7 +451,8 @@ class SharedLogMember:
     # -- the primary, as this node knows it ----------------------------------------------------
 
     def _tick(self) -> None:
-        appender, oplog = self.appender, self.replica.journal.oplog
+        appender = self.appender
+        oplog = self.replica.journal.oplog
         if appender is not None and self._clock.seconds() > appender.heard_at + WRITE_SECONDS:
             self._end_epoch(f"the engine has not answered for {WRITE_SECONDS:g} s")
         elif appender and oplog.refusal and self.standings.has_successor and not appender.has_work:
@@ -471,7 +476,8 @@ class SharedLogMember:
     def _report_reach(self, appender: Appender) -> None:
         """Append a heartbeat if one is due. It shows the nodes that cannot connect to this primary
         that the primary is alive, and how many nodes it reaches."""
-        now, heard = self._clock.seconds(), self._heard()
+        now = self._clock.seconds()
+        heard = self._heard()
         appender.reach = len(heard)
         self._takeover.led(appender.reach)
         appended_at = now if appender.has_work else appender.appended_at
@@ -479,7 +485,9 @@ class SharedLogMember:
             appender.send_heartbeat()
 
     def _observe_primary(self) -> None:
-        peers, newest, takeover = self.peers, self.follower.newest, self._takeover
+        peers = self.peers
+        newest = self.follower.newest
+        takeover = self._takeover
         if self.follower.known != self._heard_number:
             self._heard_number = self.follower.known
             takeover.entry_appeared()
@@ -522,8 +530,10 @@ class SharedLogMember:
             )
 
     def _update_primary(self) -> None:
-        peers, newest = self.peers, self.follower.newest
-        number, primary = 0 if newest is None else newest.epoch, None
+        peers = self.peers
+        newest = self.follower.newest
+        number = 0 if newest is None else newest.epoch
+        primary = None
         if self.appender is not None:
             primary = peers.me
         elif newest is not None:
@@ -532,7 +542,8 @@ class SharedLogMember:
         if (number, primary) == (peers.number, peers.primary):
             return
         peers.set_in_sync_with(None)
-        peers.number, peers.primary = number, primary
+        peers.number = number
+        peers.primary = primary
         self.services.sync_receiver.end()
         self.services.primary_changed()
         if primary != peers.me:
@@ -561,7 +572,8 @@ class SharedLogMember:
         node = self.peers.connections.node_of(connection)
         if node is None:
             return
-        standing, newest = self.standings.forget(node), self.follower.newest
+        standing = self.standings.forget(node)
+        newest = self.follower.newest
         if standing is not None and newest is not None and standing.resigned == newest.epoch:
             self._takeover.stop_waiting()
         del self.peers.connections[node]
@@ -570,10 +582,8 @@ class SharedLogMember:
 
     def received(self, connection: PeerConnection, message: Message) -> None:
         """Handle a message from another node."""
-        node, handler = (
-            self.peers.connections.node_of(connection),
-            self.peers.handlers.get(type(message)),
-        )
+        node = self.peers.connections.node_of(connection)
+        handler = self.peers.handlers.get(type(message))
         if node is None or handler is None or not self.running:
             return
         handler(node, message)

@@ -167,7 +167,8 @@ class _Connection:
     """
 
     def __init__(self, address: Address, prefix: str, reactor: IReactorFromThreads) -> None:
-        self.reactor, self.prefix = reactor, prefix
+        self.reactor = reactor
+        self.prefix = prefix
         self.permission_error = ""
         """The last permissions error. The server reports these separately from the failed call."""
         self._address = address
@@ -241,7 +242,8 @@ class _Connection:
 
         :raise EngineUnavailable: for any failure.
         """
-        client, began = None, 0.0
+        client = None
+        began = 0.0
         try:
             async with asyncio.timeout(CALL_TIMEOUT):
                 while (client := self._client) is None:
@@ -285,7 +287,9 @@ class _Connection:
                 problems.append(f"{server}: {_explain(error)}")
                 self._spawn(partial(self._close, client))
             else:
-                self._client, self._failing_since, self._problem = client, None, ""
+                self._client = client
+                self._failing_since = None
+                self._problem = ""
                 self._connected.set()
                 return
         self._problem = "; ".join(problems)
@@ -420,7 +424,8 @@ class _Stream:
         # Any replica may answer a direct get, however far it lags. So ask the stream's leader where
         # the log ends, and also for the first entry if the replica lacks that entry.
         state = (await self._info(client))["state"]
-        first, last = max(after + 1, state["first_seq"]), state["last_seq"]
+        first = max(after + 1, state["first_seq"])
+        last = state["last_seq"]
         if first > last or not state["messages"] or limit < 1:
             return LogPage(last, [])
         entries = await self._read_replica(client, first, limit)

@@ -59,15 +59,19 @@ class Takeover:
     """
 
     def __init__(self, timeout: float, clock: IClock, chance: random.Random) -> None:
-        self._timeout, self._clock, self._chance = timeout, clock, chance
+        self._timeout = timeout
+        self._clock = clock
+        self._chance = chance
         self.full_reach = 2
         # This node deposes an unreachable primary that hears from fewer nodes than this.
         self._least_reach = 0.5
-        self._heard_at, self._jitter = clock.seconds(), 0.0
+        self._heard_at = clock.seconds()
+        self._jitter = 0.0
         # For how many seconds entries have kept appearing while no primary was connected.
         self._unreachable_for = 0.0
         # The epoch, the reach and whether the primary is connected, and when these last changed.
-        self._situation, self._since = (0, 0, False), clock.seconds()
+        self._situation = (0, 0, False)
+        self._since = clock.seconds()
 
     @property
     def _patience(self) -> float:
@@ -85,7 +89,8 @@ class Takeover:
 
     def heard_over_connection(self, at: float) -> None:
         """Record the time at which data last arrived on the connection to the primary."""
-        self._heard_at, self._unreachable_for = max(self._heard_at, at), 0.0
+        self._heard_at = max(self._heard_at, at)
+        self._unreachable_for = 0.0
 
     def wait_again(self) -> None:
         """Restart the election timer, because the silence so far was not the primary's fault."""
@@ -99,7 +104,8 @@ class Takeover:
         """Record the primary's epoch, how many nodes it hears from, and whether it is connected."""
         now = self._clock.seconds()
         if (epoch, reach, is_connected) != self._situation:
-            self._situation, self._since = (epoch, reach, is_connected), now
+            self._situation = (epoch, reach, is_connected)
+            self._since = now
         is_settled = is_connected and now >= self._since + SETTLED_TIMEOUTS * self._timeout
         self.full_reach = reach if is_settled else max(self.full_reach, reach)
         half = (self.full_reach - 1) / 2
@@ -107,7 +113,8 @@ class Takeover:
 
     def led(self, reach: int) -> None:
         """Record how many nodes this primary hears from, to compare with later primaries."""
-        self.full_reach, self._least_reach = max(self.full_reach, reach), reach
+        self.full_reach = max(self.full_reach, reach)
+        self._least_reach = reach
         self.wait_again()
 
     @property
@@ -144,7 +151,8 @@ class Heartbeats:
     """
 
     def __init__(self, timeout: float, clock: IClock) -> None:
-        self._timeout, self._clock = timeout, clock
+        self._timeout = timeout
+        self._clock = clock
         self._candidates: dict[str, None] = {}
         self._epoch = self._reach = 0
         self._misses_candidate = False
@@ -167,10 +175,13 @@ class Heartbeats:
         :param heard: the addresses of those nodes, as ``node_address`` returns them.
         :param appended_at: when the last append ended; the present time while one is under way.
         """
-        now, has_changed = self._clock.seconds(), len(heard) != self._reach
+        now = self._clock.seconds()
+        has_changed = len(heard) != self._reach
         self._misses_candidate = not heard.issuperset(map(node_address, self._candidates))
         if has_changed or epoch != self._epoch:
-            self._epoch, self._reach, self._changed_at = epoch, len(heard), now
+            self._epoch = epoch
+            self._reach = len(heard)
+            self._changed_at = now
             self._interval = FIRST_HEARTBEAT_TIMEOUTS * self._timeout
             return has_changed
         if not self._misses_candidate or now < appended_at + self._interval:

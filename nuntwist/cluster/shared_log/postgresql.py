@@ -201,7 +201,8 @@ class _Connection:
         } | {f"the table {name} is unlogged": True for name in unlogged}
         if found := [fault for fault, present in faults.items() if present]:
             raise EngineUnavailable(f"it can lose acknowledged entries: {'; '.join(found)}")
-        self.has_standby, self.has_asynchronous_standby = synchronous, standbys and not synchronous
+        self.has_standby = synchronous
+        self.has_asynchronous_standby = standbys and not synchronous
         if not created:
             connection.execute(_CREATE)
         connection.execute(_ADD_HEAD, self._names)
@@ -309,7 +310,8 @@ class PostgresLog:
         :param warn: is called when a later connection finds a new asynchronous standby.
         :raise EngineUnavailable: if any of these steps fails.
         """
-        self._reactor, self._warn = reactor, warn
+        self._reactor = reactor
+        self._warn = warn
         self._connection = _Connection(parameters, name)
         self._listener = _Connection(parameters, name)
         self._calls: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()

@@ -53,7 +53,8 @@ class SetSecret:
         if set_id != self._set_id:
             salt = b"nuntwist set %016x" % set_id
             hashes = [derive(secret, salt, self._log_n) for secret in self._secrets]
-            self._set_id, self._verifiers = set_id, [one[:VERIFIER_BYTES] for one in hashes]
+            self._set_id = set_id
+            self._verifiers = [one[:VERIFIER_BYTES] for one in hashes]
         return self._verifiers
 
     def verifier(self, set_id: int) -> bytes:

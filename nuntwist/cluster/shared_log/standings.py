@@ -35,7 +35,8 @@ class Standings(dict[int, Standing]):
 
     def __init__(self, peers: Peers, journal: Journal) -> None:
         super().__init__()
-        self._peers, self._journal = peers, journal
+        self._peers = peers
+        self._journal = journal
         self.own = Standing(0, 0, False, peers.options.is_reader, 0, peers.options.plugins)
         self.lags: dict[int, int] = {}
         self._sent_at = peers.clock.seconds()
@@ -65,7 +66,9 @@ class Standings(dict[int, Standing]):
 
         :param force: whether to send it in any case.
         """
-        own, peers, now = self.own, self._peers, self._peers.clock.seconds()
+        own = self.own
+        peers = self._peers
+        now = self._peers.clock.seconds()
         has_changed = (epoch, may_lead, resigned) != (own.number, own.may_lead, own.resigned)
         if force or has_changed or now >= self._sent_at + peers.options.timing.election_timeout:
             index = self._journal.committed

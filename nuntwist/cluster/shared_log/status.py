@@ -29,7 +29,8 @@ class SharedLogStatus(SetStatus):
         self.member = member
 
     def view(self) -> SetView:
-        member, set_id = self.member, self.member.identity.hard_state.shared
+        member = self.member
+        set_id = self.member.identity.hard_state.shared
         role = _role(member.is_reader, is_following=member.peers.primary is not None)
         mine = self._own_view("Primary" if self._is_primary() else role, not member.is_reader)
         others = [self._other(*one) for one in member.standings.items()]
@@ -44,8 +45,10 @@ class SharedLogStatus(SetStatus):
         return None if away is None else str(away)
 
     def _other(self, node: int, standing: Standing) -> ReplicaView:
-        peers, oplog = self.member.peers, self.member.replica.journal.oplog
-        epoch, leads = oplog.epoch_at(standing.index), self.member.appender is not None
+        peers = self.member.peers
+        oplog = self.member.replica.journal.oplog
+        epoch = oplog.epoch_at(standing.index)
+        leads = self.member.appender is not None
         return ReplicaView(
             peers.address_of(node),
             "Primary" if node == peers.primary else _role(standing.is_reader, True),
@@ -60,7 +63,8 @@ class SharedLogStatus(SetStatus):
         )
 
     def _why_not_following(self) -> str | None:
-        member, peers = self.member, self.member.peers
+        member = self.member
+        peers = self.member.peers
         if member.follower.lacks is not None:
             return "this node needs a full sync"
         if peers.primary is None:
@@ -70,7 +74,8 @@ class SharedLogStatus(SetStatus):
         return None
 
     def obstacle(self) -> Obstacle | None:
-        member, why = self.member, self.not_serving()
+        member = self.member
+        why = self.not_serving()
         stale = None if why is None else Obstacle(why)
         if why == self._engine_trouble():
             # Only admins may see the error text of NATS or PostgreSQL, and ``away`` keeps that text
@@ -91,7 +96,8 @@ class SharedLogStatus(SetStatus):
         return max(0, journal.index - journal.committed)
 
     def pending(self) -> Sequence[str]:
-        journal, count = self.member.replica.journal, self.pending_count()
+        journal = self.member.replica.journal
+        count = self.pending_count()
         return (
             [f"{count} operations after {journal.committed} wait for the engine"] if count else []
         )

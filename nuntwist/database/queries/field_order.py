@@ -49,9 +49,12 @@ _AFTER_SECRETS: Final = b"%"
 _LONG_VALUE: Final = 1_024
 _NULL, _FALSE, _TRUE, _NUMBER, _STRING, _OTHER = (bytes([rank]) for rank in range(1, 7))
 _STRING_END: Final = b"\x00\x01"
-_DOUBLE, _SORTED = struct.Struct(">d"), struct.Struct(">QH")
+_DOUBLE = struct.Struct(">d")
+_SORTED = struct.Struct(">QH")
 _POSITIVE: Final = struct.Struct(">cdH")
-_SIGN, _ALL_BITS, _MIDDLE = 1 << 63, (1 << 64) - 1, 1 << 15
+_SIGN = 1 << 63
+_ALL_BITS = (1 << 64) - 1
+_MIDDLE = 1 << 15
 _LONG_REST: Final = 128
 """The bytes that follow a number if the difference from its double does not fit in two bytes."""
 _SORT_KEY: Final = (
@@ -120,8 +123,12 @@ class FieldOrder(Order):
         paths: tuple[tuple[str, ...], ...],
     ) -> None:
         super().__init__()
-        self.keys, self.prefix, self._find = database.order, prefix, database.find
-        self._ranges, self._shows, self._paths = ranges, shows, paths
+        self.keys = database.order
+        self.prefix = prefix
+        self._find = database.find
+        self._ranges = ranges
+        self._shows = shows
+        self._paths = paths
         self._skip_sort_keys: Any = re.compile(_SORT_KEY * len(paths), re.DOTALL).match
         # The build has read all keys before this one, so writes to those must update the order.
         self._built_to = b""
@@ -205,7 +212,8 @@ class FieldOrder(Order):
             size = min(most, 2 * (len(items) if read >= _STEP_BYTES else size))
             yield read // _BYTES_PER_KEY
         # Keys that are created from now on are added by `on_change`.
-        self._built_to, self._frozen_size = END, 0
+        self._built_to = END
+        self._frozen_size = 0
         runs[-1].sort()
         yield from self._merge(runs)
         self._is_sorted = True
@@ -228,7 +236,9 @@ class FieldOrder(Order):
         if (read := sum(map(len, texts))) > _STEP_BYTES:
             sums = list(accumulate(map(len, texts)))
             last = bisect_left(sums, _STEP_BYTES)
-            keys, texts, read = keys[: last + 1], texts[: last + 1], sums[last]
+            keys = keys[: last + 1]
+            texts = texts[: last + 1]
+            read = sums[last]
             self._built_to = keys[-1] + NEXT
         values = parsed_in_part(texts, self._paths)
         if keys[0] < _AFTER_SECRETS:
@@ -249,7 +259,8 @@ class FieldOrder(Order):
         """Fill the list from sorted runs, one range of items per step. The bounds of the ranges
         come from a regular sample of the runs, so that each has about ``_RUN // 2`` items."""
         sample = sorted([item for run in runs for item in run[_SAMPLE::_SAMPLE]])
-        each, starts = _RUN // 2 // _SAMPLE, [0] * len(runs)
+        each = _RUN // 2 // _SAMPLE
+        starts = [0] * len(runs)
         for bound in sample[each::each]:
             ends = [bisect_left(run, bound) for run in runs]
             self._append(runs, starts, ends)

@@ -41,7 +41,9 @@ class Listing:
         listed: Callable[[bytes], bool] | None = None,
     ) -> None:
         self.database = database
-        self._pattern, self._hidden, self._listed = pattern, hidden, listed
+        self._pattern = pattern
+        self._hidden = hidden
+        self._listed = listed
         self._prefix, self._end = range_of(pattern) if pattern.endswith(b"*") else (b"", END)
         self._next = self._prefix
         self._order: KeyOrder | None = None

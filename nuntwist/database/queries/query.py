@@ -99,7 +99,8 @@ class Selection:
 
     def names(self, limit: int, after: bytes | None = None) -> list[bytes]:
         """Return up to ``limit`` result rows in query order, from the start or after a row."""
-        order, reverse = self.order, self.query.reverse
+        order = self.order
+        reverse = self.query.reverse
         ranges = self.ranges if after is None else self._beyond(after)
         if not self.query.shallow:
             return order.scan(ranges, limit, reverse)

@@ -75,9 +75,12 @@ class Window:
     """
 
     def __init__(self, database: Database, selection: Selection) -> None:
-        self._database, self._selection = database, selection
-        self.name, self.pattern = selection.query.name, selection.query.pattern
-        self._query, self._order = selection.query, selection.order
+        self._database = database
+        self._selection = selection
+        self.name = selection.query.name
+        self.pattern = selection.query.pattern
+        self._query = selection.query
+        self._order = selection.order
         # The names in the window, in ascending order even if the query is reversed.
         self._names: list[bytes] = []
         # The number of items under each name, which is 1 unless the name is a level.
@@ -91,11 +94,13 @@ class Window:
         # The history begins at this sequence number; an older session is sent the whole window.
         self._remembers_from = 0
         # A write outside this range cannot change the window.
-        self._low, self._high = self._query.low, self._query.high
+        self._low = self._query.low
+        self._high = self._query.high
         self._whole = b""
         if not self._query.count:
             self._fill({})
-        self.size, self.is_stale = 0, False
+        self.size = 0
+        self.is_stale = False
 
     def on_writes(self, items: list[bytes]) -> None:
         """Queue the writes that may change the result; ``items`` is their sorted index items."""
@@ -144,7 +149,9 @@ class Window:
             total = selection.count()
             if total == self._total:
                 return False
-            self._total, self._whole, self._remembers_from = total, b"", sequence
+            self._total = total
+            self._whole = b""
+            self._remembers_from = sequence
             return True
         # The count that each name had before; 0 if it was not in the window.
         before: dict[bytes, int] = {}
@@ -182,7 +189,8 @@ class Window:
 
     def difference(self, known: int) -> Difference:
         """Return the changes of the window since the sequence number ``known``."""
-        is_level, reverse = self._selection.is_level, self._query.reverse
+        is_level = self._selection.is_level
+        reverse = self._query.reverse
         changed = _after(self._changed, known)
         now = self._names if known == UNKNOWN else sorted(changed, reverse=reverse)
         keys = [self._order.key_of(name) for name in now if not is_level(name)]
@@ -211,7 +219,9 @@ class Window:
     def _fill(self, before: dict[bytes, int]) -> None:
         """Drop or add rows at the end of the result to meet the query's limit, and update the index
         range in which writes can affect the result."""
-        query, names, selection = self._query, self._names, self._selection
+        query = self._query
+        names = self._names
+        selection = self._selection
         far = 0 if query.reverse else -1
         while len(names) > query.limit:
             self._set(names[far], 0, before)

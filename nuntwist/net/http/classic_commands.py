@@ -29,7 +29,8 @@ class CommandRequest:
 
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
         channel: Any = request.channel
-        self._request, self._pipeline = request, pipeline
+        self._request = request
+        self._pipeline = pipeline
         self._commands: list[bytes] = []
         self._output: list[bytes] = []
         self._parts: deque[bytes] = deque()
@@ -37,7 +38,8 @@ class CommandRequest:
         self._done = self._is_running = False
         self._session = Session(self, MARKED, peer, may_be_admin=admits_admin(request))
         channel.session = self._session
-        self._channel, self._held = channel, 0
+        self._channel = channel
+        self._held = 0
         self._limiter: RateLimiter = channel.limiter
         self._receive = self._limiter.receiver(pipeline)
         request.notifyFinish().addBoth(self._ended)
@@ -51,7 +53,9 @@ class CommandRequest:
 
     def _run_parts(self) -> None:
         """Run the body's commands, a few at a time, until the session has to wait."""
-        session, pipeline, parts = self._session, self._pipeline, self._parts
+        session = self._session
+        pipeline = self._pipeline
+        parts = self._parts
         limit = self._pipeline.limits.line
         self._is_running = True
         pipeline.scheduler.open_turn()

@@ -85,9 +85,13 @@ class Monitoring(Resource):
     ) -> None:
         super().__init__()
         self.host = host
-        self.replica_set, self.catalogue = replica_set, catalogue
-        self.lines, self.frames, self.links = lines, frames, links
-        self.pipeline, self.policy = lines.pipeline, lines.policy
+        self.replica_set = replica_set
+        self.catalogue = catalogue
+        self.lines = lines
+        self.frames = frames
+        self.links = links
+        self.pipeline = lines.pipeline
+        self.policy = lines.policy
         self.is_main_silent = False
         self.gather: Callable[[], Deferred[bytes]] | None = None
         self.by_path = dict.fromkeys(ROUTES, partial(self.render, only_local=True))
@@ -129,7 +133,8 @@ class Monitoring(Resource):
         return generate_latest(self) + generate_latest(PROCESS_COLLECTOR)
 
     def collect(self) -> Iterable[Metric]:
-        counters, view = self.pipeline.counters, self.replica_set().view()
+        counters = self.pipeline.counters
+        view = self.replica_set().view()
         versions = {"version": __version__, "python": platform.python_version()}
         yield InfoMetricFamily(
             "nuntwist_build", "The version of nuntwist, and of Python.", versions
@@ -151,7 +156,8 @@ class Monitoring(Resource):
             list(zip([*map(str, BOUNDS), "+Inf"], accumulate(latency.buckets), strict=True)),
             latency.sum,
         )
-        tcp, websocket = len(self.lines.clients), len(self.frames.clients)
+        tcp = len(self.lines.clients)
+        websocket = len(self.frames.clients)
         http = max(0, counters.connections - tcp - websocket)
         yield _labelled(
             GaugeMetricFamily,
@@ -185,8 +191,11 @@ class Monitoring(Resource):
 
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge without labels."""
-        pipeline, catalogue, counters = self.pipeline, self.catalogue, self.pipeline.counters
-        watched, journal = pipeline.subscriptions, pipeline.journal
+        pipeline = self.pipeline
+        catalogue = self.catalogue
+        counters = self.pipeline.counters
+        watched = pipeline.subscriptions
+        journal = pipeline.journal
         oplog = journal.oplog
         unfinished = self.policy.input_memory.total
         overloaded = pipeline.scheduler.is_overloaded

@@ -311,8 +311,11 @@ class _Download:
 
     def __init__(self, request: Request, file: _File, unsent: range, queue: _DownloadQueue) -> None:
         channel: Any = request.channel
-        self._request, self._channel, self._file = request, channel, file
-        self._unsent, self._queue = unsent, queue
+        self._request = request
+        self._channel = channel
+        self._file = file
+        self._unsent = unsent
+        self._queue = queue
         self._is_paused = self._is_stopped = False
         self.policy: ConnectionPolicy = channel.site.policy
         request.registerProducer(self, True)
@@ -321,7 +324,8 @@ class _Download:
     def send_piece(self) -> None:
         """Send the next chunk, then finish the response or queue this download again."""
         request = self._request
-        piece, self._unsent = self._unsent[:PIECE], self._unsent[PIECE:]
+        piece = self._unsent[:PIECE]
+        self._unsent = self._unsent[PIECE:]
         try:
             data = self._file.read(piece.start, len(piece))
         except OSError as error:

@@ -116,7 +116,8 @@ def _value(request: Request) -> bytes:
 
 def _conditions(request: Request) -> dict[str, Any]:
     """Translate ``If-Match`` and ``If-None-Match`` into the conditions of a write."""
-    match, none = tags_in(request, b"if-match"), tags_in(request, b"if-none-match")
+    match = tags_in(request, b"if-match")
+    none = tags_in(request, b"if-none-match")
     # Reject an empty header: it may come from an unset variable in a script, and ignoring it would
     # make the write unconditional.
     headers = sum(map(request.requestHeaders.hasHeader, (b"if-match", b"if-none-match")))
@@ -268,7 +269,8 @@ def _checked(pattern: str, query: dict[str, Any]) -> methods.GetParams:
 
 
 def _of_pattern(request: Request) -> Call:
-    pattern, query = _argument(request, b"pattern"), _query(request, "pattern")
+    pattern = _argument(request, b"pattern")
+    query = _query(request, "pattern")
     if request.method != b"DELETE":
         return methods.get(_checked(pattern or "*", query))
     if not pattern:

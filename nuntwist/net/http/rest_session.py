@@ -62,7 +62,8 @@ class Problem(Exception):
 
     def body(self) -> bytes:
         """The problem as JSON."""
-        title, detail = HTTPStatus(self.status).phrase.encode(), json.encode(self._error.text)
+        title = HTTPStatus(self.status).phrase.encode()
+        detail = json.encode(self._error.text)
         text = b'{"title":"%b","status":%d,"detail":%b,%b}'
         return text % (title, self.status, detail, error_fields(self._error))
 
@@ -109,7 +110,8 @@ class HttpExchange(LocalSession):
 
     def respond(self) -> None:
         """Send the response, when the session has finished its calls."""
-        request, results = self.request, self._results
+        request = self.request
+        results = self._results
         errors = [result for _, result in results if isinstance(result, Error)]
         if errors or len(results) < 2:
             Problem(errors[0] if errors else _ENDED).send(request)
@@ -211,7 +213,9 @@ class EventStream(HttpExchange):
         request.write(text)
 
     def respond(self) -> None:
-        request, problem, reason = self.request, self._problem, self.session.close_reason
+        request = self.request
+        problem = self._problem
+        reason = self.session.close_reason
         if problem is not None:
             if not request.startedWriting and request.getHeader(b"accept") != EVENT_STREAM:
                 problem.send(request)

@@ -84,7 +84,8 @@ class HttpResource(Resource):
         return describe(self._pipeline.dispatcher.registry.methods)
 
     def render(self, request: Request) -> Any:
-        method, path = request.method, request.path
+        method = request.method
+        path = request.path
         if path in self._others:
             return self._others[path](request)
         is_rest = path.startswith(b"/v1/") and path != OPENAPI
@@ -149,7 +150,8 @@ class HttpResource(Resource):
         if not count_client(request, behind):
             return _refuse(request, 429, TOO_MANY)
         assert request.content is not None
-        body, request.content = request.content.read(), BytesIO()
+        body = request.content.read()
+        request.content = BytesIO()
         CommandRequest(request, self._pipeline, peer).run(body)
         return NOT_DONE_YET
 

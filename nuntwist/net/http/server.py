@@ -153,7 +153,8 @@ class HttpConnection(HTTPChannel):
         if is_idle and _JSON_UPGRADE.match(data) and self.site.frames is not None:
             # Keep reading while the handshake waits for the scheduler, so that a client that
             # disconnects is noticed before any time is spent on it.
-            self._input, self._is_queued = data, True
+            self._input = data
+            self._is_queued = True
             self.site.pipeline.scheduler.admit(
                 self._policy.peer_in(self.transport, data), self._hand_over
             )
@@ -210,7 +211,8 @@ class HttpConnection(HTTPChannel):
             if self._is_answering or self._is_output_full:
                 self.transport.pauseProducing()
                 return
-            piece, self._input = self._input[:PIECE], self._input[PIECE:]
+            piece = self._input[:PIECE]
+            self._input = self._input[PIECE:]
             super().dataReceived(piece)
             if self._input and scheduler.turn_is_over():
                 self.transport.pauseProducing()
@@ -257,7 +259,8 @@ class HttpConnection(HTTPChannel):
 
     def write(self, data: bytes) -> None:
         if self._head:
-            data, self._head = self._head + data, b""
+            data = self._head + data
+            self._head = b""
         if data:
             self.transport.write(data)
 
@@ -315,7 +318,9 @@ class HttpConnection(HTTPChannel):
         """Finish a request, and take back any pipelined input, which Twisted would parse all at
         once."""
         self._input = b"".join([*self._dataBuffer, self._buffer, self._input])
-        self._dataBuffer, self._buffer, self.session = [], b"", None
+        self._dataBuffer = []
+        self._buffer = b""
+        self.session = None
         self._policy.input_memory.set_size(self, 0)
         self._policy.commands.start(self)
         if self.persistent:
@@ -358,7 +363,9 @@ class HttpConnection(HTTPChannel):
         # The decoder refers to this object. Break that cycle: it would never be collected if
         # gc.freeze has run while the connection was open.
         self._transferDecoder = None
-        self._dataBuffer, self._input, self.session = [], b"", None
+        self._dataBuffer = []
+        self._input = b""
+        self.session = None
 
 
 class HttpSite(Site):
@@ -393,7 +400,8 @@ class HttpSite(Site):
         )
         self.policy = policy
         self.frames: Any = None
-        self.pipeline, self.body_limit = pipeline, body_limit
+        self.pipeline = pipeline
+        self.body_limit = body_limit
 
     def log(self, request: Any) -> None:
         """Write no access log; important events are logged where they happen."""

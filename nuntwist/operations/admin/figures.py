@@ -37,7 +37,8 @@ class Sampler:
     """Keeps the samples. The service calls :meth:`sample` every ``SAMPLE_SECONDS``."""
 
     def __init__(self, pipeline: Pipeline, clock: IClock) -> None:
-        self._pipeline, self._clock = pipeline, clock
+        self._pipeline = pipeline
+        self._clock = clock
         self._samples: deque[Sample] = deque(maxlen=KEPT)
         self._last = self._read()
 
@@ -48,7 +49,8 @@ class Sampler:
 
     def sample(self) -> None:
         """Record the load since the previous call."""
-        before, now = self._last, self._read()
+        before = self._last
+        now = self._read()
         seconds = now.seconds - before.seconds
         if seconds <= 0.0:
             return

@@ -51,7 +51,8 @@ class LinkOperations:
         self, session: Session, name: bytes, urls: bytes, user: bytes, token: bytes
     ) -> Deferred[None]:
         """Link a database to the one of the same name at another site; this site connects to it."""
-        database, links = named(self.catalogue, name), self.links
+        database = named(self.catalogue, name)
+        links = self.links
         plain = _check_urls(urls)
         links.site_or_hello(database)
 
@@ -74,8 +75,10 @@ class LinkOperations:
     @operation(Needs.ADMIN, writes=True, waits=True)
     def unlink_db(self, session: Session, name: bytes, link: bytes) -> None:
         """Remove one link of a database. ``all`` removes all links and the replication state."""
-        database, links = named(self.catalogue, name), self.links
-        site, text = links.parts.sites.of(database), link.decode()
+        database = named(self.catalogue, name)
+        links = self.links
+        site = links.parts.sites.of(database)
+        text = link.decode()
         if site is None:
             raise CommandError(b"the database is not linked", ErrorKind.NOT_FOUND)
         state = site.links
@@ -100,7 +103,9 @@ class LinkOperations:
     @operation(Needs.ADMIN)
     def conflicts(self, session: Session, name: bytes, after: bytes) -> ConflictList:
         """List the keys that have concurrent values, starting after the key ``after``."""
-        database, found, size = named(self.catalogue, name), list[Conflict](), 0
+        database = named(self.catalogue, name)
+        found = list[Conflict]()
+        size = 0
         depends_on_all(session, database)
         if database.links is None or not database.links.lineage_id:
             return ConflictList(0, [], None)
@@ -108,7 +113,8 @@ class LinkOperations:
         for key in islice(keys.irange(after, None, (False, False)), LISTED + 1):
             if len(found) == LISTED or size > LISTED_BYTES:
                 return ConflictList(len(keys), found, found[-1].key)
-            values, entry = ranked(record_of(database, key).entries), database.find(key)
+            values = ranked(record_of(database, key).entries)
+            entry = database.find(key)
             assert entry is not None
             winner, *siblings = (_candidate(database, one) for one in values)
             version = json_values.version_of(entry).decode()
@@ -139,5 +145,6 @@ def _check_urls(urls: bytes) -> list[str]:
 
 def _candidate(database: Database, entry: Entry) -> Candidate:
     assert database.links is not None
-    value, time = Raw(json_values.to_json(entry.value or b"")), stamp_milliseconds(entry.stamp)
+    value = Raw(json_values.to_json(entry.value or b""))
+    time = stamp_milliseconds(entry.stamp)
     return Candidate(value, time / 1e3, entry.replica_id in database.links.own.values())

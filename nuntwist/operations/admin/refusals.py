@@ -64,17 +64,23 @@ class Refusals:
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
         if not is_refusal or (error.retry and not error.cause) or session.admin:
             return
-        principal, details = session.principal, error.details or {}
+        principal = session.principal
+        details = error.details or {}
         request, key = _asked(session, call, error)
         database = None if session.database is None else session.database.name
-        user, standing, reason = principal.user, standing_of(session), error.message
+        user = principal.user
+        standing = standing_of(session)
+        reason = error.message
         roles = principal.roles[:MAX_ROLES]
         if is_login:
             database, user, remark = self._login(call)
-            standing, roles, reason = "nobody", (), reason + remark
+            standing = "nobody"
+            roles = ()
+            reason = reason + remark
         if error.cause:
             reason += b" (%b)" % error.cause
-        template, action = details.get("template"), details.get("action")
+        template = details.get("template")
+        action = details.get("action")
         refusal = Refusal(
             address=address_of(session.peer),
             database=None if database is None else shown(database),

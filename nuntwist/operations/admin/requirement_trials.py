@@ -54,7 +54,8 @@ def try_requirements(
         return ""
     text = None if action == "delete" else _planned(policy, rule, action, key, value, now)
     trial = _Trial(policy.database, policy.principal, now, limit, {key: text})
-    trial.has_value, unchecked = value is not None, ""
+    trial.has_value = value is not None
+    unchecked = ""
     # A write of an ephemeral key sets a lifetime.
     for one in dict.fromkeys((action, "delete") if rule.ephemeral else (action,)):
         for requirement in rule.requirements.get(one, ()):
@@ -72,7 +73,8 @@ def try_requirements(
 
 def _try_pattern(policy: VisitorPolicy, pattern: bytes, now: float, limit: int) -> str:
     """Like :func:`try_requirements`, for the removal of the first keys of a pattern."""
-    database, rules = policy.database, policy.rules
+    database = policy.database
+    rules = policy.rules
     if not database.order.is_complete:
         raise CommandError(SORTING)
     scanned = database.order.scan(policy.shown_ranges(pattern)[0], MAX_WRITES)
@@ -92,6 +94,7 @@ def _planned(
     """Return the text that a write would store; a placeholder if no value is given."""
     if value is None or not rule.node_fields:
         return b"null" if value is None else to_text(value)
-    database, user = policy.database, policy.principal.user
+    database = policy.database
+    user = policy.principal.user
     old = database.find(key) if action == "update" and database.value(key) is not None else None
     return value_checks.with_fields(rule, database, key, to_text(value), old, user, now, False)

@@ -88,7 +88,8 @@ class RuleOperations:
     def check_access(self, session: Session, question: Question) -> Verdict:
         """Report whether a visitor could perform an action now under the rules. Rate limits are
         ignored."""
-        database, (user, roles, action, key, value, query, claims) = selected(session), question
+        database = selected(session)
+        (user, roles, action, key, value, query, claims) = question
         rules = _required(database)
         if roles and user is None:
             raise CommandError(b"only a user has roles: name one")
@@ -98,8 +99,10 @@ class RuleOperations:
         listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
         principal = Principal(user, rules=rules.digest, roles=kept, claims=listed)
         policy = VisitorPolicy(database, principal)
-        now, limit = self.writer.clock.wall(), self.writer.limits.line
-        reached, segments = [rules.of_key(key)], key.split(b"/")
+        now = self.writer.clock.wall()
+        limit = self.writer.limits.line
+        reached = [rules.of_key(key)]
+        segments = key.split(b"/")
         if action in ("read", "list"):
             action = "list" if key.endswith(b"*") else "read"
         if action in ("list", "delete") and key.endswith(b"*"):
@@ -112,7 +115,8 @@ class RuleOperations:
         except CommandError as error:
             if error.error.details is None:
                 raise
-            template, reason = error.error.details["template"], str(error)
+            template = error.error.details["template"]
+            reason = str(error)
             if error.error.details["action"] == "list":
                 action = "list"  # The removal of a pattern needs this right too.
             for rule in filter(None, reached):
@@ -131,7 +135,8 @@ class RuleOperations:
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
     def check_values(self, session: Session) -> Deferred[InvalidValues]:
         """Count the stored values that the rules would refuse, in slices."""
-        database, found = selected(session), InvalidValues(0, {})
+        database = selected(session)
+        found = InvalidValues(0, {})
         rules = _required(database)
 
         def steps() -> Iterator[object]:
@@ -183,7 +188,8 @@ class RuleOperations:
         self.scheduler.work(self._recount(database, job))
 
     def _recount(self, database: Database, job: object) -> Iterator[object]:
-        rules, journal = rules_of(database), self.journal
+        rules = rules_of(database)
+        journal = self.journal
         for step in chain(self._scan(database, rules, rules.counting) if rules else (), [_DONE]):
             while journal.refusal is not None and self._is_current(database, job):
                 pause: Deferred[None] = Deferred()
@@ -214,7 +220,8 @@ class RuleOperations:
         for keys in database.order.slices(ranges_of(wanted), STEP_KEYS):
             size = 0
             for key in keys:
-                rule, value = rules.of_key(key), database.value(key)
+                rule = rules.of_key(key)
+                value = database.value(key)
                 if rule in wanted and value is not None:
                     yield key, rule
                     if (size := size + len(value)) > STEP_BYTES:

@@ -25,7 +25,8 @@ class Sessions:
     """Assigns an id to each client session, so that an admin can list and close sessions."""
 
     def __init__(self, connections: Connections, info: NodeInfo, clock: IClock) -> None:
-        self._connections, self._clock = connections, clock
+        self._connections = connections
+        self._clock = clock
         # Each process starts its ids at a different number. Otherwise an admin who has just
         # reconnected to another process could close the wrong session with an old id.
         self._ids = count((crc32(f"{info.address} {info.process_id}".encode()) >> 12 << 32) + 1)
@@ -64,7 +65,8 @@ class Sessions:
 def _matches(session: Session, wanted: SessionFilter) -> bool:
     if wanted.backlog and not session.unsent:
         return False
-    text, database = wanted.match, session.database
+    text = wanted.match
+    database = session.database
     return (
         not text
         or text in session.peer

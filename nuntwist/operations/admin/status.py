@@ -50,7 +50,8 @@ class Status:
         if form not in (b"", b"json"):
             raise CommandError(b"cluster-state takes json, or nothing: " + shorten(form))
         counters = {name: getattr(self.counters, name) for name in EVENTS}
-        replica_set, oplog = self.replica_set(), self.journal.oplog
+        replica_set = self.replica_set()
+        oplog = self.journal.oplog
         obstacle = replica_set.obstacle()
         return SetState(
             replica_set.view(),
@@ -81,7 +82,8 @@ class Status:
 
         If the log has been truncated, only the latest membership change can be excluded.
         """
-        oplog, members = self.journal.oplog, self.catalogue.admin.find(MEMBERS_KEY)
+        oplog = self.journal.oplog
+        members = self.catalogue.admin.find(MEMBERS_KEY)
         count: int = oplog.count
         if members is None:
             return count
@@ -152,7 +154,8 @@ class Status:
 
 def _measure(database: Database, state: DatabaseState) -> Iterator[None]:
     """Count a database's keys and bytes in slices. Running totals would slow down every write."""
-    counted, last = 0, database.removed_stamp
+    counted = 0
+    last = database.removed_stamp
     for shard in database.shards:
         held = [entry for entry in shard.values() if entry[VALUE] is not None and entry[INDEX] > 0]
         state.keys += len(held)
@@ -162,7 +165,9 @@ def _measure(database: Database, state: DatabaseState) -> Iterator[None]:
         if counted >= SLICE:
             counted = 0
             yield None
-    state.last_write, state.last_selected = stamp_milliseconds(last) / 1000, database.selected_at
-    state.connections, state.watched_keys = len(database.selected), len(database.watchers)
+    state.last_write = stamp_milliseconds(last) / 1000
+    state.last_selected = database.selected_at
+    state.connections = len(database.selected)
+    state.watched_keys = len(database.watchers)
     state.last_snapshot = stamp_milliseconds(database.saved_stamp) / 1000
     state.changed_since = database.last_index > database.saved_index

@@ -46,7 +46,8 @@ class _Inbox:
 
     def __init__(self) -> None:
         self.entries: dict[str, dict[str, Any]] = {}
-        self.position, self.has_ended = "", False
+        self.position = ""
+        self.has_ended = False
         self._arrived: Deferred[None] | None = None
 
     def add(self, message: bytes | None) -> None:
@@ -119,7 +120,9 @@ class Listening:
             return
         if term != self._term:
             # The listener may have advanced on another primary, so ask it again where to resume.
-            self._term, self._position, self._not_before = term, None, 0.0
+            self._term = term
+            self._position = None
+            self._not_before = 0.0
         is_there = self.database.name.encode() in self.catalogue.by_name
         is_ready = is_there and self.journal.staleness is Staleness.CURRENT
         if term is not None and is_ready and self.scheduler.seconds() >= self._not_before:
@@ -154,7 +157,8 @@ class Listening:
                 if error.kind in ("invalid", "too_large"):
                     raise
                 return
-            inbox.position, reset = watching.position.decode(), watching.reset
+            inbox.position = watching.position.decode()
+            reset = watching.reset
             while (changes := await inbox.take(reset)) and await self._tell(local, changes):
                 reset = False
         finally:
@@ -176,6 +180,7 @@ class Listening:
             return False
         if changes.values or changes.removed or changes.reset:
             await maybeDeferred(self.listener.changed, self.database, changes)
-        self._position, self._delay = changes.position, 0.0
+        self._position = changes.position
+        self._delay = 0.0
         local.pipeline.connections.set_paused(local.session, False)
         return True

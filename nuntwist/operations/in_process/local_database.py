@@ -103,7 +103,8 @@ class LocalDatabase:
     """
 
     def __init__(self, name: str, requests: Callable[[], LocalRequests | None]) -> None:
-        self.name, self._requests = name, requests
+        self.name = name
+        self._requests = requests
 
     def create(self, token: str, strategy: str = "none") -> Deferred[bool]:
         """Create the database unless it exists; fires with whether it was created.

@@ -51,7 +51,8 @@ class LocalSession:
         *,
         may_be_admin: bool = True,
     ) -> None:
-        self.pipeline, self.notify = pipeline, notify
+        self.pipeline = pipeline
+        self.notify = notify
         self.session = Session(self, self, peer, may_be_admin=may_be_admin)
         self.session.use_json(notify)
         self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive

@@ -48,14 +48,13 @@ class _Context:
     applied atomically after the command returns."""
 
     def __init__(self, reads: Reads, session: Session, policy: Policy, may_write: bool) -> None:
-        self.principal, self.database = session.principal, selected(session).name.decode()
+        self.principal = session.principal
+        self.database = selected(session).name.decode()
         self.writes: dict[str, Write] = {}
-        self._reads, self._session, self._policy, self._may_write = (
-            reads,
-            session,
-            policy,
-            may_write,
-        )
+        self._reads = reads
+        self._session = session
+        self._policy = policy
+        self._may_write = may_write
 
     def get(self, key: str, default: Any = None) -> Any:
         if key in self.writes:
@@ -78,7 +77,8 @@ class _Context:
     def require(self, action: str, key: str) -> None:
         if action not in _RIGHTS:
             raise ValueError(f"the action must be one of {', '.join(_RIGHTS)}")
-        policy, name = self._session.policy, key_of(key)
+        policy = self._session.policy
+        name = key_of(key)
         policy.check(_RIGHTS[action], name)
         exists = selected(self._session).value(name) is not None
         is_allowed = action != ("create" if exists else "update")
@@ -116,17 +116,16 @@ class PluginCommands:
         """
         registry = self.registry
         for command in provider.commands:
-            name, about = (
-                command.name,
-                f"The command {command.name!r} of the plugin {provider.name}",
-            )
+            name = command.name
+            about = f"The command {command.name!r} of the plugin {provider.name}"
             if not _NAME.fullmatch(name):
                 raise StartError(f"{about} needs a name of lower-case letters, digits and hyphens.")
             if name in registry.methods or name.encode() in registry.commands or name in _ROUTES:
                 raise StartError(f"{about} has a name that is taken.")
             if command.right not in ("r", "w", "i", "x"):
                 raise StartError(f"{about} needs one of the rights r, w, i and x.")
-            writing, right = f"plugin {name}", Action(command.right.encode())
+            writing = f"plugin {name}"
+            right = Action(command.right.encode())
             plain = f"reading {writing}" if right is Action.READ else writing
             run = partial(self._run, provider.name, command)
             for operation in (plain, writing):

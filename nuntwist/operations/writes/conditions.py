@@ -21,7 +21,8 @@ def check_condition(
     :return: the classic version to store; None if an arbiter has to decide.
     :raise CommandError: if a condition is not met.
     """
-    conventions, current = CONVENTIONS[write.source], version_of(old)
+    conventions = CONVENTIONS[write.source]
+    current = version_of(old)
     if conventions.is_decided:
         is_named = write.version != ANY_VERSION or write.kind == "remove"
         return write.version if is_named else current + 1

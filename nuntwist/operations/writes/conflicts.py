@@ -71,7 +71,8 @@ class Conflicts:
         self, session: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
     ) -> Written | Error:
         """Apply an arbiter's decision. Deciding a key's last open conflict unlocks the key."""
-        database, author = named(self.catalogue, name), Author.of(session)
+        database = named(self.catalogue, name)
+        author = Author.of(session)
         if not session.admin and database is not session.database:
             raise CommandError(NO_DATABASE)
         # Check the right first, so that the error does not reveal which conflicts exist.
@@ -106,8 +107,11 @@ class DecidedConflicts:
         clock: IClock,
         kept: float = RESOLVED_SECONDS,
     ) -> None:
-        self._writer, self._journal = writer, journal
-        self._catalogue, self._clock, self._kept = catalogue, clock, kept
+        self._writer = writer
+        self._journal = journal
+        self._catalogue = catalogue
+        self._clock = clock
+        self._kept = kept
         self._loop = LoopingCall(self._remove)
         self._loop.clock = clock
 
@@ -122,7 +126,8 @@ class DecidedConflicts:
     def _remove(self) -> None:
         if self._journal.refusal is not None:
             return
-        left, before = AT_ONCE, (self._clock.wall() - self._kept) * 1000.0
+        left = AT_ONCE
+        before = (self._clock.wall() - self._kept) * 1000.0
         for database in tuple(self._catalogue.by_id.values()):
             old = [key for key in database.resolved if _milliseconds(database, key) < before]
             for key in old[:left]:

@@ -47,8 +47,11 @@ class Expiry:
         catalogue: Catalogue,
         clock: IClock,
     ) -> None:
-        self._writer, self._journal, self._scheduler = writer, journal, scheduler
-        self._catalogue, self._clock = catalogue, clock
+        self._writer = writer
+        self._journal = journal
+        self._scheduler = scheduler
+        self._catalogue = catalogue
+        self._clock = clock
         self._heap: list[tuple[int, int, bytes]] = []
         self._timer: IDelayedCall | None = None
         self._is_running = self._has_stopped = False
@@ -164,5 +167,6 @@ class Expiry:
 
 
 def _owns(database: Database, owner: bytes, key: bytes, index: int) -> bool:
-    lifetime, entry = database.lifetimes.by_key.get(key), database.find(LIFETIME_PREFIX + key)
+    lifetime = database.lifetimes.by_key.get(key)
+    entry = database.find(LIFETIME_PREFIX + key)
     return bool(lifetime and entry and lifetime.owner == owner and entry[INDEX] <= index)

@@ -38,7 +38,9 @@ def keys_to_remove(
     :return: the first ``MAX_WRITES + 1`` keys of the pattern that match a template.
     :raise CommandError: if the removal is not allowed, is over a limit, or must be repeated later.
     """
-    database, rules, visitor = policy.database, policy.rules, policy.principal
+    database = policy.database
+    rules = policy.rules
+    visitor = policy.principal
     if orders.when_sorted(database) is not None:
         raise CommandError(SORTING)
     try:

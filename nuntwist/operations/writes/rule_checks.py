@@ -69,7 +69,8 @@ def measure(
 
     :raise CommandError: if the value is too large.
     """
-    kind, sent = KINDS[write.kind], write.value or b""
+    kind = KINDS[write.kind]
+    sent = write.value or b""
     if kind.compute is None or (rule := plan.key_rules[write.key]) is None:
         return
     # A merge or an increment needs the right to read the old value, so its size is no secret.
@@ -158,13 +159,16 @@ def unmet_requirement(
         return None
     checker = None
     for index, write in enumerate(writes):
-        key, kind, rule = write.key, KINDS[write.kind], plan.key_rules[write.key]
+        key = write.key
+        kind = KINDS[write.kind]
+        rule = plan.key_rules[write.key]
         if rule is None or not rule.requirements or kind.right is _READ:
             continue
         if checker is None:
             planned = {its: change.value for its, change in plan.changes.items()}
             checker = RequirementChecker(database, author.principal, now, limit, planned)
-        error, removes = None, kind.compute is None
+        error = None
+        removes = kind.compute is None
         if not removes:
             action = "create" if plan.changes[key].old is None else "update"
             error = checker.refusal(rule, key, action)

@@ -30,7 +30,8 @@ class PluginCalls:
     """Calls plugin code, so that an exception in it fails only the current request."""
 
     def __init__(self, counters: Counters, clock: IClock) -> None:
-        self._counters, self._clock = counters, clock
+        self._counters = counters
+        self._clock = clock
         self._logged_at: dict[tuple[object, ...], float] = {}
 
     def call(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
@@ -121,7 +122,8 @@ class Validators:
         key = asked.key
         for one in self._selected:
             if one.covers(database.name, key) and key[:2] != b"$$" and database.name[:1] != b"$":
-                name, text = database.name.decode(), key.decode("utf-8", "replace")
+                name = database.name.decode()
+                text = key.decode("utf-8", "replace")
                 write = ProposedWrite(
                     principal, name, text, held, value, asked.ttl_ms, asked.ephemeral
                 )

@@ -79,7 +79,8 @@ class Writes:
         :return: a result with two values: the number of removed keys, and whether more keys match.
             The number is null if the session may not list all keys of the pattern.
         """
-        database, ranges = selected(session), matched_by(pattern)
+        database = selected(session)
+        ranges = matched_by(pattern)
         if isinstance(policy := session.policy, VisitorPolicy):
             return self._remove_for_visitor(session, policy, pattern)
         # Require the right for the whole pattern. A check per key would reveal which keys exist.
@@ -95,9 +96,12 @@ class Writes:
     def _remove_for_visitor(
         self, session: Session, policy: VisitorPolicy, pattern: bytes
     ) -> Written | Error:
-        database, buckets = policy.database, self.writer.buckets
+        database = policy.database
+        buckets = self.writer.buckets
         keys = keys_to_remove(session, policy, pattern, self.orders, buckets)
-        first, now, limit = keys[:MAX_WRITES], self.writer.clock.wall(), self.writer.limits.line
+        first = keys[:MAX_WRITES]
+        now = self.writer.clock.wall()
+        limit = self.writer.limits.line
         spend_refused_keys(policy, first, buckets, dry_run=True)
         try:
             most = count_removable(database, session.principal, policy.rules, first, now, limit)
@@ -135,7 +139,8 @@ class Writes:
         return structs.replace(result, index=None) if isinstance(result, Error) else result
 
     def _write_any(self, session: Session, database: Database, write: Write) -> Outcome:
-        key, value = write.key, write.value or b""
+        key = write.key
+        value = write.value or b""
         self.writer.authorise(Author.of(session), database, write)
         if write.kind == "remove" or not (is_secret(key) or key.startswith(PERMISSION_PREFIX)):
             return self._write(session, database, write)
@@ -171,7 +176,8 @@ class Writes:
 
         :param value: JSON text.
         """
-        database, as_set = selected(session), Write("json", "set", key, value)
+        database = selected(session)
+        as_set = Write("json", "set", key, value)
         author = Author.of(session)
         rules = author.rules_in(database)
         try:
@@ -194,7 +200,9 @@ class Writes:
 
         :raise CommandError: if it is refused.
         """
-        key, sent, is_visitor = as_set.key, as_set.value or b"", author.principal.is_visitor
+        key = as_set.key
+        sent = as_set.value or b""
+        is_visitor = author.principal.is_visitor
         if isinstance(author.policy, VisitorPolicy):
             author.policy.check_publish(key)
             author = structs.replace(author, policy=UNRESTRICTED)
@@ -241,7 +249,8 @@ class Writes:
             # A database that was dropped and created again has a new id, so it is not found either.
             raise CommandError(NO_DATABASE_TO_REPLAY, ErrorKind.NOT_FOUND)
         write = Write("classic", "set", _decoded(key), _decoded(value))
-        lifetime, entry = Lifetime.decode(_decoded(stored_lifetime)), database.find(write.key)
+        lifetime = Lifetime.decode(_decoded(stored_lifetime))
+        entry = database.find(write.key)
         if write.key.startswith(b"$"):
             raise CommandError(b"keys that begin with $ are not replayed")
         if database.strategy != b"newer":

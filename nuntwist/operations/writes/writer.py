@@ -129,7 +129,8 @@ class Writer:
     def _write(
         self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
     ) -> Written | Error:
-        rules, index = plan.rules, None
+        rules = plan.rules
+        index = None
         is_limited = rules is not None and author.principal.is_visitor and not plan.is_counted
         try:
             if is_limited and len(writes) > FEW_WRITES:
@@ -149,13 +150,15 @@ class Writer:
                     return conflict
         except CommandError as error:
             return structs.replace(error.error, index=index)
-        changes, refusal = plan.changes, None
+        changes = plan.changes
+        refusal = None
         if writes and not CONVENTIONS[writes[-1].source].is_decided:
             refusal = self._lack_of_room(author, database, changes.values())
         if refusal is None and is_limited:
             refusal = rule_checks.last_refusal(self.buckets, author, database, writes, plan)
         if refusal is None and is_limited and rules is not None and rules.has_requirements:
-            now, limit = self.clock.wall(), self.limits.line
+            now = self.clock.wall()
+            limit = self.limits.line
             refusal = rule_checks.unmet_requirement(author, database, writes, plan, now, limit)
         if refusal is not None:
             return refusal
@@ -177,7 +180,9 @@ class Writer:
         :return: the error of a classic write that has become a conflict for an arbiter.
         :raise CommandError: if the write is refused.
         """
-        key, kind, old = write.key, KINDS[write.kind], database.find(write.key)
+        key = write.key
+        kind = KINDS[write.kind]
+        old = database.find(write.key)
         if old is not None and old[VALUE] is None:
             old = None
         try:
@@ -189,7 +194,8 @@ class Writer:
         if not plan.allowed[key]:
             # The refusal is deferred. Continue as if the key did not exist, so that no other error
             # reveals it to the visitor.
-            old, version = None, 0
+            old = None
+            version = 0
         held = None if old is None else old[VALUE]
         if kind.compute is None and (old is None or not kind.replaces):
             return None
@@ -240,13 +246,16 @@ class Writer:
         """
         if write.source == "node":
             return True
-        key, kind, conventions = write.key, KINDS[write.kind], CONVENTIONS[write.source]
+        key = write.key
+        kind = KINDS[write.kind]
+        conventions = CONVENTIONS[write.source]
         if len(key) > self.limits.key and isinstance(author.policy, VisitorPolicy):
             # Refuse a visitor's oversized key early, because the checks below are slow for it.
             author.policy.check_template(key, "read" if kind.right is _READ else "write")
         if conventions.check_key is not None:
             conventions.check_key(key, kind.compute is not None)
-        policy, is_allowed = author.policy, True
+        policy = author.policy
+        is_allowed = True
         has_lifetime = write.ephemeral or write.ttl_ms is not None
         if isinstance(policy, VisitorPolicy) and kind.right is not _READ:
             is_allowed = policy.check_write(rule_checks.attempt_of(write, has_lifetime))
@@ -270,7 +279,8 @@ class Writer:
 
     def _refuse_reserved(self, database: Database, write: Write) -> None:
         """Refuse a change of a key that only the server writes."""
-        key, is_admins = write.key, database is self.catalogue.admin
+        key = write.key
+        is_admins = database is self.catalogue.admin
         if is_admins and write.source == "json":
             why = b"$admin is changed by commands"
         elif key == TOKEN_KEY and write.kind == "remove":
@@ -301,15 +311,18 @@ class Writer:
     ) -> Error:
         """Store a write as a conflict for an arbiter, in the format that
         :mod:`nuntwist.operations.writes.conflicts` describes."""
-        key, current = write.key, version_of(old)
+        key = write.key
+        current = version_of(old)
         if current != IN_RESOLUTION and not self.arbitration.has_arbiter(database):
             return Error(ErrorKind.CONFLICT, _NO_ARBITER)
-        before, shown = b"" if old is None else old[VALUE] or b"", current
+        before = b"" if old is None else old[VALUE] or b""
+        shown = current
         above = max(0, current + 1)
         # Concurrent values from linked sites are in `conflicts` too, but they leave the key's
         # version as it is, so test the version first.
         if current == IN_RESOLUTION and (pending := database.conflicts.get(key)):
-            before, shown = pending[-1], write.version + len(pending)
+            before = pending[-1]
+            shown = write.version + len(pending)
             above = version_of(database.find(pending[-1]))
         number = self.stamps.next()
         conflict = b"%b%b_%d" % (CONFLICT_PREFIX, key, number)
@@ -336,7 +349,8 @@ class Writer:
 
         :raise CommandError: if the node is not accepting writes.
         """
-        rules, entry = rules_of(database), database.find(key)
+        rules = rules_of(database)
+        entry = database.find(key)
         rule = rules and rules.of_key(key)
         if rule and (value := value_checks.recounted(rule, database, key)) is not None:
             if (site := self.sites.of(database)) is not None:
@@ -433,7 +447,8 @@ class Writer:
         if site is None:
             self._store(database, change)
             return
-        by, is_ephemeral = _added(change), bool(change.lifetime[1])
+        by = _added(change)
+        is_ephemeral = bool(change.lifetime[1])
         is_kept = change.value is None and site.passes.is_looked_up(change.key)
         held = site.before_write(change.key, needs_record=by is not None or is_ephemeral or is_kept)
         is_answer = change.write is not None and change.write.source == "arbiter"
@@ -477,7 +492,8 @@ def _added(change: Change) -> int | None:
 def _result(
     policy: Policy, database: Database, writes: Sequence[Write], changes: dict[bytes, Change]
 ) -> Written:
-    last, values = None, []
+    last = None
+    values = []
     for write in writes:
         entry = database.find(write.key)
         if entry is None or (entry[VALUE] is None and write.key not in changes):

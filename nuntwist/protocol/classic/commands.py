@@ -120,7 +120,8 @@ def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> C
 
     def build(*arguments: Any) -> tuple[str, tuple[Any, ...]]:
         by_name = dict(zip(given, arguments, strict=True))
-        key, version = by_name["KEY"], by_name.get("VERSION", ANY_VERSION)
+        key = by_name["KEY"]
+        version = by_name.get("VERSION", ANY_VERSION)
         one = Write(
             "classic", kind, key, by_name.get("VALUE"), by_name.get("N", 1), version=version
         )
@@ -138,7 +139,8 @@ def plugin_command(word: str, operation: str, help: str) -> Command:
     def build(key: bytes, value: bytes) -> tuple[str, tuple[Any, ...]]:
         return operation, (key, value or None, b"classic")
 
-    usage, show = f"{word} KEY [VALUE...]", messages.plugin_value
+    usage = f"{word} KEY [VALUE...]"
+    show = messages.plugin_value
     return command(usage, help, operation=operation, build=build, show=show)
 
 

@@ -104,7 +104,9 @@ class FrameEncoding(Encoding):
 
 _MARK, _END = b"\xfe", b"\xff"
 """Markers that precede each message and end each command's output. UTF-8 has neither byte."""
-_EVENT, _MESSAGE, _ERROR = _MARK + b"v", _MARK + b"m", _MARK + b"e"
+_EVENT = _MARK + b"v"
+_MESSAGE = _MARK + b"m"
+_ERROR = _MARK + b"e"
 
 
 class MarkedEncoding(Encoding):
@@ -146,7 +148,8 @@ def first_messages(output: bytes, commands: Iterable[bytes]) -> bytes:
     for command, part in zip(commands, output.split(_END)[:-1], strict=False):
         found: dict[bytes, bytes] = {}
         for text in part.split(_MARK)[1:]:
-            kind, text = text[:1], text[1:]
+            kind = text[:1]
+            text = text[1:]
             if kind != b"v" or text[:-1].split(b" ", 2)[1:2] == command.split(b" ", 2)[1:2]:
                 found.setdefault(kind, text)
         answers.append(found.get(b"m") or found.get(b"e") or found.get(b"v") or b"empty")

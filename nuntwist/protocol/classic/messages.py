@@ -119,7 +119,8 @@ def set_state(result: SetState, form: bytes) -> Messages:
     state = dataclasses.asdict(figures.pop("view")) | figures
     state["workers"] = [one._asdict() for one in result.workers]
     for replica in state["replicas"]:
-        index, epoch = replica.pop("index"), replica.pop("epoch")
+        index = replica.pop("index")
+        epoch = replica.pop("epoch")
         replica["position"] = None if index is None else {"epoch": epoch, "index": index}
         replica["index"] = index
         heard = replica.pop("heard")

@@ -75,10 +75,12 @@ def split(
 def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, bytes]:
     limits = _LIMITS.get(argument.kind)
     if argument.kind is Kind.REST:
-        word, rest = rest.replace(b"\n", b""), b""
+        word = rest.replace(b"\n", b"")
+        rest = b""
     elif limits is not None and argument is command.arguments[-1]:
         # Parse the whole rest of the line, so that "1 000" is an error and not the number 1.
-        word, rest = rest.strip(b" "), b""
+        word = rest.strip(b" ")
+        rest = b""
     else:
         word, _, rest = rest.partition(b" ")
         if argument.secret and argument is command.arguments[-1] and rest.strip(b" "):

@@ -70,7 +70,8 @@ def notification_of(notice: Notice) -> tuple[bytes, bytes, bytes]:
         case TokenExpired():
             return ended([b"*"], b"token expired")
         case TokenExpiring(seconds):
-            event, text = "token-expiring", str(seconds)
+            event = "token-expiring"
+            text = str(seconds)
         case ConflictOpened(stored):
             event, _, text = stored.decode("utf-8", "replace").rstrip("\n").partition(" ")
         case LinkFrame(text):
@@ -115,7 +116,8 @@ class JsonEncoding:
     __slots__ = ("_wrap_plain", "answered", "notify", "trim_at", "wrap")
 
     def __init__(self, wrap: Callable[[bytes], bytes]) -> None:
-        self.wrap, self.notify = wrap, _NOTIFIERS[wrap]
+        self.wrap = wrap
+        self.notify = _NOTIFIERS[wrap]
         self._wrap_plain = frame if wrap is deflated_frame else wrap
         self.answered: list[bytes | int | None] = []
         self.trim_at = _SPARE_IDS
@@ -146,7 +148,8 @@ class JsonEncoding:
         if number is None:
             return b""
         text = b"%d" % number if isinstance(number, int) else number
-        code, message = _CODES.get(error.code, error.kind.status), json.encode(error.text)
+        code = _CODES.get(error.code, error.kind.status)
+        message = json.encode(error.text)
         body = b'{"code":%d,"message":%b,"data":{%b}}' % (code, message, error_fields(error))
         # The refusal of a forwarded write may have a large value, and no account would be charged
         # for compressing it.

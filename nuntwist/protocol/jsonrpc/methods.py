@@ -279,7 +279,8 @@ def _answer(found: Entries | Counted, query: Query) -> bytes:
         fields["next"] = cursor_of(query, found.last)
     if query.shallow:
         fields["prefixes"] = [{"prefix": cursor_of(query, p), "count": n} for p, n in found.levels]
-    entries, rest = b",".join(map(encode_entry, found.entries)), json.encode(fields)[1:-1]
+    entries = b",".join(map(encode_entry, found.entries))
+    rest = json.encode(fields)[1:-1]
     return b'{"entries":[%b],%b,"position":"%b"}' % (entries, rest, found.position)
 
 
@@ -314,7 +315,9 @@ def _struct(result: Struct, *_: object) -> bytes:
 
 def login(params: LoginParams, may_be_new: bool = True) -> Call:
     """Make the call of a login; ``may_be_new`` is as in :class:`Credentials`."""
-    database, token, user = params.database.encode(), params.token.encode(), params.user.encode()
+    database = params.database.encode()
+    token = params.token.encode()
+    user = params.user.encode()
     words = (database, user, token) if user else (database, token, b"")
     credentials = Credentials(database, token, user, params.session.encode(), may_be_new)
     return Call("login", (credentials,), "json-login", _struct, words)
@@ -371,8 +374,10 @@ def _set_rules(params: RulesParams) -> Call:
 
 
 def _check_access(params: QuestionParams) -> Call:
-    user, roles = params.user and params.user.encode(), tuple(map(str.encode, params.roles))
-    key, value = pattern_of(params.key), bytes(params.value) or None
+    user = params.user and params.user.encode()
+    roles = tuple(map(str.encode, params.roles))
+    key = pattern_of(params.key)
+    value = bytes(params.value) or None
     query = query_with(params.key, value) if value and params.action == "list" else None
     question = Question(user or None, roles, params.action, key, value, query, params.claims)
     return Call("check_access", (question,), "json-rules", _struct)

@@ -42,7 +42,8 @@ class Channel(Int32StringReceiver):
     def open(self, reactor: Any, end: socket.socket) -> None:
         """Give a duplicate of a socket to the reactor, and close the original."""
         factory: Any = Factory()
-        factory.noisy, factory.buildProtocol = False, lambda _: self
+        factory.noisy = False
+        factory.buildProtocol = lambda _: self
         with end:
             end.setblocking(False)
             reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)

@@ -18,7 +18,8 @@ class FreshSessions:
     """Holds the new sessions of one process until it has caught up with the primary."""
 
     def __init__(self, pipeline: Pipeline, info: NodeInfo) -> None:
-        self._pipeline, self._info = pipeline, info
+        self._pipeline = pipeline
+        self._info = info
         self._next: dict[Session, None] = {}
         self._is_reading = False
         pipeline.connections.opened_listeners.append(self._opened)

@@ -53,7 +53,8 @@ def summarize(node: Node, asked: int = 0) -> LogSummary:
 
     :param asked: the index whose epoch the other process wants to know.
     """
-    journal, replica_set = node.journal, node.replica_set
+    journal = node.journal
+    replica_set = node.replica_set
     # Compare only committed entries, because a normal failover may replace the others.
     index = min(journal.committed, journal.index)
     return LogSummary(

@@ -113,9 +113,12 @@ class WorkerProcess(ProcessProtocol):
         reactor: Any,
         clock: IClock,
     ) -> None:
-        self.number, self._plan, self._sockets = number, plan, sockets
+        self.number = number
+        self._plan = plan
+        self._sockets = sockets
         self._handlers = {**handlers, "ready": self._ready}
-        self._reactor, self._clock = reactor, clock
+        self._reactor = reactor
+        self._clock = clock
         self.channel = Channel({})
         self._is_running = self._takes_clients = False
         self._watchdog = Watchdog(clock, self._kill_silent)
@@ -185,7 +188,8 @@ class WorkerProcess(ProcessProtocol):
     def _ready(self) -> None:
         # Clear the stored reason why writes fail in the worker: the last health check may have
         # found it still catching up.
-        self._takes_clients, self._obstacle = self._is_running, None
+        self._takes_clients = self._is_running
+        self._obstacle = None
         _logger.info(
             "worker {worker} takes clients, as process {pid}",
             worker=self.number,
@@ -204,7 +208,9 @@ class WorkerProcess(ProcessProtocol):
             text = f"{event['message']} {event.get('traceback', '')}".rstrip()
         except (ValueError, KeyError, TypeError):
             # Python itself has written this line, or a plugin has printed it.
-            level, logger, text = LogLevel.error, _logger, line
+            level = LogLevel.error
+            logger = _logger
+            text = line
         logger.emit(level, "worker {worker}: {text}", worker=self.number, text=text)
 
     def processEnded(self, reason: Failure) -> None:
@@ -271,7 +277,8 @@ class Workers:
         reactor: Any,
         clock: IClock,
     ) -> None:
-        self._own_metrics, self._clock = own_metrics, clock
+        self._own_metrics = own_metrics
+        self._clock = clock
         self._dbs_dir = plan.config.dbs_dir
         handlers: dict[str, Callable[..., Any]]
         handlers = {"operation": run_operation, "metrics": self.metrics, "summarize": summarize}

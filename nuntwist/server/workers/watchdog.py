@@ -30,7 +30,8 @@ class Watchdog:
 
     def expect(self, seconds: float) -> None:
         """Restart the countdown: ``on_silence`` runs unless this is called again in time."""
-        self.silence, self._limit = 0.0, seconds
+        self.silence = 0.0
+        self._limit = seconds
         if not self._ticks.running:
             self._ticks.start(TICK_SECONDS, now=False)
 

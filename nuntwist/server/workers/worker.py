@@ -52,7 +52,8 @@ class WorkerService(NodeService):
         return self._plan.address
 
     def _world(self) -> World:
-        world, key = super()._world(), self._plan.key
+        world = super()._world()
+        key = self._plan.key
         return replace(world, key=lambda: key) if key else world
 
     def _start_plugin_listeners(self) -> None:
@@ -73,7 +74,8 @@ class WorkerService(NodeService):
         FreshSessions(self.node.pipeline, self.node.info)
         for port in self._shared_ports:
             port.stopReading()
-        ask_main, accept = partial(channel.call, "summarize"), partial(self._accept, channel)
+        ask_main = partial(channel.call, "summarize")
+        accept = partial(self._accept, channel)
         history = SameHistory(self.node, ask_main, accept, exit_with_failure, self._clock)
         Deferred.fromCoroutine(history.run()).addErrback(self._comparison_failed)
 

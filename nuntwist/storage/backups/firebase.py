@@ -38,7 +38,8 @@ MAX_KEY: Final = Limits().key
 _MAX_SHOWN: Final = 300
 _CHUNK: Final = 1 << 20
 _GZIP: Final = b"\x1f\x8b"
-_PRIORITY, _VALUE = ".priority", ".value"
+_PRIORITY = ".priority"
+_VALUE = ".value"
 _MAY_HAVE_METADATA: Final = re.compile(rb'"(?:\.[pv\\]|\\u002[eE])')
 _OBJECT, _ARRAY, _NULL = b"{[n"
 _fields: Final = json.Decoder(dict[str, Raw]).decode
@@ -63,7 +64,8 @@ def read_export(file: IO[bytes]) -> Raw:
     file.seek(0)
     source = gzip.GzipFile(fileobj=file, mode="rb") if is_compressed else file
     # msgspec does not check the encoding of the strings that it skips.
-    text, check_encoding = bytearray(), getincrementaldecoder("utf-8")().decode
+    text = bytearray()
+    check_encoding = getincrementaldecoder("utf-8")().decode
     try:
         while chunk := source.read(_CHUNK):
             check_encoding(chunk)
@@ -255,7 +257,8 @@ def _check_names(tree: Raw, path: _Path) -> None:
 
     :raise WrongExport: if it has.
     """
-    seen, placeholder = set[str](), _Name()
+    seen = set[str]()
+    placeholder = _Name()
 
     def check(_: type, name: str) -> _Name:
         if name in seen:

@@ -35,7 +35,10 @@ _SHARED_STAMPS: Final = 1 << 16
 """The maximum number of timestamps for which a reader shares one int object between entries. This
 keeps its lookup table under 3 MB."""
 
-HEAD_BLOCK, DATABASE_BLOCK, ENTRY_BLOCK, END_BLOCK = 1, 2, 3, 4
+HEAD_BLOCK = 1
+DATABASE_BLOCK = 2
+ENTRY_BLOCK = 3
+END_BLOCK = 4
 
 _START = struct.Struct("<BI")
 """Kind, and length of the body."""
@@ -145,7 +148,8 @@ class Writer:
         if not entries:
             return b""
         values, versions, indexes, stamps, _, _, keys = zip(*entries, strict=True)
-        texts, count = keys + values, len(entries)
+        texts = keys + values
+        count = len(entries)
         numbers = struct.pack(
             _COLUMNS.format(count), *map(len, texts), *versions, *indexes, *stamps
         )
@@ -172,13 +176,15 @@ def archive_of(head: Head, contents: Iterable[Iterable[LogEntry]]) -> Iterator[b
     yield writer.begin(head)
     for database, entries in zip(head.databases, contents, strict=True):
         yield writer.database(database)
-        block, size = [], 0
+        block = []
+        size = 0
         for entry in entries:
             block.append(entry)
             size += len(entry[KEY]) + len(entry[VALUE] or b"")
             if len(block) >= BLOCK_ENTRIES or size >= BLOCK_BYTES:
                 yield writer.entries(block)
-                block, size = [], 0
+                block = []
+                size = 0
         if block:
             yield writer.entries(block)
     yield writer.end()
@@ -195,7 +201,8 @@ class Reader:
     """
 
     def __init__(self, name: str, database: int = 0, stamps: dict[int, int] | None = None) -> None:
-        self._name, self.database = name, database
+        self._name = name
+        self.database = database
         self._stamps = {} if stamps is None else stamps
         self._unread = bytearray()
         self._offset = 0
@@ -260,7 +267,9 @@ class Reader:
                 raise self._damaged("the length of a block is invalid")
             if len(unread) < _HEAD_SIZE + length:
                 return
-            offset, head, body = self._offset, self._take(_HEAD_SIZE), self._take(length)
+            offset = self._offset
+            head = self._take(_HEAD_SIZE)
+            body = self._take(length)
             if _head(kind, body) != head:
                 raise CorruptData(self._name, offset, "a block does not match its checksum")
             self.ended = kind == END_BLOCK
@@ -304,7 +313,8 @@ class Reader:
         self._count += count
         known = self._stamps
         shared = map(known.setdefault if len(known) < _SHARED_STAMPS else known.get, stamps, stamps)
-        keys, values = list(map(read, key_sizes)), map(read, value_sizes)
+        keys = list(map(read, key_sizes))
+        values = map(read, value_sizes)
         return list(
             zip(values, versions, indexes, shared, repeat(SET), repeat(self.database), keys)
         )

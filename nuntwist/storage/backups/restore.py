@@ -75,7 +75,9 @@ from nuntwist.storage.backups.entries import (
 )
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
 
-NEW, FORCE, MERGE = b"new", b"force", b"merge"
+NEW = b"new"
+FORCE = b"force"
+MERGE = b"merge"
 
 
 class Keeps(Enum):
@@ -147,7 +149,9 @@ class Restore:
         names: Collection[bytes],
     ) -> None:
         self._state = state
-        self._journal, self._scheduler, self._commit = journal, scheduler, commit
+        self._journal = journal
+        self._scheduler = scheduler
+        self._commit = commit
         self._catalogue = catalogue
         self._take_if_due = take_if_due
         self._mode = MODES[mode].action
@@ -274,7 +278,8 @@ class Restore:
             # $admin cannot be staged, so its entries are buffered until the commit.
             self._admin = {}
             return there
-        name, value = STAGED + database.name, database.strategy + b" "
+        name = STAGED + database.name
+        value = database.strategy + b" "
         entry = self._state.decide(CREATE_DATABASE, None, name, value)
         staged = self._staged[database.name] = self._catalogue.by_id[entry[DATABASE]]
         self._mark_restored(staged)
@@ -298,7 +303,9 @@ class Restore:
         self._count += len(entries)
         merging = database.name in self._catalogue.by_name
         for entry in entries:
-            key, value, version = entry[KEY], entry[VALUE], entry[VERSION]
+            key = entry[KEY]
+            value = entry[VALUE]
+            version = entry[VERSION]
             if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
                 continue
             check_entry(entry)
@@ -466,7 +473,8 @@ class Restore:
 
     def _set_lifetime(self, database: Database, key: bytes, stored: bytes | None) -> None:
         """Give a restored key the lifetime (expiry time and owner) that it has in the archive."""
-        lifetime, entry = Lifetime.decode(stored), database.find(key)
+        lifetime = Lifetime.decode(stored)
+        entry = database.find(key)
         if lifetime is None or entry is None:
             return
         renumbered = self._renumbered.get(database, {}).get(key)

@@ -54,7 +54,8 @@ def secured(
     if token is not None:
         yield entry(TOKEN_KEY, hash_secret(token), 0)
     for log_entry in entries:
-        key, value = log_entry[KEY], log_entry[VALUE] or b""
+        key = log_entry[KEY]
+        value = log_entry[VALUE] or b""
         if key == CONNECTIONS_KEY or (key == TOKEN_KEY and token is not None):
             continue
         if not (key == TOKEN_KEY or key.startswith(USER_PREFIX)) or _HASHED.match(value):
@@ -94,7 +95,8 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
 
     def entry(self) -> LogEntry:
         """Validate the line, and return its entry."""
-        key, value = self.key.encode(), bytes(self.value)
+        key = self.key.encode()
+        value = bytes(self.value)
         if self.json or not value.startswith(b'"'):
             if self.version is not msgspec.UNSET or is_secret(key):
                 raise WrongEntry("with a version or a secret, the value must be a string of text")
@@ -111,7 +113,8 @@ class WrongLine(NuntwistError):
 
 def line_of(entry: LogEntry) -> str:
     """An entry as a line, without its line end."""
-    key, value = _quoted(entry[KEY].decode()), _quoted((entry[VALUE] or b"").decode())
+    key = _quoted(entry[KEY].decode())
+    value = _quoted((entry[VALUE] or b"").decode())
     return f'{{"key": {key}, "value": {value}, "version": {entry[VERSION]}}}'
 
 
@@ -139,7 +142,9 @@ def read_lines(lines: Iterable[bytes]) -> Iterator[LogEntry]:
 
 # -- files of NunDB ------------------------------------------------------------------------------
 
-KEYS, VALUES, META = "-nun.data.keys", "-nun.data.values", "-nun.madadata"
+KEYS = "-nun.data.keys"
+VALUES = "-nun.data.values"
+META = "-nun.madadata"
 OLD: Final = "-nun.data"
 """The single file of a database in early releases of NunDB."""
 DELETED: Final = -1

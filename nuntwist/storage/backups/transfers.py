@@ -36,7 +36,8 @@ class Transfers(Generic[_T]):
     _logger = Logger()
 
     def __init__(self, kind: str, clock: IClock, ended: Callable[[], None] | None = None) -> None:
-        self._kind, self._ended = kind, ended
+        self._kind = kind
+        self._ended = ended
         self._clock = clock
         self._last = 0
         self._under_way: dict[int, tuple[_T, Any]] = {}

@@ -89,7 +89,8 @@ def segment_reports(files: Files) -> Iterator[SegmentReport]:
 
     :raise OSError: if one cannot be read.
     """
-    segments, before = segments_in(files), None
+    segments = segments_in(files)
+    before = None
     for segment in segments:
         try:
             report = SegmentReport(files, segment.first, segment is segments[-1])

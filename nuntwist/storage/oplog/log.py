@@ -89,7 +89,9 @@ class FileOplog(LogContents):
         durability: str = "os",
         fatal: Callable[[str], object] = lambda reason: None,
     ) -> None:
-        self._in_thread, self._node, self._limit = in_thread, node, limit
+        self._in_thread = in_thread
+        self._node = node
+        self._limit = limit
         self._segment_bytes = limit // SEGMENTS
         self._flush_each_batch = durability == "disk"
         self._waits_for_flush = durability != "os"
@@ -195,10 +197,13 @@ class FileOplog(LogContents):
     def _replace_all(self, position: Position) -> None:
         """Replace all segments with an empty one that follows a position. The old segments are
         removed first, because one of them may have the new name, and the disk may be full."""
-        old, segment = self._segments, Segment(self._files, position.index + 1)
+        old = self._segments
+        segment = Segment(self._files, position.index + 1)
         self._segments = [segment]
-        self.base, self.committed = position.index, 0
-        self._epochs, self._epoch = [], NO_EPOCH
+        self.base = position.index
+        self.committed = 0
+        self._epochs = []
+        self._epoch = NO_EPOCH
         self._add_epoch(position.epoch, position.index)
         for one in old:
             self._close_segment(one)
@@ -219,7 +224,8 @@ class FileOplog(LogContents):
         :raise ValueError: if the log entries do not follow the last one. A log with a gap could not
             be read back.
         """
-        first, last = entries[0][INDEX], entries[-1]
+        first = entries[0][INDEX]
+        last = entries[-1]
         if self._closed:
             raise StorageUnavailable("the log is closed")
         if first != self._last + 1:
@@ -251,7 +257,8 @@ class FileOplog(LogContents):
         :param first: the index of the first log entry.
         :param last: the last log entry.
         """
-        self._last, self.last_stamp = last[INDEX], last[STAMP]
+        self._last = last[INDEX]
+        self.last_stamp = last[STAMP]
         if self._flushing and self._waits_for_flush:
             self._waiting.append((data, first, self._last))
             self._waiting_bytes += len(data)
@@ -267,7 +274,8 @@ class FileOplog(LogContents):
         segment = self._segments[-1]
         handle = segment.handle
         assert handle is not None
-        offset, size = segment.size, len(data)
+        offset = segment.size
+        size = len(data)
         try:
             written = handle.write(data)
             if written != size:
@@ -301,7 +309,8 @@ class FileOplog(LogContents):
 
     def _reserve(self) -> None:
         """Preallocate more disk space for the log, which also detects whether the disk is full."""
-        handle, was_full = self._segments[-1].handle, self._is_full
+        handle = self._segments[-1].handle
+        was_full = self._is_full
         assert handle is not None
         try:
             enough_for = handle.reserve(was_full)
@@ -374,7 +383,8 @@ class FileOplog(LogContents):
         """Start a flush, unless one is running. A finishing flush starts the next one if needed."""
         if self._flushing:
             return
-        self._flushing, self._flushing_up_to = True, self._written
+        self._flushing = True
+        self._flushing_up_to = self._written
         syncs, self._syncs = self._syncs, []
         # Without threads, the flush finishes inside this call. `progressed` must not be called
         # then, because the caller checks `durable` itself.
@@ -460,7 +470,8 @@ class FileOplog(LogContents):
         :raise StorageUnavailable: if it could not be created. The file is removed then: later
             entries go to the old segment, so the next start would report it as corruption.
         """
-        old, segment = self._segments[-1], Segment(self._files, self._written + 1)
+        old = self._segments[-1]
+        segment = Segment(self._files, self._written + 1)
         try:
             segment.activate()
         except OSError as error:
@@ -522,7 +533,8 @@ class FileOplog(LogContents):
         keep = self._limit if keep is None else keep
         if keep == 0 and self.first <= self._rotated_after <= index:
             self._write_cleaned(self._rotated_after)
-        going, size = [], self.size
+        going = []
+        size = self.size
         for segment in self._segments[:-1]:
             # A restart reads the last epoch from the last flushed entry, so keep that entry's
             # segment, unless it is so large that keeping it would make the log refuse writes.
@@ -538,7 +550,8 @@ class FileOplog(LogContents):
 
     def _removed(self, number: int) -> int:
         self._dropping = 0
-        gone, self._segments = self._segments[:number], self._segments[number:]
+        gone = self._segments[:number]
+        self._segments = self._segments[number:]
         freed = sum(segment.size for segment in gone)
         self.size -= freed
         # Keep the epoch of the last removed entry, so that its position can still be compared.
@@ -577,7 +590,8 @@ class FileOplog(LogContents):
         if self._closed:
             return fail(StorageUnavailable("the log is closed"))
         self._write_waiting()
-        number, segments = self._last - index, tuple(self._segments)
+        number = self._last - index
+        segments = tuple(self._segments)
         if not number:
             return succeed(0)
         copied = self._in_thread(copy_tail, self._files, segments, index, kept_as)
@@ -589,7 +603,8 @@ class FileOplog(LogContents):
         self._check_open()
         if self._dropping:
             raise StorageUnavailable("the log is being shortened")
-        self._waiting, self._waiting_bytes = [], 0
+        self._waiting = []
+        self._waiting_bytes = 0
         try:
             commit()
             self._replace_all(position)

@@ -129,7 +129,8 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
     :param size: the size of the file, in bytes; what is appended later is ignored.
     :raise CorruptData: at the first damaged record.
     """
-    read, offset = file.read, file.tell()
+    read = file.read
+    offset = file.tell()
     while offset + HEAD_SIZE <= size and len(data := read(HEAD_SIZE)) == HEAD_SIZE:
         fields = _unpack_head(data)
         checksum, body_checksum, length, form, flags, reserved, entry_count, first = fields[:8]
@@ -161,11 +162,13 @@ def split(data: bytes, name: str) -> list[Received]:
     :raise CorruptData: if they are damaged or incomplete, or their indexes are not consecutive.
     """
     found: list[Received] = []
-    end, wanted = 0, None
+    end = 0
+    wanted = None
     for head, body, at in records(BytesIO(data), name, len(data)):
         if wanted is not None and head.first != wanted:
             raise CorruptData(name, at, f"expected index {wanted}, but found {head.first}")
-        end, wanted = at + HEAD_SIZE + head.length, head.last + 1
+        end = at + HEAD_SIZE + head.length
+        wanted = head.last + 1
         found.append(Received(head.epoch, decode(head, body, name, at), data[at:end]))
     if end < len(data):
         raise CorruptData(name, end, "it ends within a record")
@@ -177,7 +180,8 @@ def check_consecutive(records: Sequence[Received], last: Position) -> None:
 
     :raise ValueError: if there is a gap, or an epoch is lower than the one before it.
     """
-    epoch, before = last.epoch, last.index
+    epoch = last.epoch
+    before = last.index
     for record in records:
         index = record.entries[0][INDEX]
         if index != before + 1:
@@ -185,7 +189,8 @@ def check_consecutive(records: Sequence[Received], last: Position) -> None:
         if record.epoch < epoch:
             numbers = f"{record.epoch.number} was to be logged after epoch {epoch.number}"
             raise ValueError(f"index {index} of epoch {numbers}")
-        epoch, before = record.epoch, record.entries[-1][INDEX]
+        epoch = record.epoch
+        before = record.entries[-1][INDEX]
 
 
 def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:
@@ -196,7 +201,8 @@ def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:
     entries: list[LogEntry] = []
     add = entries.append
     unpack = _ENTRY_READ.unpack_from
-    at, shared = 0, 0
+    at = 0
+    shared = 0
     try:
         for index in range(head.first, head.first + head.entry_count):
             kind, key_size, value_size, database, stamp, version = unpack(body, at)
@@ -225,7 +231,8 @@ def _with_fields(word: int, body: bytes, at: int, name: str, offset: int) -> tup
     :param word: its kind, flags and reserved bytes as one number.
     :return: the kind, and where the next log entry begins.
     """
-    kind, flags = word & 0xFF, word >> 8
+    kind = word & 0xFF
+    flags = word >> 8
     if kind > PUBLISH or flags != WITH_FIELDS:
         reason = f"a log entry of kind {kind}.{flags} is not known, a newer release wrote it"
         raise Newer(name, offset, reason)

@@ -154,7 +154,8 @@ def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
     :raise OSError: if a step failed; the repair can be planned and carried out again.
     """
     for cut in todo.cuts:
-        name, offset = cut.name, cut.offset
+        name = cut.name
+        offset = cut.offset
         kept = _free_name(files, f"{name}.cut-{offset or 0}")
         what = "the file goes" if offset is None else f"{files.size(name) - offset} bytes go"
         if not dry_run:
@@ -178,7 +179,9 @@ def _move(files: Files, name: str, offset: int | None, kept: str) -> None:
 
 
 def _free_name(files: Files, wanted: str) -> str:
-    taken, name, number = set(files.names()), wanted, 1
+    taken = set(files.names())
+    name = wanted
+    number = 1
     while name in taken:
         number += 1
         name = f"{wanted}.{number}"

@@ -83,17 +83,21 @@ class Segment:
 
         :param is_last: whether this is the last segment, in which a torn tail is not corruption.
         """
-        name, size, epoch = self.name, self._files.size(self.name), None
+        name = self.name
+        size = self._files.size(self.name)
+        epoch = None
         with self._files.open_read(name) as file:
             if self._has_head(file.read(len(SEGMENT_HEAD)), size):
                 self.size = len(SEGMENT_HEAD)
             for record in records(file, name, size):
                 head, _, offset = record
-                first, wanted = head.first, self.last + 1
+                first = head.first
+                wanted = self.last + 1
                 if wanted and first != wanted:
                     raise CorruptData(name, offset, f"expected index {wanted}, but found {first}")
                 yield record
-                self.last, self.committed = first + head.entry_count - 1, head.committed
+                self.last = first + head.entry_count - 1
+                self.committed = head.committed
                 self.size = offset + HEAD_SIZE + head.length
                 if offset >= self.next_indexed:
                     self.index_record(first, offset)
@@ -158,7 +162,8 @@ class Segment:
             following = offset + HEAD_SIZE + head.length
             if head.first <= after or (begin and following - begin > limit):
                 break
-            begin, end = begin or offset, following
+            begin = begin or offset
+            end = following
             if end - begin >= limit:
                 break
         if not begin:
@@ -191,7 +196,9 @@ class Segment:
 
         :param offset: the file offset of the first entry to remove.
         """
-        self.size, self.last, self._bookmark = offset, index, (0, 0)
+        self.size = offset
+        self.last = index
+        self._bookmark = (0, 0)
         place = bisect_right(self._firsts, index)
         del self._firsts[place:], self._offsets[place:]
         self.next_indexed = self._offsets[-1] + INDEX_EVERY if place else 0
@@ -312,7 +319,8 @@ def read_base(files: Files, name: str = BASE) -> Position:
         return START
     if match is None or int(match[5], 16) != crc32(match[1]):
         raise CorruptData(name, 0, "it does not match its checksum")
-    epoch, index = Epoch(int(match[3]), int(match[4], 16)), int(match[2])
+    epoch = Epoch(int(match[3]), int(match[4], 16))
+    index = int(match[2])
     if max(index, epoch.number) >= 1 << 64:
         raise CorruptData(name, 0, "it has a number of more than 64 bits")
     return Position(epoch, index)

@@ -48,7 +48,8 @@ ENTRY_BYTES: Final = 32
 ChangedKeys: TypeAlias = defaultdict[int, set[bytes]]
 """Keys by the number of their shard, because one large set blocks the reactor when it grows."""
 
-_key, _value = itemgetter(KEY), itemgetter(VALUE)
+_key = itemgetter(KEY)
+_value = itemgetter(VALUE)
 
 
 def _size(entries: Sequence[LogEntry]) -> int:
@@ -72,7 +73,8 @@ def _blocks(entries: Iterable[LogEntry | None]) -> Iterator[list[LogEntry]]:
             size += len(entry[VALUE] or b"")
         if size > SLICE_BYTES or count % SLICE == 0:
             yield block
-            block, size = [], 0
+            block = []
+            size = 0
     if block:
         yield block
 
@@ -167,7 +169,9 @@ def find_changed(
     :raise OSError: if the log cannot be read.
     """
     found: dict[int, ChangedKeys] = {number: defaultdict(set) for number in since}
-    reached, count, size = min(since.values()), 0, 0
+    reached = min(since.values())
+    count = 0
+    size = 0
     for entry in chain.from_iterable(oplog.read(reached)) if reached < until else ():
         if entry[INDEX] != reached + 1:
             return
@@ -176,7 +180,8 @@ def find_changed(
             found[entry[DATABASE]][hash(entry[KEY]) & MASK].add(entry[KEY])
         if reached == until:
             break
-        count, size = count + 1, size + len(entry[VALUE] or b"")
+        count = count + 1
+        size = size + len(entry[VALUE] or b"")
         if count >= SLICE or size > SLICE_BYTES:
             count = size = 0
             yield None
@@ -212,7 +217,8 @@ class Loader:
     """
 
     def __init__(self, database: Database, header: SnapshotHeader) -> None:
-        self._database, self._base_entries = database, header.base_entries
+        self._database = database
+        self._base_entries = header.base_entries
         self._size = database.saved_size = SnapshotSize()
         # The keys of the base, or None once it has ended. $admin has keys from the beginning.
         self._keys: list[bytes] | None = []
@@ -220,12 +226,14 @@ class Loader:
 
     def add(self, entries: Sequence[LogEntry]) -> None:
         """Load the next entries."""
-        database, size = self._database, self._size
+        database = self._database
+        size = self._size
         if self._keys is not None:
             left = len(entries)
             if self._base_entries is not None:
                 left = self._base_entries - size.base_entries
-            base, entries = entries[:left], entries[left:]
+            base = entries[:left]
+            entries = entries[left:]
             database.load(base)
             self._keys += map(_key, base)
             size.base_entries += len(base)

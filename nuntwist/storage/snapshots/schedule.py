@@ -30,7 +30,9 @@ class Schedule:
     _logger = Logger()
 
     def __init__(self, snapshots: Snapshotter, clock: IClock, every: float) -> None:
-        self._snapshots, self._clock, self._every = snapshots, clock, every
+        self._snapshots = snapshots
+        self._clock = clock
+        self._every = every
         self._round: Deferred[None] | None = None
         self._not_before = 0.0
         self._has_failed = False

@@ -95,9 +95,13 @@ class Snapshotter:
         self._commit_timeout = limits.snapshot_commit
         self._exclusive_waiting = 0
         self._waiting: dict[Callable[[], None], None] = {}
-        self._catalogue, self._storage = catalogue, storage
-        self._journal, self._scheduler, self._commit = journal, scheduler, commit
-        self._limits, self._counters = limits, counters
+        self._catalogue = catalogue
+        self._storage = storage
+        self._journal = journal
+        self._scheduler = scheduler
+        self._commit = commit
+        self._limits = limits
+        self._counters = counters
         self._lock = DeferredLock()
         self._taken_at = 0
         self.checks: SnapshotChecks | None = None
@@ -254,7 +258,8 @@ class Snapshotter:
     # -- one round ---------------------------------------------------------------------------
 
     async def _round(self, databases: Sequence[Database], whole: bool) -> None:
-        began, counters = self._scheduler.seconds(), self._counters
+        began = self._scheduler.seconds()
+        counters = self._counters
         if self.checks is not None:
             await self.checks.list_files()
             await self.checks.repair(self._write_bases)
@@ -345,11 +350,9 @@ class Snapshotter:
 
     def _room(self, database: Database) -> float:
         """Return the bytes that the next delta of a database may have; 0 if it needs a base."""
-        held, size, limits = (
-            self._storage.held.get(database.number),
-            database.saved_size,
-            self._limits,
-        )
+        held = self._storage.held.get(database.number)
+        size = database.saved_size
+        limits = self._limits
         # The keys of $admin that list the databases change without log entries of their own.
         if held is None or held.index != database.saved_index or database is self._catalogue.admin:
             return 0
@@ -366,7 +369,8 @@ class Snapshotter:
 
         :return: the keys by database id. A database that is missing needs a base.
         """
-        oplog, until = self._journal.oplog, self._journal.index
+        oplog = self._journal.oplog
+        until = self._journal.index
         # As in recovery, the log up to the snapshot of $admin has nothing that a snapshot lacks.
         covered = self._catalogue.admin.saved_index
         rooms = {one: room for one in databases if (room := self._room(one))}
@@ -407,7 +411,8 @@ class Snapshotter:
 
     async def _write_base(self, view: View, header: SnapshotHeader) -> SnapshotSize:
         database = view.database
-        limits, size = self._limits, SnapshotSize()
+        limits = self._limits
+        size = SnapshotSize()
         partitions = limits.partitions if database.key_count() >= limits.one_partition else 1
         writer = self._storage.begin(replace(header, partitions=partitions), None)
         await self._write(writer, view, write_base(writer, view, partitions, size))

@@ -33,15 +33,19 @@ class Node:
     elections use."""
 
     def __init__(self, room: Room, me: int) -> None:
-        self.room, self.me = room, me
-        self.clock, self.peers, self.chance = room.clock, self, room.chance
+        self.room = room
+        self.me = me
+        self.clock = room.clock
+        self.peers = self
+        self.chance = room.chance
         self.started = int(1000 * room.clock.seconds()) + me
         others = tuple(address_of(other) for other in room.ids if other != me)
         self.options = SetOptions(address_of(me), others, fixed=address_of(room.named))
         self.members = set(room.ids)
         self.learners: set[int] = set()
         self.incomplete: set[int] = set()
-        self.reluctant, self.can_write = False, True
+        self.reluctant = False
+        self.can_write = True
         self.handlers: dict[type, Any] = {}
         self.address_of = self.names = address_of
         self.highest_number = 0
@@ -71,7 +75,8 @@ class Node:
             self.clock.callLater(0.001, self.room.arrive, self.me, to, message)
 
     def updated(self) -> None:
-        number, primary = self.election.number, self.election.primary
+        number = self.election.number
+        primary = self.election.primary
         if primary is None:
             return
         assert number >= self.highest_number, "the epoch number has decreased"
@@ -91,7 +96,8 @@ class Room:
     """
 
     def __init__(self, kind: Any, size: int, named: int = 0, seed: int = 1) -> None:
-        self.kind, self.named = kind, named
+        self.kind = kind
+        self.named = named
         self.clock = HeapClock()
         self.chance = random.Random(seed)
         self.ids = list(range(1, size + 1))
@@ -247,7 +253,8 @@ class ElectionConformance(One):
         assert three.primary in self.leaders
 
     def test_a_primary_that_was_started_anew_is_in_a_later_epoch(self, three: Room) -> None:
-        old, before = three.primary, max(three.won)
+        old = three.primary
+        before = max(three.won)
         three.kill(old)
         three.run(10.0)
         assert set(three.elected()) <= self.leaders - {old}
@@ -273,7 +280,8 @@ class ElectionConformance(One):
 
     def test_a_log_that_comes_is_as_good_as_a_heartbeat(self, three: Room) -> None:
         """Heartbeats can be queued behind megabytes of log records."""
-        primary, number = three.primary, max(three.won)
+        primary = three.primary
+        number = max(three.won)
         three.cut = {(a, b) for a in three.ids for b in three.ids if primary in (a, b)}
         for _ in range(30):
             sent = three.clock.seconds()
@@ -286,7 +294,8 @@ class ElectionConformance(One):
         assert three.elected() != [primary]
 
     def test_another_can_be_asked_to_be_it(self, three: Room) -> None:
-        old, before = three.primary, max(three.won)
+        old = three.primary
+        before = max(three.won)
         successor = min(self.leaders - {old} or {old})
         three.nodes[old].election.step_down(successor)
         three.run(10.0)

@@ -76,7 +76,8 @@ class SharedLogConformance:
     def connect(self) -> Iterator[Connect]:
         """Provide a function that opens connections. All are closed after the test, even if the
         test has closed them, so ``close`` must be idempotent."""
-        name, opened = f"test-{secrets.token_hex(6)}", list[Engine]()
+        name = f"test-{secrets.token_hex(6)}"
+        opened = list[Engine]()
 
         def connect(suffix: str = "") -> Engine:
             engine = self.open(name + suffix)
@@ -118,7 +119,8 @@ class SharedLogConformance:
 
     @on_reactor
     async def test_the_fence_holds_after_a_trim(self, connect: Connect) -> None:
-        paused, log = connect().entries, connect().entries
+        paused = connect().entries
+        log = connect().entries
         await fill(paused, b"a")
         await fill(log, b"b", b"c", b"d", after=1)
         await log.trim(4)
@@ -178,7 +180,9 @@ class SharedLogConformance:
 
     @on_reactor
     async def test_a_follower_is_told_of_entries_of_its_log(self, connect: Connect) -> None:
-        writer, follower, other = connect(), connect(), connect("-other")
+        writer = connect()
+        follower = connect()
+        other = connect("-other")
         told: list[tuple[int, bytes | None, int]] = []
         strays: list[int] = []
         follower.entries.follow(lambda *entry: told.append((*entry, threading.get_ident())))

@@ -121,9 +121,11 @@ class Bully:
         self.promised = promised
         self.reluctant = False
         self.can_write = True
-        self._promised_to, self._position = promised_to, position
+        self._promised_to = promised_to
+        self._position = position
         self._seniority = -started
-        self._timing, self._chance = timing, chance
+        self._timing = timing
+        self._chance = chance
         self._effects: list[Effect] = []
         # This node may have answered a primary just before its restart, so it votes for no other
         # until that lease is over.
@@ -360,7 +362,8 @@ class Bully:
         if number > self.promised:
             self._promise(number, sender)
         if self.primary != sender or self.number != number:
-            self.number, self.primary = number, sender
+            self.number = number
+            self.primary = sender
             self._fire(Event.HEARD, now)
         elif self.state is not State.FOLLOWING:
             self._fire(Event.HEARD, now)
@@ -453,7 +456,8 @@ class Bully:
         self._effects += [Send(node, message) for node in sorted(self.learners - self.members)]
 
     def _promise(self, number: int, node: int) -> None:
-        self.promised, self._promised_to = number, node
+        self.promised = number
+        self._promised_to = node
         self._known = max(self._known, number)
         self._effects.append(Persist(number, node))
 
@@ -496,9 +500,11 @@ class Bully:
             self._send_to_members(RequestVote(self.promised, self.rank, self._released))
             return Event.WON if self._is_elected() else None
         elif self.state is State.ELECTED:
-            self.number, self.primary = self.promised, self.me
+            self.number = self.promised
+            self.primary = self.me
             self._positions.begin()
-            self._lease, self._won = Lease(self._timing.lease), now
+            self._lease = Lease(self._timing.lease)
+            self._won = now
             self.due = now + self._timing.compare
             self._send_to_set(Victory(self.number, now))
             return Event.COMPARED if not self.connected & self.members else None

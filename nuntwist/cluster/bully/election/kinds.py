@@ -37,7 +37,8 @@ class BullyElection:
     """
 
     def __init__(self, voter: Voter, may_be_primary: Callable[[str], bool]) -> None:
-        members, options = voter.peers.members, voter.peers.options
+        members = voter.peers.members
+        options = voter.peers.options
         self.machine = Bully(
             voter.peers.me,
             members,
@@ -119,7 +120,9 @@ class BullyElection:
     def _refresh(self) -> None:
         """Copy the current end of the log, the members and the connections into the state
         machine."""
-        voter, machine, now = self._voter, self.machine, self._peers.clock.seconds()
+        voter = self._voter
+        machine = self.machine
+        now = self._peers.clock.seconds()
         machine.appended(voter.last)
         machine.reluctant, machine.can_write = voter.reluctant, voter.can_write
         machine.learners = set(voter.peers.learners)
@@ -203,7 +206,8 @@ class BullyElection:
 
 
 def _words(rank: Rank) -> str:
-    epoch, index = rank.position.epoch.number, rank.position.index
+    epoch = rank.position.epoch.number
+    index = rank.position.index
     return f"log ends at {epoch}:{index}, runs since {-rank.seniority / 1000.0:.3f}"
 
 
@@ -246,7 +250,8 @@ class BullyKind:
     """
 
     def __init__(self, name: str, may_be_primary: Callable[[Voter, str], bool]) -> None:
-        self.name, self._may_be_primary = name, may_be_primary
+        self.name = name
+        self._may_be_primary = may_be_primary
 
     def make(self, voter: Any) -> IElection:
         """Make an election; see :class:`nuntwist.interfaces.IElectionKind`."""

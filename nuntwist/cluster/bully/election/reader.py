@@ -38,7 +38,8 @@ class Observer:
 
     def update(self) -> None:
         """Choose the primary again, because a ``Hello`` or a connection may have changed."""
-        voter, peers = self._voter, self._voter.peers
+        voter = self._voter
+        peers = self._voter.peers
         # Ignore the epoch of the local log if that log still belongs to another set.
         least = max(self.number, voter.last.epoch.number if peers.is_logged else 0)
         serving = [

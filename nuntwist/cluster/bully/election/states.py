@@ -40,7 +40,8 @@ class Event(Enum):
     FORCED = "an operator asks for an election"
 
 
-S, E = State, Event
+S = State
+E = Event
 
 TRANSITIONS: Final[dict[tuple[State, Event], State]] = {
     (S.STARTING, E.DUE): S.CHECKING,

@@ -81,10 +81,13 @@ class Discovery:
     ) -> None:
         self._voter = voter
         self._peers = peers = voter.peers
-        self._replica, self._primary, self._set_changed = replica, primary, set_changed
+        self._replica = replica
+        self._primary = primary
+        self._set_changed = set_changed
         self.invited: set[str] = set()
         self.connector = connector
-        self._seen_members, self._seen_index = replica.members, replica.members_index
+        self._seen_members = replica.members
+        self._seen_index = replica.members_index
         self._sent_fields: tuple[Any, ...] = ()
         self._since = voter.started
         self._changed_at = 0
@@ -107,11 +110,13 @@ class Discovery:
 
     def hello(self) -> Hello:
         """Build the message with this node's set, role and log position."""
-        options, last = self._peers.options, self._replica.last
+        options = self._peers.options
+        last = self._replica.last
         return Hello(*(*self._hello_fields(), last, options.plugins, options.is_reader))
 
     def _hello_fields(self) -> tuple[Any, ...]:
-        peers, hard_state = self._peers, self._voter.identity.hard_state
+        peers = self._peers
+        hard_state = self._voter.identity.hard_state
         return (
             peers.number,
             peers.set_id,
@@ -134,7 +139,9 @@ class Discovery:
                 connection.send(self.hello())
 
     def _change_set(self, membership: Membership, since: int, is_logged: bool) -> None:
-        self._peers.membership, self._peers.is_logged, self._since = membership, is_logged, since
+        self._peers.membership = membership
+        self._peers.is_logged = is_logged
+        self._since = since
         self._set_changed()
 
     # -- other nodes -------------------------------------------------------------------------
@@ -253,7 +260,8 @@ class Discovery:
             self.connector.connect()
 
     def _member_list_received(self, node: int, message: MemberList) -> None:
-        peers, told = self._peers, decode_members(message.members)
+        peers = self._peers
+        told = decode_members(message.members)
         if not peers.is_member and told.set_id == peers.set_id and told != peers.membership:
             peers.membership = told
             self.connector.connect()
@@ -283,7 +291,8 @@ class Discovery:
         # again. A node that is missing from that list has not been removed.
         is_later = self._replica.members_index > self._seen_index
         self._seen_members, self._seen_index = self._replica.members, self._replica.members_index
-        told, was_member = decode_members(self._seen_members), peers.is_member
+        told = decode_members(self._seen_members)
+        was_member = peers.is_member
         peers.is_logged = told.set_id == peers.set_id
         if not peers.is_logged:
             return
@@ -313,7 +322,8 @@ class Discovery:
 
     def _settle(self) -> None:
         """Create a set, or ask to join one."""
-        peers, now = self._peers, self._peers.clock.seconds()
+        peers = self._peers
+        now = self._peers.clock.seconds()
         if peers.set_id or peers.members:
             self._due = now + ASK_SECONDS
             if peers.primary is None or not (peers.is_member or peers.options.is_reader):
@@ -327,11 +337,13 @@ class Discovery:
                 "no replica set was found: this node creates the set {set_id:016x}",
                 set_id=members.set_id,
             )
-            peers.membership, peers.is_logged = members, False
+            peers.membership = members
+            peers.is_logged = False
 
     def _is_first(self) -> bool:
         """Whether this node should create the set."""
-        peers, options = self._peers, self._peers.options
+        peers = self._peers
+        options = self._peers.options
         needed = options.size // 2 + 1 if options.quorum == "majority" else 1
         mine = self.hello()
         others = [_rank(hello, node) for node, hello in peers.hellos.items() if _may_create(hello)]

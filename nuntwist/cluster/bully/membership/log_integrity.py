@@ -38,7 +38,9 @@ class LogIntegrity:
     _logger = Logger()
 
     def __init__(self, identity: Identity, replica: Replica, save: Callable[..., None]) -> None:
-        self._identity, self._replica, self._save = identity, replica, save
+        self._identity = identity
+        self._replica = replica
+        self._save = save
 
     def check_log(self) -> None:
         """At startup, mark the log as incomplete if it ends before the index that the hard state
@@ -46,7 +48,8 @@ class LogIntegrity:
 
         :raise OSError: if the hard state cannot be written.
         """
-        hard_state, last = self._identity.hard_state, self._replica.last.index
+        hard_state = self._identity.hard_state
+        last = self._replica.last.index
         if self._identity.copied and hard_state.formed:
             self._logger.warn(
                 "the data directory of this node was copied or restored since it ran last. The node"

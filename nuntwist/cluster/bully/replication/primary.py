@@ -58,7 +58,8 @@ class Primary:
     ) -> None:
         self._voter = voter
         self._peers = voter.peers
-        self._replica, self._offer_full_sync = replica, offer_full_sync
+        self._replica = replica
+        self._offer_full_sync = offer_full_sync
         self.changes: MemberChanges | None = None
         self.committed = self._begins = 0
         self.replication_time = 0.0
@@ -79,7 +80,8 @@ class Primary:
 
     def begin(self) -> None:
         """This node is elected: log the first entry of the epoch, and start the streams."""
-        peers, replica = self._peers, self._replica
+        peers = self._peers
+        replica = self._replica
         # A node with an incomplete log wins only with the votes of all members, so no member has a
         # longer log.
         self._voter.save(incomplete=False)
@@ -97,7 +99,8 @@ class Primary:
             replica.stand_by(None)
             self._voter.election.step_down()
             return
-        membership, address = peers.membership, peers.options.address
+        membership = peers.membership
+        address = peers.options.address
         if not peers.is_logged or membership.members.get(peers.me, address) != address:
             membership = membership.joined(peers.me, address)
             replica.configure(membership.encode())
@@ -167,13 +170,16 @@ class Primary:
     # -- the streams -------------------------------------------------------------------------
 
     def _begin_stream(self, node: int, summary: LogSummary) -> None:
-        peers, progress = self._peers, self._peers.progress[node]
+        peers = self._peers
+        progress = self._peers.progress[node]
         if not self.leads or summary.number != peers.number:
             progress.summary = summary
             return
-        send, lacks = partial(peers.send, node), partial(self._lacks, node)
+        send = partial(peers.send, node)
+        lacks = partial(self._lacks, node)
         stream = LogSender(self._voter.oplog, peers.number, send, lacks, peers.clock)
-        progress.stream, progress.summary = stream, None
+        progress.stream = stream
+        progress.summary = None
         # The first records carry the commit index.
         stream.committed(self.committed)
         stream.start_from(summary)
@@ -190,7 +196,8 @@ class Primary:
         epoch = self._voter.oplog.epoch_at(index) if index else None
         if epoch is not None:
             progress.acknowledged = Position(epoch, index)
-        progress.stream, progress.learns = None, False
+        progress.stream = None
+        progress.learns = False
 
     def _written(self, first: int, last: int, data: bytes) -> None:
         for progress in self._peers.progress.values():
@@ -211,7 +218,8 @@ class Primary:
         """Compute the commit index, and announce it if it has advanced."""
         if self.changes is None:
             return
-        peers, mine = self._peers, self._replica.durable
+        peers = self._peers
+        mine = self._replica.durable
         members: Collection[int] = self.changes.membership.members
         if peers.options.quorum == "none":
             members = peers.connected.intersection(members) | {peers.me}
@@ -229,7 +237,8 @@ class Primary:
         """End the stream to a node that is disconnected, or has left the set."""
         progress = self._peers.progress[node]
         self._end_stream(progress)
-        progress.summary, progress.incomplete = None, False
+        progress.summary = None
+        progress.incomplete = False
         self.count()
 
     def hello_received(self, node: int, hello: Hello) -> None:
@@ -237,8 +246,10 @@ class Primary:
         acknowledged earlier. If it has lost entries without noticing, send it ``LogShortened``."""
         if hello.reader:
             return
-        peers, progress = self._peers, self._peers.progress[node]
-        progress.incomplete, had = not hello.complete, progress.acknowledged
+        peers = self._peers
+        progress = self._peers.progress[node]
+        progress.incomplete = not hello.complete
+        had = progress.acknowledged
         if hello.complete and had is not None and hello.position < had:
             progress.incomplete = True
             _logger.error(

@@ -35,7 +35,9 @@ class LogReceiver:
     """
 
     def __init__(self, replica: Replica, number: int, send: Callable[[object], None]) -> None:
-        self._replica, self._number, self._send = replica, number, send
+        self._replica = replica
+        self._number = number
+        self._send = send
         self.in_sync = False
         self._acknowledged = 0
 
@@ -59,7 +61,8 @@ class LogReceiver:
         if follows_on != last or (new and new[0].entries[0][INDEX] != last.index + 1):
             self.begin()
             return
-        begun, self.in_sync = not self.in_sync, True
+        begun = not self.in_sync
+        self.in_sync = True
         if new:
             self._replica.follow(new)
         end = self._replica.last.index

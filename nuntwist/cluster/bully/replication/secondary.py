@@ -45,7 +45,8 @@ class Secondary:
     def __init__(
         self, voter: Voter, replica: Replica, full_sync: SyncReceiver, caught_up: Callable[[], None]
     ) -> None:
-        self._caught_up, self._voter = caught_up, voter
+        self._caught_up = caught_up
+        self._voter = voter
         self._peers = peers = voter.peers
         self._replica = replica
         self._follow_at = _NEVER
@@ -62,7 +63,9 @@ class Secondary:
 
     def primary_changed(self) -> None:
         """Stop following the last primary; the next :meth:`update` follows the new one."""
-        self.stream, self.promised, self._follow_at = None, 0, -_NEVER
+        self.stream = None
+        self.promised = 0
+        self._follow_at = -_NEVER
         self.full_sync.end()
         if self._peers.primary == self._peers.me:
             self.trouble = None

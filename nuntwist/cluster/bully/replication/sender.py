@@ -48,7 +48,8 @@ def common_index(log: IOplog, summary: LogSummary) -> int | None:
     :return: the last index up to which they are equal; None if this log no longer reaches back to
         it.
     """
-    ends, end = {}, log.last.index
+    ends = {}
+    end = log.last.index
     for epoch, first in reversed(log.latest_epochs(log.count + 1)):
         ends[epoch], end = end, first - 1
     common = summary.position.index
@@ -96,7 +97,9 @@ class LogSender:
         clock: IClock,
         flow_limit: int = FLOW_LIMIT,
     ) -> None:
-        self._log, self._number, self._send = log, number, send
+        self._log = log
+        self._number = number
+        self._send = send
         self._largest_flow_limit = self._flow_limit = flow_limit
         self._fastest = float("inf")
         self._clock = clock

@@ -40,7 +40,9 @@ class StateCheck:
     """Computes this node's checksums, and on the primary compares them with the secondaries'."""
 
     def __init__(self, peers: BullyPeers, replica: Replica, scheduler: Scheduler) -> None:
-        self._scheduler, self._peers, self._replica = scheduler, peers, replica
+        self._scheduler = scheduler
+        self._peers = peers
+        self._replica = replica
         self._index = 0
         self._checksum: int | None = None
         self._due = peers.clock.seconds() + peers.options.check_every
@@ -51,7 +53,8 @@ class StateCheck:
     def tick(self) -> None:
         """Append a CHECK_STATE entry when one is due, if this node is primary and data has
         changed."""
-        now, journal = self._peers.clock.seconds(), self._replica.journal
+        now = self._peers.clock.seconds()
+        journal = self._replica.journal
         if now >= self._due:
             self._due = now + self._peers.options.check_every
             if journal.refusal is None and journal.index != self._index:
@@ -60,15 +63,18 @@ class StateCheck:
     def forget(self, node: int) -> None:
         """Discard the results of earlier checks of a node, because it has done a full sync."""
         progress = self._peers.progress[node]
-        progress.agreed, progress.differs = None, False
+        progress.agreed = None
+        progress.differs = False
 
     def _state_replaced(self) -> None:
         """Drop the last check, because the new log may have another entry at its index."""
-        self._index, self._checksum = 0, None
+        self._index = 0
+        self._checksum = None
 
     def _begin(self, index: int) -> None:
         """Start computing the checksum of the state, which is exactly at a CHECK_STATE entry."""
-        self._index, self._checksum = index, None
+        self._index = index
+        self._checksum = None
         for progress in self._peers.progress.values():
             progress.checksum = None
         steps = checksum_steps(self._replica.catalogue, index)

@@ -66,7 +66,9 @@ class DiskStorage:
         copy: BucketCopy | None = None,
         chance: random.Random | None = None,
     ) -> None:
-        self.files, self.in_thread, self._copy = files, in_thread, copy
+        self.files = files
+        self.in_thread = in_thread
+        self._copy = copy
         self.snapshots: dict[int, Snapshot] = {}
         self.held: dict[int, SnapshotHeader] = {}
         self.dropped: set[str] = set()
@@ -244,7 +246,9 @@ class _DiskWriter:
     """
 
     def __init__(self, storage: DiskStorage, name: str, new: Snapshot) -> None:
-        self._storage, self._name, self._new = storage, name, new
+        self._storage = storage
+        self._name = name
+        self._new = new
         self._before = storage.snapshots.get(new.header.database_id)
         self._written: dict[int, tuple[Handle, Writer, WriteBack]] = {}
         self._failed: StorageUnavailable | None = None
@@ -265,7 +269,8 @@ class _DiskWriter:
         return f"{self._name}-{partition:02d}.part"
 
     def _create(self, partition: int) -> None:
-        file, writer = self._storage.files.create(self._file_name(partition)), Writer()
+        file = self._storage.files.create(self._file_name(partition))
+        writer = Writer()
         self._written[partition] = file, writer, WriteBack(self._storage.in_thread)
         header = self._new.header
         database = DatabaseHead(header.name, header.strategy)
@@ -288,7 +293,8 @@ class _DiskWriter:
             raise _unavailable(error) from None
 
     def _flush(self) -> None:
-        files, parts = self._storage.files, list(self._new.parts)
+        files = self._storage.files
+        parts = list(self._new.parts)
         for partition, (file, writer, _) in self._written.items():
             _finish(file, writer.end())
             parts[partition] = Part(self._file_name(partition), writer.checksum)
@@ -297,7 +303,8 @@ class _DiskWriter:
         files.sync_names()
 
     async def _replace(self) -> None:
-        storage, number = self._storage, self._new.header.database_id
+        storage = self._storage
+        number = self._new.header.database_id
         if storage.snapshots.get(number) is not self._before:
             # Dropping the database deleted the partitions that this snapshot reuses.
             raise StorageUnavailable("the database was dropped meanwhile")
@@ -305,7 +312,8 @@ class _DiskWriter:
         # not delete the partitions. If no manifest lists them, the next start removes them.
         self._written = {}
         await storage.in_thread(storage.replace_manifest, self._name + ".new", number)
-        storage.snapshots[number], storage.held[number] = self._new, self._new.header
+        storage.snapshots[number] = self._new
+        storage.held[number] = self._new.header
         if self._before is not None:
             await storage.remove(sorted({*self._before.files} - {*self._new.files}))
 

@@ -43,7 +43,8 @@ def make_storage(setup: StorageSetup) -> IStorage:
     :raise StartError: if there is no storage of that name, or a package it needs is not installed.
     """
     config = setup.config
-    read, write = config.read_strategy, config.write_strategy
+    read = config.read_strategy
+    write = config.write_strategy
     if read in BUILT_IN and write in BUILT_IN:
         copy = make_copy(setup) if S3 in (read, write) else None
         return DiskStorage(setup.files, setup.in_thread, copy)
@@ -67,7 +68,8 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
     from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix, connect
 
     config = setup.config
-    inflight, retries = config.s3_max_inflight_requests, config.s3_retry
+    inflight = config.s3_max_inflight_requests
+    retries = config.s3_retry
     session = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, inflight, retries)
     own = Prefix(session, config.s3_bucket, config.s3_prefix, retries)
     other = own

@@ -153,7 +153,8 @@ class Prefix:
     """
 
     def __init__(self, client: Any, bucket: str, prefix: str, retries: int = 3) -> None:
-        self._client, self._bucket = client, bucket
+        self._client = client
+        self._bucket = bucket
         self._root = f"{prefix}/" if prefix else ""
         self._retries = retries
 
@@ -312,7 +313,8 @@ class BucketCopy:
         snapshots = _without(decode(found[0], source.uri(MANIFEST)), self.skipped)
 
         def download(part: Part) -> None:
-            uri, one = source.uri(part.name), source.get(part.name)
+            uri = source.uri(part.name)
+            one = source.get(part.name)
             if one is None:
                 raise CorruptData(uri, 0, "the manifest names it, but there is no such object")
             reader = Reader(uri)
@@ -343,10 +345,13 @@ class BucketCopy:
         :return: the names of the partition files.
         :raise StorageUnavailable: if this data directory has neither written nor read the manifest.
         """
-        there, found = target.names(), target.get(MANIFEST)
-        self._stored, self._tag = "", None
+        there = target.names()
+        found = target.get(MANIFEST)
+        self._stored = ""
+        self._tag = None
         if found is not None:
-            self._stored, self._tag = _hash(found[0]), found[1]
+            self._stored = _hash(found[0])
+            self._tag = found[1]
             is_own = self._stored in self._known
             if is_own:
                 snapshots = decode(found[0], target.uri(MANIFEST))
