@@ -8,7 +8,8 @@ addEventListener("fetch", (event) => event.respondWith(load(event.request)));
 
 /** Ask the network first, so that a visitor who is online gets the newest files. */
 async function load(request) {
-  const cache = await caches.open("board"), file = request.url.split(/[?#]/)[0];
+  const cache = await caches.open("board");
+  const file = request.url.split(/[?#]/)[0];
   const copy = await cache.match(file);
   if (!copy) return fetch(request);
   const response = await fetch(file, { signal: AbortSignal.timeout(PATIENCE_MS) }).catch(() => {});

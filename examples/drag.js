@@ -36,7 +36,8 @@ export function makeDraggable(item, selector, drop) {
 
     on("pointermove", ({ pointerId, pageX, pageY, clientX, clientY }) => {
       if (pointerId !== start.pointerId) return;
-      const x = pageX - startX, y = pageY - startY;
+      const x = pageX - startX;
+      const y = pageY - startY;
       if (!item.matches(".dragged") && Math.hypot(x, y) < THRESHOLD) return;
       item.classList.add("dragged");
       window.focus();  // A page in a frame receives Escape only while it has the focus.

@@ -8,5 +8,5 @@ export function rememberName(field) {
     // Some browsers give no storage to a frame from another site.
   }
   field.value = new URLSearchParams(location.search).get("name") ?? storage.name ?? field.value;
-  field.addEventListener("change", () => (storage.name = field.value));
+  field.addEventListener("change", () => { storage.name = field.value; });
 }

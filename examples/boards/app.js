@@ -21,7 +21,7 @@ let alertTimer;
 function report(error) {
   $("[role=alert]").textContent = error.message;
   clearTimeout(alertTimer);
-  alertTimer = setTimeout(() => ($("[role=alert]").textContent = ""), 6000);
+  alertTimer = setTimeout(() => { $("[role=alert]").textContent = ""; }, 6000);
 }
 
 /** Make an element. A child that is a string becomes text, never markup. */
@@ -117,7 +117,9 @@ async function showBoard() {
   if (stored?.closed && stored.admin === db.user) return emptyBoard();
   if (!stored || stored.closed) return showClosed();
   showView("board", (text) => db.add(`cards/${board}/`, { text }));
-  let isOwner = false, cards = new Map(), stopSharing;
+  let isOwner = false;
+  let cards = new Map();
+  let stopSharing;
   const showCards = () => {
     $("#cards").replaceChildren(...[...cards].map(([key, card]) => cardItem(key, card, isOwner)));
   };

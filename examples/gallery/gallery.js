@@ -6,7 +6,8 @@ const $ = (selector, inside = document) => inside.querySelector(selector);
 /** Make the frame in which a visitor sees a page, with a field that opens another address. */
 function visitorFrame(name, hostname, page) {
   const section = $("template").content.firstElementChild.cloneNode(true);
-  const frame = $("iframe", section), field = $("input", section);
+  const frame = $("iframe", section);
+  const field = $("input", section);
   $("b", section).textContent = name;
   frame.title = `What ${name} sees`;
   field.ariaLabel = `Address that ${name} opens`;
@@ -17,7 +18,8 @@ function visitorFrame(name, hostname, page) {
     const url = Object.assign(new URL(location.origin), { hostname, pathname, hash });
     field.value = url;
     url.searchParams.set("name", name);
-    frame.src = $("a", section).href = url;
+    frame.src = url;
+    $("a", section).href = url;
   }
   field.onfocus = () => field.select();
   $("form", section).onsubmit = (event) => {
@@ -29,7 +31,7 @@ function visitorFrame(name, hostname, page) {
 }
 
 async function show() {
-  const card = [...document.querySelectorAll("#examples a")].find((one) => one.hash === location.hash);
+  const card = [...document.querySelectorAll("#examples a")].find((link) => link.hash === location.hash);
   $("#overview").hidden = Boolean(card);
   $("#example").hidden = !card;
   $("#unbuilt").hidden = true;

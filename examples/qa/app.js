@@ -42,7 +42,7 @@ function report(error) {
   const seconds = Math.ceil(error.data?.retry_after_ms / 1000);
   $("[role=alert]").textContent = seconds ? `Please wait ${seconds} seconds.` : error.message;
   clearTimeout(alertTimer);
-  alertTimer = setTimeout(() => ($("[role=alert]").textContent = ""), 6000);
+  alertTimer = setTimeout(() => { $("[role=alert]").textContent = ""; }, 6000);
 }
 
 $("#ask").onsubmit = async (event) => {
@@ -73,7 +73,10 @@ function newRow(key) {
     (hasVoted ? db.remove(vote) : db.set(vote, true)).catch(report);
   };
 
-  const setEditing = (isEditing) => ([view.hidden, form.hidden] = [isEditing, !isEditing]);
+  const setEditing = (isEditing) => {
+    view.hidden = isEditing;
+    form.hidden = !isEditing;
+  };
   $(".edit", item).onclick = () => {
     form.text.value = $(".text", item).textContent;
     setEditing(true);
@@ -106,7 +109,9 @@ function showQuestions(questions) {
     $(".vote span", item).textContent = votes;
     $(".about", item).textContent = isMine ? `${time} · yours` : time;
     // Hiding the buttons is only cosmetic; the rules enforce who may edit and remove.
-    $(".edit", item).hidden = $(".remove", item).hidden = !(isMine || isModerator);
+    const mayChange = isMine || isModerator;
+    $(".edit", item).hidden = !mayChange;
+    $(".remove", item).hidden = !mayChange;
     const there = $("#questions").children[place] ?? null;
     if (there === item) return;
     const focused = document.activeElement;
@@ -119,7 +124,7 @@ let unwatchQuestions;
 const orders = document.querySelectorAll("nav button");
 for (const button of orders) {
   button.onclick = () => {
-    for (const one of orders) one.setAttribute("aria-pressed", one === button);
+    for (const choice of orders) choice.setAttribute("aria-pressed", choice === button);
     unwatchQuestions?.();
     const query = { order_by: button.value, reverse: true, limit: 20 };
     unwatchQuestions = db.watch("questions/*", query, showQuestions, report);
@@ -137,7 +142,7 @@ $("#name").onchange = () => {
   db.set(`online/${db.user}`, name, { ephemeral: true }).catch(report);
 };
 $("#name").onchange();
-db.watch("online/*", { count: true }, (count) => ($("#here").textContent = `Here now: ${count}`));
+db.watch("online/*", { count: true }, (count) => { $("#here").textContent = `Here now: ${count}`; });
 db.watch("online/*", { limit: 30 }, (names) => {
   const chip = (textContent) => Object.assign(document.createElement("li"), { textContent });
   $("#people").replaceChildren(...[...names.values()].map(chip));

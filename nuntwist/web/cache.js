@@ -87,7 +87,8 @@ const inSlices = async (store, items, call) => {
 
 /** @param {string} text @returns {Digest} */
 const digestOf = (text) => {
-  let [low, high] = [1, 2];
+  let low = 1;
+  let high = 2;
   for (let place = 0; place < text.length; place++) {
     low = Math.imul(low ^ text.charCodeAt(place), 0x9e3779b1);
     low ^= low >>> 15;
@@ -137,7 +138,7 @@ class Stores {
   async evict(limit) {
     /** @type {Head[]} */
     const heads = await resultOf(this.heads.getAll());
-    for (const head of heads.sort((one, other) => one.used - other.used)) {
+    for (const head of heads.sort((left, right) => left.used - right.used)) {
       if ((await this.remove(head)) <= limit) return;
     }
   }
@@ -199,10 +200,10 @@ export class Cache {
     if (state.isPartial) return;
     // Where watches overlap, the one with the newer state decides.
     const newer = [...this.#copies.values()].filter(
-      (one) => one.source.isKnown && (!one.source.since || one.time > copy.time),
+      (other) => other.source.isKnown && (!other.source.since || other.time > copy.time),
     );
     /** @param {string} key */
-    const isFree = (key) => !newer.some((one) => this.#has(one, key));
+    const isFree = (key) => !newer.some((other) => this.#has(other, key));
     const { fields, window } = copy.entries.get(DETAILS)?.value ?? {};
     // The written fields, and the base of an increment, change the values of pending writes.
     for (const key of pending.written()) pending.touch(key);
@@ -284,10 +285,12 @@ export class Cache {
     };
     const database = await resultOf(request);
     // A tab has signed out, or the browser has cleared the site's data. Do not store it again.
-    database.onversionchange = database.onclose = () => {
+    const close = () => {
       this.#isClosed = true;
       database.close();
     };
+    database.onversionchange = close;
+    database.onclose = close;
     return database;
   }
 

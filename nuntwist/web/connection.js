@@ -263,7 +263,9 @@ export class Connection {
     socket.onmessage = ({ data }) => {
       inbox = inbox.then(() => safely(() => socket === this.socket && this.#receive(data)));
     };
-    socket.onclose = socket.onerror = () => socket === this.socket && this.reconnect();
+    const onLost = () => socket === this.socket && this.reconnect();
+    socket.onclose = onLost;
+    socket.onerror = onLost;
     this.#resetIdleTimer(
       Math.min(SILENCE_MS, OPEN_MS * (1 + Math.floor(this.#failures / url.length))),
     );
@@ -415,8 +417,10 @@ export class Connection {
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);
     const { socket } = this;
-    this.socket = this.#retry = undefined;
-    this.isReady = this.#isLoggingIn = false;
+    this.socket = undefined;
+    this.#retry = undefined;
+    this.isReady = false;
+    this.#isLoggingIn = false;
     this.#probing = undefined;
     this.#asked.clear();
     this.#events.onDisconnect();

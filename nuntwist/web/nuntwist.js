@@ -143,10 +143,12 @@ export class Database {
     this.#hasOutbox = this.durable && hasStorage();
     if (!hasStorage()) this.#loseStorage("it needs IndexedDB, and HTTPS or localhost");
     const assumed = this.#users.lastLogin(this.#settings);
-    const { state, pending, connection } = (this.#session = this.#newSession(assumed));
+    this.#session = this.#newSession(assumed);
+    const { state, pending, connection } = this.#session;
     this.#watches.restart(state, pending);
     if (!assumed) return;
-    ({ user: this.user, roles: this.roles } = assumed);
+    this.user = assumed.user;
+    this.roles = assumed.roles;
     // The application sets `onuser` after `connect` has returned.
     queueMicrotask(() => connection.ended || this.#setUser(this.user, this.roles));
   }
@@ -461,7 +463,10 @@ export class Database {
     let settle = () => {};
     /** @type {(error: NuntwistError) => void} */
     let refuse;
-    this.ready = new Promise((...both) => ([settle, refuse] = both));
+    this.ready = new Promise((resolve, reject) => {
+      settle = resolve;
+      refuse = reject;
+    });
     // Avoid an unhandled rejection in a page that does not await `ready`.
     this.ready.catch(() => {});
     // Whoever awaits the `ready` of the previous session now awaits this one.
@@ -497,7 +502,9 @@ export class Database {
       onError: (error, call) => this.#report(error, call),
       onStorageFailure: (reason) => this.#loseStorage(reason),
     });
-    session.connection.on("input", (event) => (this.#input = event));
+    session.connection.on("input", (event) => {
+      this.#input = event;
+    });
     this.id = session.connection.id;
     this.#users.loading?.then(() => {
       const login = this.#users.lastLogin(page.settings);
@@ -517,7 +524,8 @@ export class Database {
   #changeUser(assumes, reason = "the user has changed") {
     this.#session.connection.end(undefined, failure("unauthorized", reason));
     const assumed = assumes ? this.#users.lastLogin(this.#settings) : undefined;
-    const { state, pending } = (this.#session = this.#newSession(assumed));
+    this.#session = this.#newSession(assumed);
+    const { state, pending } = this.#session;
     this.user = assumed?.user;
     this.roles = assumed?.roles ?? [];
     this.#watches.restart(state, pending);

@@ -12,7 +12,9 @@ const MAX_STRING = 1024;
 
 /** The UTF-8 of a text, with one character for each byte. @param {string} text */
 const bytesOf = (text) =>
-  text.replace(/[^\0-\x7f]/gu, (one) => String.fromCharCode(...new TextEncoder().encode(one)));
+  text.replace(/[^\0-\x7f]/gu, (character) =>
+    String.fromCharCode(...new TextEncoder().encode(character)),
+  );
 
 /** The bytes by which a JSON value is sorted. The first byte is the rank of its type.
  * @param {any} value */
@@ -34,7 +36,7 @@ const sortKey = (value) => {
  * @param {any} value @param {string} path */
 export const fieldAt = (value, path) =>
   (path.match(/[^.]+/g) ?? []).reduce(
-    (one, name) => (isObject(one) && Object.hasOwn(one, name) ? one[name] : undefined),
+    (parent, name) => (isObject(parent) && Object.hasOwn(parent, name) ? parent[name] : undefined),
     value,
   );
 

@@ -264,7 +264,12 @@ export class Outbox {
     const range = IDBKeyRange.bound([this.#owner], [this.#owner, []]);
     /** @type {IDBRequest | undefined} */
     let listing;
-    await transact((store) => (listing = store.getAllKeys(range)), { mode: "readonly" });
+    await transact(
+      (store) => {
+        listing = store.getAllKeys(range);
+      },
+      { mode: "readonly" },
+    );
     const orphans = await this.#orphansAmong(listing?.result);
     if (!orphans.length || (latest && this.#connection.ended)) return [];
     /** @type {Stored[]} */
@@ -482,7 +487,9 @@ export class Outbox {
       this.#unlock?.();
       this.#unlock = undefined;
     } else if (!this.#unlock) {
-      const released = new Promise((resolve) => (this.#unlock = resolve));
+      const released = new Promise((resolve) => {
+        this.#unlock = resolve;
+      });
       navigator.locks.request(this.#holder, () => released).catch(this.#events.onFailure);
     }
   }

@@ -100,7 +100,7 @@ export class Pending {
    * @param {any} time */
   hasTime(key, time) {
     const all = /** @type {Timed[]} */ ([...(this.#overlays.get(key)?.operations ?? [])]);
-    return all.some((one) => one.time === time);
+    return all.some((operation) => operation.time === time);
   }
 
   /** The number of unanswered writes. */
@@ -281,10 +281,11 @@ export class Updates {
       queue.guesses.delete(guess);
       this.#pending.drop(write, result);
     };
-    const done = (queue.last = turn.then(
+    queue.last = turn.then(
       () => finish({}),
       () => finish(),
-    ));
+    );
+    const done = queue.last;
     done.then(() => this.#queues.get(key)?.last === done && this.#queues.delete(key));
     return new Promise((resolve, reject) => {
       turn.then(resolve, reject);
@@ -344,7 +345,9 @@ export class Updates {
       }
       if (next === undefined) {
         // Nothing is written, so no conflict would reveal a stale cache: check with the node.
-        if (known !== cached || (known = await call("get")).version === version) return;
+        if (known !== cached) return;
+        known = await call("get");
+        if (known.version === version) return;
         continue;
       }
       if (next !== REMOVE && rounded.has(known)) {

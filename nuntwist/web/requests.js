@@ -234,9 +234,11 @@ export class Requests {
     const kind = error.kind === "closed" ? error.kind : "outcome_unknown";
     const message = `${error.message}; the write stays in the outbox`;
     const stored = new NuntwistError({ message, data: { kind, stored: true } });
-    for (const one of this.waiting.values()) {
-      const isSent = one.once && one.sent;
-      one.reject(this.#outbox.has(one) ? stored : isSent ? failure(kind, error.message) : error);
+    for (const request of this.waiting.values()) {
+      const isSent = request.once && request.sent;
+      request.reject(
+        this.#outbox.has(request) ? stored : isSent ? failure(kind, error.message) : error,
+      );
     }
     this.waiting.clear();
   }

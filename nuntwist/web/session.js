@@ -55,41 +55,38 @@ export class Session {
   constructor({ settings, users, watches, isDurable }, assumed, events) {
     this.#watches = watches;
     this.#events = events;
-    this.#hasTime = new Promise((resolve) => (this.#onTime = resolve));
+    this.#hasTime = new Promise((resolve) => {
+      this.#onTime = resolve;
+    });
     /** @type {Connection} */
-    const connection = (this.connection = new Connection(
-      settings,
-      users,
-      assumed,
-      this.#connectionEvents(),
-    ));
+    this.connection = new Connection(settings, users, assumed, this.#connectionEvents());
     /** @type {Outbox} */
-    const outbox = (this.outbox = new Outbox(users, isDurable, connection, {
+    this.outbox = new Outbox(users, isDurable, this.connection, {
       onAdopted: (calls) => this.#adopt(calls),
       onReady: () => this.requests.send(),
       onTaken: () => {
-        if (connection.ended) return;
+        if (this.connection.ended) return;
         this.isTaken = true;
         events.onTaken();
       },
       onFailure: events.onStorageFailure,
-    }));
+    });
     /** @type {Requests} */
-    this.requests = new Requests(connection, outbox, () => this.presence.renew());
+    this.requests = new Requests(this.connection, this.outbox, () => this.presence.renew());
     /** @type {Presence} */
-    this.presence = new Presence(connection, this.requests);
+    this.presence = new Presence(this.connection, this.requests);
     /** @type {State} */
-    const state = (this.state = new State(connection, {
-      onKey: (key) => pending.touch(key) || watches.markKey(key),
+    this.state = new State(this.connection, {
+      onKey: (key) => this.pending.touch(key) || watches.markKey(key),
       onWindow: (window) => watches.markWindow(window),
-      onFields: () => pending.written().forEach((key) => pending.touch(key)),
+      onFields: () => this.pending.written().forEach((key) => this.pending.touch(key)),
       onRefusal: (name, error) => watches.refuse(name, error),
       onFetched: () => watches.tell(),
-    }));
+    });
     /** @type {Pending} */
-    const pending = (this.pending = new Pending(state, events.onPending));
-    this.updates = new Updates(state, pending, this.requests);
-    if (settings.persist && globalThis.indexedDB) state.opening = users.openCache(this);
+    this.pending = new Pending(this.state, events.onPending);
+    this.updates = new Updates(this.state, this.pending, this.requests);
+    if (settings.persist && globalThis.indexedDB) this.state.opening = users.openCache(this);
   }
 
   /** Assume a user who was read from the storage after the start. @param {Login} login */
@@ -131,7 +128,8 @@ export class Session {
         write[0].key = params.key;
         pending.add(write);
       }
-      return (result = await answer);
+      result = await answer;
+      return result;
     } finally {
       if (!result) presence.dropClaims();
       pending.drop(write, result);

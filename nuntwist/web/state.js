@@ -32,7 +32,9 @@ import { levelsOf, matches } from "./values.js";
 /** @param {string} template @param {string} key */
 const fitsTemplate = (template, key) => {
   const segments = key.split("/");
-  const filled = template.split("/").map((one, at) => (one === "*" ? segments[at] : one));
+  const filled = template
+    .split("/")
+    .map((segment, at) => (segment === "*" ? segments[at] : segment));
   return filled.join("/") === key;
 };
 
@@ -101,7 +103,8 @@ export class State {
     return (
       this.known.has(key) ||
       [...this.#sources.values()].some(
-        (one) => one.hasState && one.isKnown && matches(one.pattern, key) && hasAll(one),
+        (source) =>
+          source.hasState && source.isKnown && matches(source.pattern, key) && hasAll(source),
       )
     );
   }
@@ -162,9 +165,9 @@ export class State {
 
   /** Resubscribe on a new socket. Patterns that were loaded fetch only the changes they missed. */
   async resume() {
-    const sources = [...this.#sources].filter(([, one]) => !one.isLoading);
+    const sources = [...this.#sources].filter(([, source]) => !source.isLoading);
     const known = sources
-      .filter(([, one]) => one.isKnown && one.hasState && !one.query && !one.since)
+      .filter(([, source]) => source.isKnown && source.hasState && !source.query && !source.since)
       .map(([name]) => name);
     const others = sources.filter(([name]) => !known.includes(name));
     const position = this.#position;
@@ -213,7 +216,7 @@ export class State {
       const isSame = known && JSON.stringify(known) === JSON.stringify(change);
       if (!isSame) this.#put(change);
     }
-    for (const one of windows) this.#move(one);
+    for (const window of windows) this.#move(window);
   }
 
   #applyHeld() {
@@ -222,13 +225,13 @@ export class State {
 
   /** The subscriptions that cache all keys of a pattern. */
   #patterns() {
-    return [...this.#sources.values()].filter((one) => one.hasState && !one.query);
+    return [...this.#sources.values()].filter((source) => source.hasState && !source.query);
   }
 
   /** @param {string[]} patterns */
   #knownOf(patterns) {
     return patterns.length
-      ? [...this.known.keys()].filter((key) => patterns.some((one) => matches(one, key)))
+      ? [...this.known.keys()].filter((key) => patterns.some((pattern) => matches(pattern, key)))
       : [];
   }
 
@@ -260,7 +263,7 @@ export class State {
   /** Subscribe, and fetch all data, or only the changes after the log position `since`.
    * @param {string[]} names several patterns, or one live query @param {string} [since] */
   async #fetch(names, since = "") {
-    const sources = names.map((one) => /** @type {Source} */ (this.#sources.get(one)));
+    const sources = names.map((name) => /** @type {Source} */ (this.#sources.get(name)));
     const [{ pattern, query, hasState, isKnown, since: stored }] = sources;
     const state = { names, keys: new Set(), isResumed: hasState && !!isKnown && !stored };
     this.#arriving.add(state);
@@ -269,7 +272,7 @@ export class State {
         // A listener needs no keys, so fetch the current position first and watch from there.
         since = (await this.#connection.ask("watch", { patterns: [] })).position;
       }
-      const patterns = query ? [] : names.filter((one) => this.#sources.has(one));
+      const patterns = query ? [] : names.filter((name) => this.#sources.has(name));
       const { position, reset, window, fields } = await this.#connection.ask("watch", {
         ...(query ? { query } : { patterns }),
         since: stored ?? since,
@@ -296,7 +299,9 @@ export class State {
       for (const source of sources) source.isKnown = false;
       if (names.length > 1) {
         // The error does not say which pattern was refused, so request each separately.
-        await Promise.all(names.map((one) => this.#sources.has(one) && this.#fetch([one], since)));
+        await Promise.all(
+          names.map((name) => this.#sources.has(name) && this.#fetch([name], since)),
+        );
       } else if (this.#sources.get(names[0]) === sources[0]) {
         this.cache?.remove(sources[0]);
         this.#events.onRefusal(names[0], error);

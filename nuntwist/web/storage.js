@@ -53,8 +53,8 @@ export const unlessStalled = (step) =>
 
 /** Open the database, unless that is in progress. Its version must never be raised, because that
  * would close it in the open tabs of older releases. */
-const openOutboxes = () =>
-  (opening ??= unlessStalled(
+const openOutboxes = () => {
+  opening ??= unlessStalled(
     new Promise((resolve, reject) => {
       const request = indexedDB.open("nuntwist outbox");
       request.onupgradeneeded = () => request.result.createObjectStore(WRITES);
@@ -66,7 +66,11 @@ const openOutboxes = () =>
         resolve(database);
       };
     }),
-  ).finally(() => (opening = undefined)));
+  ).finally(() => {
+    opening = undefined;
+  });
+  return opening;
+};
 
 /** Run a transaction, which begins at once if the database is open. The promise is fulfilled when
  * it has committed. After a failure, the next transaction opens the database again.

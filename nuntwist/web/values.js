@@ -102,7 +102,9 @@ export const checked = (required, options, allowed = "signal") => {
   for (const [name, value] of Object.entries(all)) {
     // Omitting an undefined bound or version would read or overwrite more than the caller meant.
     const isRequired = name in required || /^(where|from|to|equal|if_version)$/.test(name);
-    const type = Object.keys(NAMES_BY_TYPE).find((one) => NAMES_BY_TYPE[one].test(name));
+    const type = Object.keys(NAMES_BY_TYPE).find((candidate) =>
+      NAMES_BY_TYPE[candidate].test(name),
+    );
     if (value == null && !isRequired) continue;
     if (value === undefined) throw invalid(name, "is undefined");
     if (type && typeof value !== type) throw invalid(name, `must be of type ${type}`);
@@ -168,11 +170,11 @@ export const merged = (value, patch) => {
 };
 
 /** Compare keys by code point, as the server does. The operator `<` compares units of UTF-16.
- * @param {string} one @param {string} other */
-export const compare = (one, other) => {
+ * @param {string} left @param {string} right */
+export const compare = (left, right) => {
   let place = 0;
-  while (place < one.length && one.charCodeAt(place) === other.charCodeAt(place)) place++;
-  return (one.codePointAt(place) ?? -1) - (other.codePointAt(place) ?? -1);
+  while (place < left.length && left.charCodeAt(place) === right.charCodeAt(place)) place++;
+  return (left.codePointAt(place) ?? -1) - (right.codePointAt(place) ?? -1);
 };
 
 /** Whether a key belongs to a pattern, which is a key or a prefix with `*`.
@@ -198,12 +200,13 @@ export function publicName(secret) {
   const rotate = (/** @type {number} */ word, /** @type {number} */ by) =>
     (word >>> by) | (word << -by);
   const words = new Int32Array(64);
-  [...secret, "\x80"].forEach(
-    (one, at) => (words[at >> 2] |= one.charCodeAt(0) << (24 - 8 * (at % 4))),
-  );
+  [...secret, "\x80"].forEach((character, at) => {
+    words[at >> 2] |= character.charCodeAt(0) << (24 - 8 * (at % 4));
+  });
   words[15] = 8 * secret.length;
   for (let at = 16; at < 64; at++) {
-    const [x, y] = [words[at - 15], words[at - 2]];
+    const x = words[at - 15];
+    const y = words[at - 2];
     words[at] =
       words[at - 16] +
       words[at - 7] +

@@ -67,7 +67,7 @@ class SortedKeys {
       this.#map.set(key, value);
     }
     if (!isSorted)
-      this.#map = new Map([...this.#map].sort(([one], [other]) => compare(one, other)));
+      this.#map = new Map([...this.#map].sort(([left], [right]) => compare(left, right)));
     return new Map(this.#map);
   }
 }
@@ -152,14 +152,16 @@ export class Watches {
       if (watch.isTold && !changed.size && (tell.length < 4 || noted === before)) return;
       // Keys that another watch has loaded were not marked, but they are new to this callback.
       if (!shown) changed = keysOf(result);
-      watch.isTold = watch.isShown = true;
+      watch.isTold = true;
+      watch.isShown = true;
       shown = [result];
       tell(result, changed, prefixes, { pending: new Set(pending), fromCache });
     };
     const reset = () => {
       const last = shown;
       shown = undefined;
-      watch.isTold = watch.isShown = false;
+      watch.isTold = false;
+      watch.isShown = false;
       watch.changed = new Set();
       watch.show = query
         ? this.#showWindow(watch, !!options.last, record)
@@ -296,7 +298,7 @@ export class Watches {
     return () => {
       this.#refused.delete(watch);
       if (!this.#watches.delete(watch)) return;
-      if (![...this.#watches].some((one) => one.name === name)) this.#state.unwatch(name);
+      if (![...this.#watches].some((other) => other.name === name)) this.#state.unwatch(name);
     };
   }
 
@@ -337,8 +339,10 @@ export class Watches {
     return (marked) => {
       const window = /** @type {Window} */ (this.#state.windowOf(name));
       const keys = this.#keysOf(window, source.query);
-      const [before, shapeBefore] = [rows, shape];
-      const [values, prefixes] = [new Map(), new Map()];
+      const before = rows;
+      const shapeBefore = shape;
+      const values = new Map();
+      const prefixes = new Map();
       const changed = new Set(before.keys());
       shape = window.count ?? keys.join(" ");
       watch.isTold &&= shape === shapeBefore;
@@ -384,8 +388,8 @@ export class Watches {
       const isNew = isCreated && time !== fieldAt(stored(key), order_by);
       return found && isNew && this.#pending.hasTime(key, time) ? `\xff${found}` : found;
     };
-    /** @param {string} one @param {string} other */
-    const order = (one, other) => (reverse ? compare(other, one) : compare(one, other));
+    /** @param {string} left @param {string} right */
+    const order = (left, right) => (reverse ? compare(right, left) : compare(left, right));
     // The page does not know which keys follow the last one of a full window. So no key enters
     // there, and a key that moves there stays at the end until the node has decided.
     const last = keys[limit - 1];
@@ -396,7 +400,7 @@ export class Watches {
       const at = place(key, this.#pending.valueOf(key));
       if (at && (!end || keySet.has(key) || order(at, end) < 0)) placed.push([at, key]);
     }
-    placed.sort(([one], [other]) => order(one, other));
+    placed.sort(([left], [right]) => order(left, right));
     return placed.slice(0, limit).map(([, key]) => key);
   }
 }

@@ -7,7 +7,7 @@ type Props = { room: string; name: string; members: string[]; moderators: string
 
 export function People({ room, name, members, moderators }: Props) {
   const canManage = moderators.includes(db.user!);
-  const onLeave = () => confirm(`Leave ${name}? Your messages stay.`) && leave(room).then(() => (location.hash = ""));
+  const onLeave = () => confirm(`Leave ${name}? Your messages stay.`) && leave(room).then(() => { location.hash = ""; });
   return (
     <fieldset className="people" disabled={!useOnline()}>
       {canManage && <Invitations room={room} name={name} />}

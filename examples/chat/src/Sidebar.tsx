@@ -5,7 +5,7 @@ import { Avatar, Icon, IconButton, link, Name, TextForm, Tile, useIsMember, useO
 
 export function Sidebar({ current }: { current?: string }) {
   const joined = useWatch<Joined>(db, `joined/${db.user}/*`).data ?? [];
-  const onCreate = (name: string) => void createRoom(name).then((room) => (location.hash = link({ room })));
+  const onCreate = (name: string) => void createRoom(name).then((room) => { location.hash = link({ room }); });
   return (
     <nav>
       <header>

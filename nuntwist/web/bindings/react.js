@@ -60,7 +60,9 @@ const textsOf = (options) =>
  */
 function instabilityOf({ unseen, args: before = {} }, args) {
   if (unseen < MAX_UNSEEN) return undefined;
-  const name = Object.keys({ ...before, ...args }).find((one) => before[one] !== args[one]);
+  const name = Object.keys({ ...before, ...args }).find(
+    (argument) => before[argument] !== args[argument],
+  );
   return invalid(name ?? "options", "changes in every render: keep it in useState or useMemo");
 }
 

@@ -52,7 +52,8 @@ const hasLongNumber = (value) =>
 function patchBetween(before, after) {
   const patch = new Map();
   for (const name of changedFields(before, after)) {
-    const [old, value] = [before[name], after[name]];
+    const old = before[name];
+    const value = after[name];
     if (value === null || (Array.isArray(value) && hasLongNumber(old))) return undefined;
     if (isPlainObject(value)) {
       const inner = patchBetween(isPlainObject(old) ? old : {}, value);
@@ -72,7 +73,8 @@ function patchBetween(before, after) {
 function withChanges(stored, before, after) {
   const fields = new Map(isPlainObject(stored) ? Object.entries(stored) : []);
   for (const name of changedFields(before, after)) {
-    const [old, value] = [before[name], after[name]];
+    const old = before[name];
+    const value = after[name];
     const isNested = isPlainObject(old) && isPlainObject(value);
     fields.set(name, isNested ? withChanges(fields.get(name), old, value) : value);
   }
@@ -125,7 +127,10 @@ async function readAndWrite(db, prefix, mutations) {
   let conflict;
   for (;;) {
     const operations = await Promise.all(
-      mutations.map((one) => operationOf(prefix, one) ?? replacementOf(db, prefix + one.key, one)),
+      mutations.map(
+        (mutation) =>
+          operationOf(prefix, mutation) ?? replacementOf(db, prefix + mutation.key, mutation),
+      ),
     );
     const before = versions;
     versions = operations.map(({ if_version }) => if_version).join(" ");
@@ -154,7 +159,7 @@ function persistOf(prefix, { db, pattern }) {
 
   return async ({ transaction: { mutations } }) => {
     if (!db) throw new TypeError(`the collection of ${pattern} has no database to write to`);
-    const operations = mutations.flatMap((one) => operationOf(prefix, one) ?? []);
+    const operations = mutations.flatMap((mutation) => operationOf(prefix, mutation) ?? []);
     const earlier = mutations.flatMap(({ key }) => delayed.get(key) ?? []);
     if (operations.length === mutations.length && !earlier.length) {
       return void (await db.transaction(operations));

@@ -65,7 +65,8 @@ export function keepWatching(db, pattern, options, { tell, onError, onOtherUser 
     stop();
     stop = () => {};
     refusal = undefined;
-    hasResult = mayHaveRights = false;
+    hasResult = false;
+    mayHaveRights = false;
     if (isEnded) return;
     try {
       stop = db.watch(pattern, options, show, refuse);

@@ -7,6 +7,52 @@ import { isTemporary } from "../errors.js";
 /** @import { Database, NuntwistError } from "../types/nuntwist.js" */
 
 /**
+ * Apply the states of other clients to an awareness, until `end` is called.
+ * @param {Database} db @param {string} prefix @param {protocol.Awareness} awareness
+ * @param {{origin: unknown, onError: (error: NuntwistError) => void}} settings
+ */
+function receiveStates(db, prefix, awareness, { origin, onError }) {
+  /** The other clients that have a key. @type {Set<number>} */
+  const others = new Set();
+
+  /** @param {number} client @param {unknown} state */
+  function receive(client, state) {
+    if (typeof state !== "object" || state === null) {
+      if (others.delete(client)) protocol.removeAwarenessStates(awareness, [client], origin);
+      awareness.meta.delete(client);
+      return;
+    }
+    others.add(client);
+    // The node has ordered the states already, so each one counts as the newest.
+    const clock = (awareness.meta.get(client)?.clock ?? 0) + 1;
+    /** @type {any} */
+    const source = { meta: new Map([[client, { clock }]]), states: new Map([[client, state]]) };
+    const update = protocol.encodeAwarenessUpdate(source, [client]);
+    protocol.applyAwarenessUpdate(awareness, update, origin);
+  }
+
+  let wasCached = false;
+  const watch = keepWatching(db, `${prefix}*`, undefined, {
+    tell(values, changed, _, { fromCache }) {
+      for (const key of fromCache ? [] : wasCached ? values.keys() : changed) {
+        const name = key.slice(prefix.length);
+        if (/^\d{1,15}$/.test(name) && Number(name) !== awareness.clientID) {
+          receive(Number(name), values.get(key)?.state);
+        }
+      }
+      wasCached = fromCache;
+    },
+    onError,
+  });
+  return {
+    end: watch.end,
+    forgetClients() {
+      for (const client of others) receive(client, null);
+    },
+  };
+}
+
+/**
  * Share an awareness until the returned function is called, which removes the key of this client
  * and forgets the other clients.
  * @param {Database} db @param {string} prefix @param {protocol.Awareness} awareness
@@ -14,9 +60,10 @@ import { isTemporary } from "../errors.js";
  */
 export function shareAwareness(db, prefix, awareness, { origin, batchMs, onError }) {
   const ownKey = prefix + awareness.clientID;
-  /** The other clients that have a key. @type {Set<number>} */
-  const others = new Set();
-  let [isDue, isBusy, isEnded, hasKey] = [false, false, false, false];
+  let isDue = false;
+  let isBusy = false;
+  let isEnded = false;
+  let hasKey = false;
   /** A refusal is reported once, although each move of the caret repeats it. */
   let isRefused = false;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -41,30 +88,19 @@ export function shareAwareness(db, prefix, awareness, { origin, batchMs, onError
         else if (hadKey) await db.remove(ownKey);
         isRefused = false;
       } catch (/** @type {any} */ error) {
-        if (isTemporary(error)) [isDue, pause] = [true, error.data.retry_after_ms ?? 1000];
-        else if (!isRefused && !isEnded) onError(error);
+        if (isTemporary(error)) {
+          isDue = true;
+          pause = error.data.retry_after_ms ?? 1000;
+        } else if (!isRefused && !isEnded) onError(error);
         isRefused ||= !isTemporary(error);
         hasKey = hadKey;
       }
-      if (!isEnded) await new Promise((resolve) => (timer = setTimeout(resolve, pause)));
+      if (!isEnded)
+        await new Promise((resolve) => {
+          timer = setTimeout(resolve, pause);
+        });
     }
     isBusy = false;
-  }
-
-  /** @param {number} client @param {unknown} state */
-  function receive(client, state) {
-    if (typeof state !== "object" || state === null) {
-      if (others.delete(client)) protocol.removeAwarenessStates(awareness, [client], origin);
-      awareness.meta.delete(client);
-      return;
-    }
-    others.add(client);
-    // The node has ordered the states already, so each one counts as the newest.
-    const clock = (awareness.meta.get(client)?.clock ?? 0) + 1;
-    /** @type {any} */
-    const source = { meta: new Map([[client, { clock }]]), states: new Map([[client, state]]) };
-    const update = protocol.encodeAwarenessUpdate(source, [client]);
-    protocol.applyAwarenessUpdate(awareness, update, origin);
   }
 
   /** @param {Record<string, number[]>} changes */
@@ -72,28 +108,16 @@ export function shareAwareness(db, prefix, awareness, { origin, batchMs, onError
     if ([...added, ...updated, ...removed].includes(awareness.clientID)) send();
   }
 
-  let wasCached = false;
-  const watch = keepWatching(db, `${prefix}*`, undefined, {
-    tell(values, changed, _, { fromCache }) {
-      for (const key of fromCache ? [] : wasCached ? values.keys() : changed) {
-        const name = key.slice(prefix.length);
-        if (/^\d{1,15}$/.test(name) && Number(name) !== awareness.clientID) {
-          receive(Number(name), values.get(key)?.state);
-        }
-      }
-      wasCached = fromCache;
-    },
-    onError,
-  });
+  const receiver = receiveStates(db, prefix, awareness, { origin, onError });
   awareness.on("update", onUpdate);
   send();
   return () => {
     isEnded = true;
     clearTimeout(timer);
-    watch.end();
+    receiver.end();
     awareness.off("update", onUpdate);
     // If the removal fails, the key goes with the session.
     if (hasKey) db.remove(ownKey).catch(() => {});
-    for (const client of others) receive(client, null);
+    receiver.forgetClients();
   };
 }

@@ -41,7 +41,9 @@ function coverageOf(updates, field) {
 function wouldChange(updates, stored, doc) {
   const copy = documentOf(stored, doc);
   let hasChanged = false;
-  copy.on("update", () => (hasChanged = true));
+  copy.on("update", () => {
+    hasChanged = true;
+  });
   for (const { bytes } of updates) Y.applyUpdate(copy, bytes);
   return hasChanged;
 }

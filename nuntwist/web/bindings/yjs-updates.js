@@ -26,7 +26,7 @@ export const TIME_LENGTH = 9;
 const encode = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
 
 /** @param {string} text */
-export const decode = (text) => Uint8Array.from(atob(text), (one) => one.charCodeAt(0));
+export const decode = (text) => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 
 /** @param {string} name */
 export function parseName(name) {
@@ -121,11 +121,14 @@ export function planFold(stored, doc, maxOperations, maxBytes) {
   // A large update joins a fold only when the smaller ones have half of its size together, so
   // that each byte is rewritten a logarithmic number of times.
   const updates = [];
-  let [keys, size] = [0, 0];
-  for (const update of all.sort((one, other) => one.bytes.length - other.bytes.length)) {
+  let keys = 0;
+  let size = 0;
+  for (const update of all.sort((left, right) => left.bytes.length - right.bytes.length)) {
     const { names, bytes } = update;
     if (updates.length >= foldAt / 2 && bytes.length > 2 * size) break;
-    if (!fits((keys += names.length), (size += bytes.length))) break;
+    keys += names.length;
+    size += bytes.length;
+    if (!fits(keys, size)) break;
     updates.push(update);
   }
   if (updates.length < foldAt / 2) return undefined;

@@ -34,9 +34,8 @@ function settingsOf(prefix, doc, { awareness, ...options }) {
   for (const [name, value] of Object.entries(options)) {
     if (!Object.hasOwn(DEFAULTS, name)) throw invalid(name, "is not an option");
     const type = typeof settings[name];
-    if (typeof (settings[name] = value ?? settings[name]) !== type) {
-      throw invalid(name, `must be a ${type}`);
-    }
+    settings[name] = value ?? settings[name];
+    if (typeof settings[name] !== type) throw invalid(name, `must be a ${type}`);
   }
   if (!(Number(settings.maxBytes) >= 256)) throw invalid("maxBytes", "must be at least 256");
   return /** @type {typeof DEFAULTS} */ (settings);
@@ -128,7 +127,9 @@ export class NuntwistProvider {
       () => LIFECYCLE.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
       follow(db, "onstatus", () => this.#refresh()),
       follow(db, "onuser", () => this.#checkUser()),
-      follow(db, "onpending", () => (this.#hadBacklog ||= db.status !== "online")),
+      follow(db, "onpending", () => {
+        this.#hadBacklog ||= db.status !== "online";
+      }),
       follow(db, "onerror", (error, write) => this.#recover(error, write)),
     ];
     this.once("synced", () => this.#checkBacklog());
@@ -164,7 +165,9 @@ export class NuntwistProvider {
         this.#refresh();
         this.#report(error);
       },
-      onOtherUser: () => (this.#isLoaded = false),
+      onOtherUser: () => {
+        this.#isLoaded = false;
+      },
     });
     this.#flush();
     // The application adds its listeners after the constructor has returned.
@@ -238,15 +241,15 @@ export class NuntwistProvider {
     }
     if (this.#isCurrent) return this.#checkForLoss();
     // A watch does not say when it has resumed after a reconnect, but a read is answered after that.
-    /** @type {Promise<unknown>} */
-    const syncing = (this.#syncing ??= db
+    this.#syncing ??= db
       .get(`${this.#prefix}-`)
       .catch(() => {})
       .then(() => {
         if (this.#syncing !== syncing) return;
         this.#isCurrent = true;
         this.#checkForLoss();
-      }));
+      });
+    const syncing = this.#syncing;
   }
 
   /** Be `synced` unless the node lacks confirmed updates, and report a loss that lasts. */
@@ -337,7 +340,8 @@ export class NuntwistProvider {
    * @param {Map<string, unknown>} values @param {Set<string>} changed @param {Metadata} metadata */
   #receive(values, changed, { pending, fromCache }) {
     this.#pending = pending;
-    [this.#isLoaded, this.#isRefused] = [!fromCache, false];
+    this.#isLoaded = !fromCache;
+    this.#isRefused = false;
     const firstNames = new Set();
     for (const key of this.#updates.size ? changed : values.keys()) {
       const name = key.slice(this.#prefix.length);

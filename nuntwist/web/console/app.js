@@ -132,7 +132,8 @@ class Shell {
   /** Connect to the chosen database, unless that is done. */
   #connect() {
     if (this.#db) return this.#db;
-    const db = (this.#db = this.#session.connect(this.#database));
+    this.#db = this.#session.connect(this.#database);
+    const db = this.#db;
     db.onstatus = (status) => {
       if (db !== this.#db) return;
       this.#showStatus();
@@ -159,12 +160,16 @@ class Shell {
   #route() {
     const [, name, query] = location.hash.match(/^#\/([^?]*)\??(.*)/) ?? [];
     const params = new URLSearchParams(query);
-    const names = this.#session.databases.map((one) => one.name);
+    const names = this.#session.databases.map((info) => info.name);
     const last = names.includes(this.#database) ? this.#database : names[0];
     const database = params.get("db") || last || "";
     const view =
-      VIEWS.find((one) => one.name === name && (database || !one.needsDatabase)) ??
-      VIEWS.find((one) => (database ? one.needsDatabase : one.name === "databases"));
+      VIEWS.find(
+        (candidate) => candidate.name === name && (database || !candidate.needsDatabase),
+      ) ??
+      VIEWS.find((candidate) =>
+        database ? candidate.needsDatabase : candidate.name === "databases",
+      );
     if (!view) return;
     if (database !== this.#database) {
       this.#leave();

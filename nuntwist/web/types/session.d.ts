@@ -55,13 +55,17 @@ export type SessionEvents = {
 /** A connection with its requests, and the page's copy of the data. */
 export declare class Session {
     #private;
+    /** @type {Connection} */
     connection: Connection;
+    /** @type {Outbox} */
     outbox: Outbox;
     /** @type {Requests} */
     requests: Requests;
     /** @type {Presence} */
     presence: Presence;
+    /** @type {State} */
     state: State;
+    /** @type {Pending} */
     pending: Pending;
     updates: Updates;
     /** Whether the session has ended because its first login named another user than the assumed. */

@@ -36,8 +36,8 @@ export declare const isObject: (value: any) => any;
  * @param {any} value @param {any} patch @returns {any} */
 export declare const merged: (value: any, patch: any) => any;
 /** Compare keys by code point, as the server does. The operator `<` compares units of UTF-16.
- * @param {string} one @param {string} other */
-export declare const compare: (one: string, other: string) => number;
+ * @param {string} left @param {string} right */
+export declare const compare: (left: string, right: string) => number;
 /** Whether a key belongs to a pattern, which is a key or a prefix with `*`.
  * @param {string} pattern @param {string} key */
 export declare const matches: (pattern: string, key: string) => boolean;

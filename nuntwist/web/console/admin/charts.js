@@ -87,7 +87,7 @@ function chart({ title, unit, field }, samples) {
     h(
       "div",
       { class: kind, "aria-hidden": "true" },
-      labels.map((one) => h("span", {}, one)),
+      labels.map((label) => h("span", {}, label)),
     );
   return h(
     "section",
@@ -110,7 +110,8 @@ export function charts({ db, signal }) {
   const load = async () => {
     const { samples } = await db.request("figures", { after: kept.at(-1)?.time }, { signal });
     const all = [...kept, ...samples];
-    return (kept = all.filter(({ time }) => time > all.at(-1).time - SECONDS));
+    kept = all.filter(({ time }) => time > all.at(-1).time - SECONDS);
+    return kept;
   };
   const draw = (/** @type {Sample[]} */ samples) =>
     h(

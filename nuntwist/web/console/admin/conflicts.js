@@ -33,7 +33,10 @@ const IN_RESOLUTION = "-2";
 /** Parse the answer of `conflicts`, and leave the value of each candidate as JSON text.
  * @param {string} text */
 function withValuesAsText(text) {
-  let [quoted, end, start, depth] = ["", 0, -1, 0];
+  let quoted = "";
+  let end = 0;
+  let start = -1;
+  let depth = 0;
   for (const { 0: token, index } of text.matchAll(
     /\{"value":|"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},]/g,
   )) {
@@ -41,7 +44,8 @@ function withValuesAsText(text) {
       if (token === '{"value":') start = index + token.length;
     } else if (token === "," && !depth) {
       quoted += text.slice(end, start) + JSON.stringify(text.slice(start, index));
-      [end, start] = [index, -1];
+      end = index;
+      start = -1;
     } else depth += Number("[{".includes(token[0])) - Number("]}".includes(token[0]));
   }
   return JSON.parse(quoted + text.slice(end));
@@ -70,9 +74,12 @@ async function ofLinks(admin, database) {
 async function ofArbiter(db, database) {
   /** @type {Map<string, Conflict>} */
   const found = new Map();
-  for (let after, more = true; more; ) {
+  let after;
+  let more = true;
+  while (more) {
     const page = await db.request("get", { pattern: "$conflicts_*", limit: SHOWN, after });
-    [after, more] = [page.next, page.more];
+    after = page.next;
+    more = page.more;
     for (const { value } of page.entries) {
       // The record ends with the old and the new value, separated by a space. A resolved conflict
       // does not match.
@@ -187,8 +194,8 @@ export function conflictsPanel(context) {
   const listed = panel(signal, REFRESH_MS, load, ({ conflicts, more }) => {
     const text =
       "A conflict arises when linked sites write a key at the same time, or when a write needs an arbiter.";
-    const cards = conflicts.map((one) =>
-      conflictCard(one, (value) => decide(context, one, value).finally(listed.refresh)),
+    const cards = conflicts.map((conflict) =>
+      conflictCard(conflict, (value) => decide(context, conflict, value).finally(listed.refresh)),
     );
     return h(
       "div",

@@ -118,7 +118,8 @@ const tokenNotice = (token) =>
 /** Create a user who may use only the keys of the examples.
  * @param {Context} context @param {string} prefix @returns {Promise<Login>} */
 async function createLogin({ db }, prefix) {
-  const [user, token] = [`hello-${newToken().slice(0, 8)}`, newToken()];
+  const user = `hello-${newToken().slice(0, 8)}`;
+  const token = newToken();
   await ask(db, "create-user", user, token);
   await command(db, `set-permissions ${user} rwl ${prefix}*`);
   return { user, token };

@@ -91,15 +91,15 @@ export const databasesView = {
       return;
     }
     const create = () => dialog("New database", creation(context)).querySelector("input")?.focus();
-    const rows = session.databases.map((one) => [
-      h("a", { href: link("data", { db: one.name }), class: "strong" }, one.name),
-      number(one.keys),
-      number(one.sessions),
+    const rows = session.databases.map((database) => [
+      h("a", { href: link("data", { db: database.name }), class: "strong" }, database.name),
+      number(database.keys),
+      number(database.sessions),
       [
-        one.has_rules ? badge("Rules", "good") : badge("Tokens only"),
-        one.is_linked && badge("Linked", "info"),
+        database.has_rules ? badge("Rules", "good") : badge("Tokens only"),
+        database.is_linked && badge("Linked", "info"),
       ],
-      one.strategy,
+      database.strategy,
     ]);
     const columns = ["Name", "Keys", "Sessions", "Access", "Conflict strategy"];
     fill(

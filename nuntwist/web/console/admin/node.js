@@ -23,23 +23,23 @@ import { badge, card, clipped, counted, heading, notice, number, size } from "..
 const REFRESH_MS = 3_000;
 const ROLES = ["Primary", "Secondary", "StartingUp", "Reader"];
 
-/** @param {SetState} state @param {Member} one */
-function memberRow(state, one) {
-  const lag = one.is_self ? state.behind : one.lag;
-  const isPrimary = one.role === "Primary";
-  const isJoining = !one.member && one.role !== "Reader" && state.replicas.length > 1;
-  const reached = one.connected ? badge("Connected", "good") : badge("Not reached", "bad");
+/** @param {SetState} state @param {Member} member */
+function memberRow(state, member) {
+  const lag = member.is_self ? state.behind : member.lag;
+  const isPrimary = member.role === "Primary";
+  const isJoining = !member.member && member.role !== "Reader" && state.replicas.length > 1;
+  const reached = member.connected ? badge("Connected", "good") : badge("Not reached", "bad");
   return [
-    h("span", { class: "line" }, clipped(one.address), one.is_self && badge("This node")),
+    h("span", { class: "line" }, clipped(member.address), member.is_self && badge("This node")),
     // The role of an unreachable node is unknown.
-    one.connected ? badge(one.role.replace("Up", ""), isPrimary ? "info" : undefined) : "–",
+    member.connected ? badge(member.role.replace("Up", ""), isPrimary ? "info" : undefined) : "–",
     [
       reached,
       isJoining && badge("No vote yet", "warn"),
-      one.differs && badge("Data differ", "bad"),
+      member.differs && badge("Data differ", "bad"),
     ],
     // If the lag of another node is unknown, its log index is from when it connected; hide it.
-    one.index === null || (lag === null && !one.is_self) ? "–" : number(one.index),
+    member.index === null || (lag === null && !member.is_self) ? "–" : number(member.index),
     h(
       "span",
       { class: "line" },
@@ -51,8 +51,10 @@ function memberRow(state, one) {
 /** @param {SetState} state */
 function membersCard(state) {
   const { replicas, epoch, log_bytes, behind } = state;
-  const rank = (/** @type {Member} */ one) => ROLES.indexOf(one.role);
-  const rows = replicas.toSorted((a, b) => rank(a) - rank(b)).map((one) => memberRow(state, one));
+  const rank = (/** @type {Member} */ member) => ROLES.indexOf(member.role);
+  const rows = replicas
+    .toSorted((a, b) => rank(a) - rank(b))
+    .map((member) => memberRow(state, member));
   const what = replicas.length > 1 ? `The set is in epoch ${epoch}.` : "This node is alone.";
   const primary = "Only the primary knows the lag of all nodes.";
   return card(
@@ -65,25 +67,31 @@ function membersCard(state) {
 /** @param {Context} context @param {Links[] | null} reports null if there is no primary */
 function linksCard({ link }, reports) {
   const rows = (reports ?? []).flatMap(({ database, links }) =>
-    links.map((one) => [
+    links.map((siteLink) => [
       clipped(database),
       [
-        clipped(one.name),
-        below(`${one.direction === "out" ? "This" : "The other"} site dials, as ${one.user}`),
+        clipped(siteLink.name),
+        below(
+          `${siteLink.direction === "out" ? "This" : "The other"} site dials, as ${siteLink.user}`,
+        ),
       ],
       [
-        one.connected ? badge("Connected", "good") : badge("Down", "bad"),
-        one.problem && below(h("span", { class: "prose" }, one.problem)),
+        siteLink.connected ? badge("Connected", "good") : badge("Down", "bad"),
+        siteLink.problem && below(h("span", { class: "prose" }, siteLink.problem)),
       ],
-      h("span", { class: "line" }, one.last_contact === null ? "Never" : moment(one.last_contact)),
       h(
         "span",
         { class: "line" },
-        one.lag >= 1 ? duration(one.lag) : one.connected ? "In sync" : "–",
+        siteLink.last_contact === null ? "Never" : moment(siteLink.last_contact),
+      ),
+      h(
+        "span",
+        { class: "line" },
+        siteLink.lag >= 1 ? duration(siteLink.lag) : siteLink.connected ? "In sync" : "–",
       ),
     ]),
   );
-  const open = (reports ?? []).reduce((sum, one) => sum + one.conflicts, 0);
+  const open = (reports ?? []).reduce((sum, report) => sum + report.conflicts, 0);
   const href = link("node", { tab: "conflicts" });
   const decide = withId(
     "decide",
@@ -118,7 +126,7 @@ function overview(context) {
   const load = async () => {
     /** @type {SetState} */
     const state = JSON.parse(await ask(db, "cluster-state", "json"));
-    const linked = session.databases.filter((one) => one.is_linked);
+    const linked = session.databases.filter((database) => database.is_linked);
     // `link-state` is forwarded to the primary, and would block while there is none.
     if (linked.length && !state.primary) return { state, reports: null };
     const texts = await Promise.all(linked.map(({ name }) => ask(db, "link-state", name)));

@@ -52,11 +52,15 @@ export function panel(signal, ms, load, draw) {
     const focused = content.contains(document.activeElement) ? document.activeElement : null;
     /** @param {Element} element */
     const idOf = (element) => element.getAttribute("data-id") ?? element.ariaLabel;
-    const places = [...content.querySelectorAll(".scroll")].map((one) => one.scrollLeft);
+    const places = [...content.querySelectorAll(".scroll")].map((scroller) => scroller.scrollLeft);
     fill(content, draw(data));
-    content.querySelectorAll(".scroll").forEach((one, at) => (one.scrollLeft = places[at] ?? 0));
+    content.querySelectorAll(".scroll").forEach((scroller, at) => {
+      scroller.scrollLeft = places[at] ?? 0;
+    });
     if (!focused || !idOf(focused)) return;
-    const same = [...content.querySelectorAll("*")].find((one) => idOf(one) === idOf(focused));
+    const same = [...content.querySelectorAll("*")].find(
+      (control) => idOf(control) === idOf(focused),
+    );
     if (same instanceof HTMLElement) same.focus({ preventScroll: true });
   };
   const refresh = async () => {

@@ -28,7 +28,7 @@ export function question({ db, link }, given, showRule) {
   const user = input({ value: given?.user ?? "anon:someone", class: "mono" });
   const roles = input({ value: given?.roles.join(", "), placeholder: "none" });
   const key = input({ value: given?.key, required: true, class: "mono" });
-  const options = ACTIONS.map((one) => h("option", { selected: one === given?.action }, one));
+  const options = ACTIONS.map((name) => h("option", { selected: name === given?.action }, name));
   const action = h("select", {}, options);
   const value = h("textarea", { rows: 2, spellcheck: "false", placeholder: '{"text": "Hello"}' });
   const valueField = field("Value", value, "JSON, for the schema and the requirements.");

@@ -89,26 +89,26 @@ export function refusalsCard(context) {
     const { counters, replicas } = JSON.parse(await ask(db, "cluster-state", "json"));
     // Also keep refusals for unknown databases: the client may have misspelt this one's name.
     const others = session.databases.map(({ name }) => name).filter((name) => name !== database);
-    const own = refusals.filter((one) => !others.includes(one.database ?? ""));
+    const own = refusals.filter((refusal) => !others.includes(refusal.database ?? ""));
     return { own, pages: counters.pages_refused, isAlone: replicas.length < 2 };
   };
-  /** @param {Refusal} one */
-  const row = (one) => [
+  /** @param {Refusal} refusal */
+  const row = (refusal) => [
     [
-      h("span", { class: "line" }, moment(one.time)),
-      one.count > 1 && badge(`${one.count} times`, "warn"),
+      h("span", { class: "line" }, moment(refusal.time)),
+      refusal.count > 1 && badge(`${refusal.count} times`, "warn"),
     ],
-    who(one),
+    who(refusal),
     h(
       "span",
       { class: "line" },
-      badge(one.request),
-      clipped(one.key ?? (one.request === "login" ? (one.database ?? "") : "")),
+      badge(refusal.request),
+      clipped(refusal.key ?? (refusal.request === "login" ? (refusal.database ?? "") : "")),
     ),
-    h("div", { class: "prose" }, explain(one.reason)),
+    h("div", { class: "prose" }, explain(refusal.reason)),
     withId(
-      JSON.stringify({ ...one, time: 0, count: 0 }),
-      button("Why?", () => explainRefusal(context, one)),
+      JSON.stringify({ ...refusal, time: 0, count: 0 }),
+      button("Why?", () => explainRefusal(context, refusal)),
     ),
   ];
   const origins =

@@ -28,6 +28,9 @@ create = "anyone"`;
 const TOKEN = /^(\s*\[.*\])|("(?:[^"\\]|\\.)*"|'[^']*')|(#.*)|\b(true|false|\d+)\b/g;
 const TOKEN_CLASSES = ["json-number strong", "json-string", "json-name", "json-word"];
 
+const HEADER = { title: "Rules for visitors", text: "What they do not allow is refused." };
+const NO_RULES = "This database has no rules, so it has no visitors: each client needs a token.";
+
 /** Edits that are not saved, by database, each with the rules from which it began. They outlive
  * the view, so that the user can look at the refusals in between.
  * @type {WeakMap<Session, Map<string, {text: string, saved: string}>>} */
@@ -35,12 +38,17 @@ const drafts = new WeakMap();
 
 /** The names in a dotted key of TOML. @param {string} text */
 const namesIn = (text) =>
-  [...text.matchAll(/"([^"]*)"|'([^']*)'|[\w-]+/g)].map((one) => one[1] ?? one[2] ?? one[0]);
+  [...text.matchAll(/"([^"]*)"|'([^']*)'|[\w-]+/g)].map(
+    (match) => match[1] ?? match[2] ?? match[0],
+  );
 
 /** Find the line whose TOML key shares the longest prefix with `path`; -1 if none shares any.
  * @param {string[]} lines @param {string[]} path such as `["keys", "notes/{id}", "list"]` */
 function lineOf(lines, path) {
-  let [table, best, most] = [/** @type {string[]} */ ([]), -1, 0];
+  /** @type {string[]} */
+  let table = [];
+  let best = -1;
+  let most = 0;
   lines.forEach((line, at) => {
     const header = line.match(/^\s*\[((?:"[^"]*"|[^\]])+)\]\s*(#.*)?$/)?.[1];
     const setting = line.match(/^((?:"[^"]*"|[^=#"])+)=/)?.[1] ?? "";
@@ -48,7 +56,10 @@ function lineOf(lines, path) {
     const names = header ? table : [...table, ...namesIn(setting)];
     const differing = path.findIndex((name, place) => name !== names[place]);
     const common = differing < 0 ? path.length : differing;
-    if (common > most) [best, most] = [at, common];
+    if (common > most) {
+      best = at;
+      most = common;
+    }
   });
   return best;
 }
@@ -97,13 +108,19 @@ class Editor {
     this.area.ariaInvalid = null;
   }
 
+  /** Mark a rule. @param {string[]} path a template, and optionally one of its settings */
+  showRule(...path) {
+    this.paint();
+    this.point(lineOf(this.lines, ["keys", ...path]), 0, "info");
+  }
+
   /** Mark a line, and put the cursor there.
    * @param {number} line @param {number} column @param {"bad" | "info"} tone */
   point(line, column, tone) {
     const { lines, area } = this;
     const marked = this.#copy.children[line];
     if (!marked) return;
-    const before = lines.slice(0, line).reduce((sum, one) => sum + one.length + 1, 0);
+    const before = lines.slice(0, line).reduce((sum, text) => sum + text.length + 1, 0);
     const at = before + Math.min(column, lines[line].length);
     marked.className = `marked ${tone}`;
     area.setSelectionRange(at, at);
@@ -124,61 +141,89 @@ async function checkValues({ db, signal, link }) {
   return notice("warn", h("strong", {}, text), h("ul", {}, items));
 }
 
+/** The unsaved edits of a session, by database. @param {Context["session"]} session */
+function draftsOf(session) {
+  const own = drafts.get(session) ?? new Map();
+  drafts.set(session, own);
+  return own;
+}
+
+/** Read the rules, with line breaks normalised as in a text area.
+ * @param {Context} context @returns {Promise<string>} */
+async function readRules({ db, signal }) {
+  const { text } = await db.request("get_rules", {}, { signal });
+  return (text ?? "").replaceAll("\r\n", "\n");
+}
+
+/** Confirm before overwriting newer rules, or removing all rules.
+ * @param {string} current the rules on the node @param {string} saved the rules before the edit
+ * @param {string} text the edited rules */
+function mayReplace(current, saved, text) {
+  if (current !== saved) {
+    const why = "Somebody has changed the rules since you opened them. Discard shows that version.";
+    return confirm("Replace the newer rules?", why, "Replace");
+  }
+  const why = "Without rules the database has no visitors, and those who are connected must leave.";
+  return !saved || !!text.trim() || confirm("Remove the rules?", why, "Remove");
+}
+
+/** Show why the node has refused the rules, and put the cursor at the mistake.
+ * @param {Editor} editor @param {HTMLElement} outcome @param {Error} error */
+function showInvalid(editor, outcome, error) {
+  const [line, column] = placeOf(editor.lines, error.message);
+  const title = line < 0 ? "Not saved. " : `Not saved: see line ${line + 1}. `;
+  fill(outcome, notice("bad", h("strong", {}, title), explain(error)));
+  editor.area.ariaInvalid = "true";
+  editor.point(line, column, "bad");
+}
+
+/** Save on Ctrl+S or Cmd+S. @param {HTMLElement} area @param {HTMLElement} saveButton */
+function addSaveShortcut(area, saveButton) {
+  area.addEventListener("keydown", (event) => {
+    if (event.key !== "s" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    saveButton.click();
+  });
+}
+
 /** Make the card with the editor, and a function that marks a rule in it.
  * @param {Context} context */
 export function rulesCard(context) {
   const { db, session, database, signal, params } = context;
-  const own = drafts.get(session) ?? new Map();
-  drafts.set(session, own);
+  const own = draftsOf(session);
   const editor = new Editor();
   const { area } = editor;
-  const [state, outcome] = [h("span"), h("div", { class: "problem", role: "status", id: newId() })];
+  const state = h("span");
+  const outcome = h("div", { class: "problem", role: "status", id: newId() });
   area.setAttribute("aria-describedby", outcome.id);
   let saved = "";
 
-  /** Read the rules, with line breaks normalised as in a text area. @returns {Promise<string>} */
-  const read = async () =>
-    ((await db.request("get_rules", {}, { signal })).text ?? "").replaceAll("\r\n", "\n");
   const showState = () => {
     const isEdited = area.value !== saved;
     if (isEdited) own.set(database, { text: area.value, saved });
     else own.delete(database);
     const atRest = saved ? badge("In force", "good") : badge("No rules");
     fill(state, isEdited ? badge("Not saved", "warn") : atRest);
-    [discard.hidden, check.hidden] = [!isEdited, !saved];
+    discard.hidden = !isEdited;
+    check.hidden = !saved;
   };
   /** @param {{text: string, saved: string}} [draft] */
   const load = async (draft) => {
-    saved = draft?.saved ?? (await read());
-    [area.value, area.disabled] = [draft?.text ?? saved, false];
+    saved = draft?.saved ?? (await readRules(context));
+    area.value = draft?.text ?? saved;
+    area.disabled = false;
     editor.paint();
     showState();
-    const none = "This database has no rules, so it has no visitors: each client needs a token.";
-    fill(outcome, !saved && notice("info", none));
-  };
-  /** Confirm before overwriting newer rules, or removing all rules. @param {string} text */
-  const mayReplace = async (text) => {
-    if ((await read()) !== saved) {
-      const why =
-        "Somebody has changed the rules since you opened them. Discard shows that version.";
-      return confirm("Replace the newer rules?", why, "Replace");
-    }
-    const why =
-      "Without rules the database has no visitors, and those who are connected must leave.";
-    return !saved || !!text.trim() || confirm("Remove the rules?", why, "Remove");
+    fill(outcome, !saved && notice("info", NO_RULES));
   };
   const save = async () => {
     const text = area.value;
-    if (area.disabled || !(await mayReplace(text))) return;
+    if (area.disabled || !(await mayReplace(await readRules(context), saved, text))) return;
     try {
       await db.request("set_rules", { text: text.trim() ? text : null });
     } catch (/** @type {any} */ error) {
       if (error.kind !== "invalid") throw error;
-      const [line, column] = placeOf(editor.lines, error.message);
-      const title = line < 0 ? "Not saved. " : `Not saved: see line ${line + 1}. `;
-      fill(outcome, notice("bad", h("strong", {}, title), explain(error)));
-      area.ariaInvalid = "true";
-      return editor.point(line, column, "bad");
+      return showInvalid(editor, outcome, error);
     }
     saved = text.trim() ? text : "";
     if (!saved) area.value = "";
@@ -190,23 +235,15 @@ export function rulesCard(context) {
   };
 
   const discard = button("Discard", () => load(), { kind: "quiet" });
-  const check = button("Check stored values", async () =>
-    fill(outcome, await checkValues(context)),
-  );
+  const showCheck = async () => fill(outcome, await checkValues(context));
+  const check = button("Check stored values", showCheck);
   const saveButton = button("Save rules", save, { kind: "primary" });
-  discard.hidden = check.hidden = true;
+  discard.hidden = true;
+  check.hidden = true;
   area.addEventListener("input", showState);
   addEventListener("beforeunload", (event) => own.size && event.preventDefault(), { signal });
-  area.addEventListener("keydown", (event) => {
-    if (event.key !== "s" || !(event.ctrlKey || event.metaKey)) return;
-    event.preventDefault();
-    saveButton.click();
-  });
-  /** @param {string[]} path a template, and optionally one of its settings */
-  const showRule = (...path) => {
-    editor.paint();
-    editor.point(lineOf(editor.lines, ["keys", ...path]), 0, "info");
-  };
+  addSaveShortcut(area, saveButton);
+  const showRule = editor.showRule.bind(editor);
   load(own.get(database)).then(
     () => {
       const template = params.get("template");
@@ -215,15 +252,7 @@ export function rulesCard(context) {
     },
     (error) => isCancelled(error) || fill(outcome, notice("bad", explain(error))),
   );
-  const element = card(
-    { title: "Rules for visitors", text: "What they do not allow is refused.", actions: [state] },
-    editor.element,
-    h(
-      "div",
-      { class: "stack foot" },
-      outcome,
-      h("div", { class: "row end" }, discard, check, saveButton),
-    ),
-  );
-  return { element, showRule };
+  const buttons = h("div", { class: "row end" }, discard, check, saveButton);
+  const foot = h("div", { class: "stack foot" }, outcome, buttons);
+  return { element: card({ ...HEADER, actions: [state] }, editor.element, foot), showRule };
 }

@@ -26,6 +26,42 @@ const PAGE = 25;
 const REFRESH_MS = 3_000;
 const COLUMNS = ["Who", "Database", "Watches", "Backlog", "Connected at", "Actions"];
 
+/** Make the cells of one session.
+ * @param {Report} report @param {(report: Report) => Promise<void>} disconnect */
+function sessionRow(report, disconnect) {
+  const unnamed = report.watches - report.watching.length;
+  const none = (/** @type {string} */ text) => h("span", { class: "muted" }, text);
+  return [
+    who(report, report.is_self),
+    [
+      report.database === null ? none("–") : clipped(report.database),
+      below(report.dialect === "json" ? "JSON" : "Classic"),
+    ],
+    report.watches
+      ? [
+          ...report.watching.map((name) => clipped(name)),
+          unnamed > 0 && below(`and ${number(unnamed)} more`),
+        ]
+      : none("None"),
+    report.backlog ? badge(size(report.backlog), "warn") : none("None"),
+    h("span", { class: "line" }, moment(report.since)),
+    !report.is_self &&
+      withId(
+        report.id,
+        button("Disconnect", () => disconnect(report)),
+      ),
+  ];
+}
+
+/** Ask whether to disconnect a session. @param {Report} report */
+function confirmDisconnect({ user, address }) {
+  const text = [
+    h("code", {}, user ? `${user} at ${address}` : address),
+    " may connect again. To keep it out, change its token or the rules.",
+  ];
+  return confirm("Disconnect this session?", text, "Disconnect");
+}
+
 /** Make the card with the sessions. @param {Context} context */
 export function sessionsCard({ db, signal, params: given }) {
   const search = input({
@@ -42,42 +78,15 @@ export function sessionsCard({ db, signal, params: given }) {
     pages = wanted;
     return listed.refresh();
   };
-  /** @param {Report} one */
-  const disconnect = async ({ id, user, address }) => {
-    const text = [
-      h("code", {}, user ? `${user} at ${address}` : address),
-      " may connect again. To keep it out, change its token or the rules.",
-    ];
-    if (!(await confirm("Disconnect this session?", text, "Disconnect"))) return;
-    await db.request("disconnect", { id });
+  /** @param {Report} report */
+  const disconnect = async (report) => {
+    if (!(await confirmDisconnect(report))) return;
+    await db.request("disconnect", { id: report.id });
     toast("The session was disconnected.");
     await listed.refresh();
   };
-  /** @param {Report} one */
-  const row = (one) => {
-    const unnamed = one.watches - one.watching.length;
-    const none = (/** @type {string} */ text) => h("span", { class: "muted" }, text);
-    return [
-      who(one, one.is_self),
-      [
-        one.database === null ? none("–") : clipped(one.database),
-        below(one.dialect === "json" ? "JSON" : "Classic"),
-      ],
-      one.watches
-        ? [
-            ...one.watching.map((name) => clipped(name)),
-            unnamed > 0 && below(`and ${number(unnamed)} more`),
-          ]
-        : none("None"),
-      one.backlog ? badge(size(one.backlog), "warn") : none("None"),
-      h("span", { class: "line" }, moment(one.since)),
-      !one.is_self &&
-        withId(
-          one.id,
-          button("Disconnect", () => disconnect(one)),
-        ),
-    ];
-  };
+  /** @param {Report[]} reports */
+  const rowsOf = (reports) => reports.map((report) => sessionRow(report, disconnect));
   const load = async () => {
     const params = {
       limit: PAGE,
@@ -92,7 +101,7 @@ export function sessionsCard({ db, signal, params: given }) {
   /** @type {ReturnType<typeof panel>} */
   const listed = panel(signal, REFRESH_MS, load, ({ total, sessions, next, place }) => [
     sessions.length
-      ? records("Sessions", COLUMNS, sessions.map(row))
+      ? records("Sessions", COLUMNS, rowsOf(sessions))
       : empty("search", "No such session", "No session of this node fits what you ask for."),
     h(
       "div",

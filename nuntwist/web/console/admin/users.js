@@ -144,7 +144,7 @@ function row(users, holder) {
     h(
       "div",
       { class: "line" },
-      actions.map((one, at) => one && withId(`${at} ${name ?? ""}`, one)),
+      actions.map((action, at) => action && withId(`${at} ${name ?? ""}`, action)),
     ),
   ];
 }
@@ -183,7 +183,7 @@ export function usersCard(context) {
       records(
         "Users",
         ["Name", "May use", "Actions"],
-        holders.map((one) => row(users, one)),
+        holders.map((holder) => row(users, holder)),
       ),
       (more || holders.length === 1) && h("p", { class: "hint foot" }, note),
     ];

@@ -141,7 +141,10 @@ class Data {
     const place = this.#place;
     const after = page && (await cursorAfter(this.#context.db, place.prefix, this.#query(), page));
     if (!page || place !== this.#place) return;
-    if (!after) return void (this.#next.disabled = true);
+    if (!after) {
+      this.#next.disabled = true;
+      return;
+    }
     this.#visited.set(after, { skipped: this.#skipped() + page.entries.size, back: place.after });
     this.#go({ after });
   }
@@ -193,8 +196,10 @@ class Data {
     const { db } = this.#context;
     const { prefix, where, order, reverse } = this.#place;
     this.#life?.abort();
-    const { signal } = (this.#life = within(this.#context.signal));
-    this.#page = this.#total = undefined;
+    this.#life = within(this.#context.signal);
+    const { signal } = this.#life;
+    this.#page = undefined;
+    this.#total = undefined;
     this.#prefix.value = prefix;
     this.#where.value = where;
     this.#order.value = order;
@@ -223,7 +228,9 @@ class Data {
     const onError = (error) => {
       this.#life?.abort();
       this.#body.ariaBusy = null;
-      this.#next.disabled = this.#back.disabled = this.#remove.hidden = true;
+      this.#next.disabled = true;
+      this.#back.disabled = true;
+      this.#remove.hidden = true;
       const again = button("Try again", () => this.#load());
       fill(this.#body, empty("alert", "These keys cannot be shown", explain(error), again));
       fill(this.#summary);

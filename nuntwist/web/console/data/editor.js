@@ -124,7 +124,9 @@ export class Editor {
   }
 
   #showTtl() {
-    this.#secondsField.hidden = this.#seconds.disabled = this.#ttl.value !== "after";
+    const hasSeconds = this.#ttl.value === "after";
+    this.#seconds.disabled = !hasSeconds;
+    this.#secondsField.hidden = !hasSeconds;
   }
 
   /** Close the panel, after a question if typed text would be lost. */
@@ -243,7 +245,8 @@ export class Editor {
     const head = JSON.stringify({ key: this.#key ?? this.#name.value, ...params });
     const body = json === undefined ? head : `${head.slice(0, -1)},"value":${json}}`;
     try {
-      await (this.#writing = session.rest(database, method, { body }).then(() => this.close()));
+      this.#writing = session.rest(database, method, { body }).then(() => this.close());
+      await this.#writing;
     } catch (/** @type {any} */ error) {
       if (error.kind !== "conflict") throw error;
       const why = this.#key ? "the key has changed meanwhile" : "this key exists already";

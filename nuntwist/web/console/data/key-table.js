@@ -103,15 +103,15 @@ export class KeyTable {
     for (const key of this.#rows.keys()) if (!entries.has(key)) this.#rows.delete(key);
     const rows = [...entries].map(([key, value]) => {
       const known = this.#rows.get(key);
-      const one = known ?? this.#row(key);
-      const { row } = one;
-      this.#rows.set(key, one);
+      const shown = known ?? this.#row(key);
+      const { row } = shown;
+      this.#rows.set(key, shown);
       if (known && columnsFit && !changed.has(key)) return row;
       arrange(row, [row.cells[0], ...this.#cells(value)]);
       if (changed.has(key)) {
         row.classList.add("changed");
-        clearTimeout(one.timer);
-        one.timer = setTimeout(() => row.classList.remove("changed"), MARK_MS);
+        clearTimeout(shown.timer);
+        shown.timer = setTimeout(() => row.classList.remove("changed"), MARK_MS);
       }
       return row;
     });

@@ -68,7 +68,8 @@ class Live {
 
   /** @param {Context} context */
   constructor(context) {
-    const { root, params, link } = (this.#context = context);
+    this.#context = context;
+    const { root, params, link } = context;
     this.#pattern = params.get("pattern") || "*";
     const pattern = input({
       value: this.#pattern,
@@ -190,7 +191,7 @@ class Live {
       this.#rows.prepend(
         ...this.#waiting
           .splice(0)
-          .map((one) => this.#row(one))
+          .map((event) => this.#row(event))
           .reverse(),
       );
       while (this.#rows.childElementCount > MAX_EVENTS) this.#rows.lastElementChild?.remove();

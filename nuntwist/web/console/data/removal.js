@@ -37,13 +37,15 @@ function askAndRemove(context, total, details, step) {
   const agree = submitButton(`Remove ${counted(total, "key")}`, "danger");
   let done = 0;
   const submit = async () => {
-    [bar.hidden, agree.hidden] = [false, true];
+    bar.hidden = false;
+    agree.hidden = true;
     fill(cancel, "Stop").focus();
     try {
       for (let more = true; more; ) {
         fill(progress, `Removed ${number(done)} of ${counted(total, "key")}.`);
         const result = await step(life.signal);
-        bar.value = done += result.removed ?? 0;
+        done += result.removed ?? 0;
+        bar.value = done;
         more = result.more;
       }
     } catch (error) {
@@ -102,7 +104,8 @@ const filteredStep =
  * @param {() => void} onStep is called before each transaction */
 export async function removePattern(context, prefix, filter, onStep) {
   const { db, database, signal } = context;
-  const [pattern, where] = [`${prefix}*`, filterOf(filter)];
+  const pattern = `${prefix}*`;
+  const where = filterOf(filter);
   const total = await db.count(pattern, { where, signal });
   if (!total) return toast("There are no such keys any more.");
   const condition = !!filter && [" whose values have ", h("code", {}, filter)];

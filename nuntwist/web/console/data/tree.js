@@ -123,7 +123,8 @@ export class Tree {
     const next = async () => load(await cursorAfter(db, prefix, query, shown));
     const further = button("Look further", next, { kind: "quiet" });
     const first = button("First", () => load(), { kind: "quiet" });
-    further.hidden = first.hidden = true;
+    further.hidden = true;
+    first.hidden = true;
     load();
     return h("div", { class: "level" }, list, note, first, further);
   }

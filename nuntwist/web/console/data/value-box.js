@@ -102,13 +102,16 @@ export class ValueBox {
       times.map(({ name, date }) => (name ? `${name}: ${date}` : date)).join(" · "),
     );
     this.#times.hidden = !times.length;
-    let [tone, words] = ["good", isString ? "A string" : "Valid JSON"];
+    let tone = "good";
+    let words = isString ? "A string" : "Valid JSON";
     if (fault) {
       const lines = text.slice(0, fault.at).split("\n");
       const column = lines[lines.length - 1].length + 1;
-      [tone, words] = ["bad", `Line ${lines.length}, column ${column}: ${fault.message}.`];
+      tone = "bad";
+      words = `Line ${lines.length}, column ${column}: ${fault.message}.`;
     } else if (isString && (/^\s*[{[]/.test(text) || isJson(text))) {
-      [tone, words] = ["warn", "This is a string, although it looks like JSON. Check its type."];
+      tone = "warn";
+      words = "This is a string, although it looks like JSON. Check its type.";
     }
     this.#verdict.className = `verdict ${tone}`;
     fill(

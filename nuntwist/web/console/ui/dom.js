@@ -7,7 +7,8 @@
 export const REORDERING = /[\u202a-\u202e\u2066-\u2069]/g;
 
 /** Replace bidirectional control characters with visible escapes. @param {string} text */
-const visible = (text) => text.replace(REORDERING, (one) => `\\u${one.charCodeAt(0).toString(16)}`);
+const visible = (text) =>
+  text.replace(REORDERING, (control) => `\\u${control.charCodeAt(0).toString(16)}`);
 
 /** Set attributes and add children. A function is the listener of an event (`onclick`), `true` is
  * an attribute without a value, and `false`, null and undefined are left out.
@@ -38,7 +39,9 @@ export const svg = (tag, attributes = {}, ...children) =>
  * @template {Element} E @param {E} element @param {(Child | Child[])[]} children */
 export function fill(element, ...children) {
   const present = children.flat().filter((child) => (child ?? false) !== false);
-  element.replaceChildren(...present.map((one) => (one instanceof Node ? one : visible(`${one}`))));
+  element.replaceChildren(
+    ...present.map((child) => (child instanceof Node ? child : visible(`${child}`))),
+  );
   return element;
 }
 

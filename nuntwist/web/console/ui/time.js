@@ -23,7 +23,9 @@ export function moment(seconds, withDate) {
 export function dateOf(value, name) {
   const words = name.replace(/(?<=[a-z])(?=[A-Z])/g, "_").toLowerCase();
   if (TIME_WORD.test(words)) {
-    const seconds = [value, value / 1000].find((one) => one >= 1e9 && one < 4.1e9);
+    const seconds = [value, value / 1000].find(
+      (candidate) => candidate >= 1e9 && candidate < 4.1e9,
+    );
     return seconds === undefined ? undefined : moment(seconds, true);
   }
   const isRecent = Math.abs(value - Date.now()) < 5 * YEAR_MS;

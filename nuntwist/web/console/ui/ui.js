@@ -43,10 +43,15 @@ export const toasts = h("div", { class: "toasts", role: "status" });
 /** Show the outcome of an action for a few seconds.
  * @param {string} text @param {"good" | "bad"} [tone] */
 export function toast(text, tone = "good") {
-  const one = h("div", { class: `toast ${tone}` }, icon(tone === "good" ? "check" : "alert"), text);
+  const element = h(
+    "div",
+    { class: `toast ${tone}` },
+    icon(tone === "good" ? "check" : "alert"),
+    text,
+  );
   if (toasts.childElementCount >= MAX_TOASTS) toasts.firstElementChild?.remove();
-  toasts.append(one);
-  setTimeout(() => one.remove(), TOAST_MS);
+  toasts.append(element);
+  setTimeout(() => element.remove(), TOAST_MS);
 }
 
 /** Make a button. While its action runs it ignores clicks, and a failure becomes a toast.
