@@ -15,22 +15,23 @@
 /** The hash of a row, and its approximate size in bytes. For several rows, the sums of these.
  * @typedef {{hash: number, size: number}} Digest */
 /** @typedef {Entry & Digest & {key: string, isRounded: boolean}} Row */
-/** `time` is when the watch was last at its position, and `used` is when a page last had it.
+/** The summary record of a stored watch. `time` is when its log position was last known to be
+ * current, and `used` is when a page last loaded or saved the watch.
  * @typedef {Digest & {id: string, position: string, time: number, used: number}} Head */
-/** A watch of this page.
+/** The cache's in-memory copy of one of this page's watches.
  * @typedef {object} Copy
  * @property {string} name
  * @property {Source} source
  * @property {Map<string, Entry>} entries The state at `position`.
  * @property {string} position
- * @property {number} time When it was last stored or meant to be stored.
+ * @property {number} time When the watch was last saved or queued for saving.
  * @property {Set<string>} unsaved The keys whose rows may differ from `entries`.
  * @property {Map<string, Digest>} digests The digest of each row at the last attempt to save.
  * @property {Digest} digest The sum of `digests`.
- * @property {boolean} [isLive] Whether `entries` follows the node.
+ * @property {boolean} [isLive] Whether `entries` is being updated with the node's changes.
  * @property {string[]} [order] The keys of a live query when `entries` was last updated.
  * @property {boolean} [isStored] Whether this page has loaded or saved the watch.
- * @property {number} [misses] How many attempts to save have found unexpected rows, in a row.
+ * @property {number} [misses] How many consecutive saves have found rows from another tab.
  * @property {boolean} [isDropped] Whether this page no longer stores the watch. */
 /** @typedef {{connection: Connection, state: State, pending: Pending, outbox: Outbox}} Session */
 /** What the cache needs from its session. `database` is the name in IndexedDB.
@@ -53,7 +54,8 @@ const MAX_MISSES = 2;
 const SLICE = 200;
 /** What a row or a head is assumed to take in addition to its text. */
 const OVERHEAD_BYTES = 100;
-/** The key of the row that has the written fields and a live query's order. No key is empty. */
+/** The key of an extra row, which holds a live query's order and the fields that the node fills in.
+ * It cannot collide with a database key, because those are never empty. */
 const DETAILS = "";
 /** The key of the record, among the rows, that has the size of all stored watches. */
 const TOTAL = "total";
@@ -98,7 +100,7 @@ const digestOf = (text) => {
   return { hash: (high >>> 12) * 2 ** 32 + (low >>> 0), size: text.length + OVERHEAD_BYTES };
 };
 
-/** Replace one part of a sum.
+/** Update a sum of digests when one row's digest changes from `before` to `after`.
  * @param {Digest} sum @param {Digest} [before] @param {Digest} [after] */
 const replace = (sum, before, after) => {
   sum.hash = (sum.hash + (after?.hash ?? 0)) % HASHES;
@@ -196,7 +198,8 @@ export class Cache {
     if (!stored || !this.#copies.has(source) || this.#isClosed) return;
     Object.assign(copy, stored);
     source.since = copy.position;
-    // In the middle of a batch, the state has newer keys that no known source accounts for yet.
+    // While a batch of changes is arriving, the page has newer keys that belong to no loaded watch
+    // yet. The stored values must not overwrite them.
     if (state.isPartial) return;
     // Where watches overlap, the one with the newer state decides.
     const newer = [...this.#copies.values()].filter(
@@ -205,7 +208,8 @@ export class Cache {
     /** @param {string} key */
     const isFree = (key) => !newer.some((other) => this.#has(other, key));
     const { fields, window } = copy.entries.get(DETAILS)?.value ?? {};
-    // The written fields, and the base of an increment, change the values of pending writes.
+    // The predicted values of pending writes may change, because they depend on the loaded values
+    // and on the fields that the node fills in.
     for (const key of pending.written()) pending.touch(key);
     Object.assign(source, { isKnown: true, id: window?.id, fields });
     state.apply(this.#changesOf(copy, isFree), window && !state.windowOf(name) ? [window] : []);
@@ -370,7 +374,8 @@ export class Cache {
       .map((key) => copy.entries.get(key) ?? { key, removed: true });
   }
 
-  /** Bring the entries of a watch up to the page's state. @param {Copy} copy */
+  /** Update the copy of a watch with the page's current entries.
+   * @param {Copy} copy */
   #follow(copy) {
     const { state } = this.#context;
     const { name, source, entries, unsaved } = copy;
@@ -457,7 +462,8 @@ export class Cache {
   async #write(stores, copy) {
     const id = this.#idOf(copy.name);
     const head = await stores.head(id);
-    // The watch was evicted, or refused in another tab. Storing it again would evict the next one.
+    // If the stored watch has disappeared, it was evicted, or deleted by a tab that lost access. Do
+    // not store it again, because that could evict another watch in turn.
     copy.isDropped ||= copy.isStored && !head;
     if (copy.isDropped) return;
     // `commit` may run during the following awaits, so take what belongs to this position now.

@@ -42,7 +42,7 @@ const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
 
 /** Whether a node answers over HTTP. A proxy answers 5xx for a node that is down, so the status
- * must be readable, which that of the module is for other origins too.
+ * matters. The probe requests the client's script, because CORS lets any origin read that response.
  * @param {string} address of the node's WebSocket */
 const isReachable = async (address) => {
   try {
@@ -60,8 +60,8 @@ export class Connection {
   secret;
   /** The public id of the session. */
   id;
-  /** The user of the session: the assumed one, or else that of the first login. It is undefined
-   * while unknown, and null for a token without a user.
+  /** The user of the session. Before the first login, it may be assumed from an earlier visit. It
+   * is undefined while unknown, and null for a token without a user.
    * @type {string | null | undefined} */
   user;
   /** The answer to the last login that has confirmed `user`. @type {any} */
@@ -122,7 +122,8 @@ export class Connection {
     // `freeze` comes after `pagehide`, so what the page writes as it leaves is still sent.
     const hasFreeze = "onfreeze" in (globalThis.document ?? {});
     const freeze = () => this.#freeze();
-    // Without it, a listener that is added in the capturing phase runs after those of the page.
+    // A browser without the `freeze` event disconnects on `pagehide`. That listener is added during
+    // the capturing phase, so that it runs after the application's own listeners.
     const last = { once: true, signal: this.#listening.signal };
     if (hasFreeze) this.on("freeze", freeze);
     else this.on("pagehide", () => addEventListener("pagehide", freeze, last));
@@ -130,8 +131,8 @@ export class Connection {
     this.#open();
   }
 
-  /** Whose stored writes and watches the session uses; undefined while the user is unknown. Tokens
-   * without a user differ in their rights, so they share nothing. */
+  /** The name under which writes and watches are stored; undefined while the user is unknown. Each
+   * token without a user has its own name, because such tokens differ in their rights. */
   get owner() {
     return this.user === null ? [kindOf(this.#settings)] : this.user;
   }

@@ -7,7 +7,7 @@ import { failure, invalid } from "./errors.js";
 /** Changes an item atomically, after all earlier changes, and returns its new text.
  * @typedef {(name: string, change: Change) => Promise<string | undefined>} UpdateItem */
 
-/** The globals that have no setting, because every current host has them. */
+/** The required globals that no option of `connect` can replace. Every current runtime has them. */
 const NEEDED_GLOBALS = [
   "AbortController",
   "TextEncoder",
@@ -38,10 +38,12 @@ export const checkHost = ({ WebSocket, getRandomValues, storage }) => {
   }
 };
 
-/** The last change of each store of the application. @type {WeakMap<object, Promise<unknown>>} */
+/** The latest update of each `storage` given to `connect`. The next update waits for it.
+ * @type {WeakMap<object, Promise<unknown>>} */
 const lastChanges = new WeakMap();
 
-/** The items in a store of the application. @param {ItemStorage} storage @returns {UpdateItem} */
+/** Make the function that updates items in the `storage` given to `connect`.
+ * @param {ItemStorage} storage @returns {UpdateItem} */
 export const suppliedItems = (storage) => (name, change) => {
   // The secure stores of phones allow few characters in a key.
   const key = name.replace(/[^a-z\d.-]/gi, (character) => `_${character.charCodeAt(0)}_`);

@@ -88,15 +88,16 @@ export class Database {
   /** Called when `user` or `roles` has changed.
    * @type {(user: string | null | undefined) => void} */
   onuser = () => {};
-  /** It is fulfilled by the login. If `user` is assumed, it is also fulfilled when the node cannot
-   * be reached. It is rejected if the token is wrong or the database is closed before that. A
-   * change of user replaces it. @type {Promise<void>} */
+  /** Fulfilled when the login succeeds. If `user` is remembered from an earlier visit, it is also
+   * fulfilled when the node cannot be reached. It is rejected if the token is wrong or the database
+   * is closed before that. A change of user replaces this promise.
+   * @type {Promise<void>} */
   ready = Promise.resolve();
   /** @type {Status} */
   status = "connecting";
   /** Called with each new status. @type {(status: Status) => void} */
   onstatus = () => {};
-  /** The number of writes that are not answered yet, with those adopted from closed pages. */
+  /** The number of unanswered writes, including those taken over from closed pages. */
   pending = 0;
   /** Called when `pending` has changed. @type {(pending: number) => void} */
   onpending = () => {};
@@ -111,7 +112,8 @@ export class Database {
   onchanges = () => {};
 
   #settings;
-  /** Unlike `durable`, this stays true after a failure, so that each session tries the storage. */
+  /** Whether the outbox is enabled and supported. Unlike `durable`, this stays true after a storage
+   * failure, so that each new session tries the storage again. */
   #hasOutbox;
   #users;
   #session;
@@ -166,7 +168,8 @@ export class Database {
       return Promise.reject(invalid("token", "must be a string or a function"));
     }
     this.#settings = { ...kept, ...login };
-    // While online, the login is about to name the user, who is probably not the last one.
+    // Assume the remembered user only while not online. Otherwise the login will soon identify the
+    // user, who is probably a different one.
     this.#changeUser(this.status !== "online");
     return this.ready;
   }
@@ -174,7 +177,7 @@ export class Database {
   /** Switch to the anonymous user of this browser, as `signIn` does. It also deletes the outbox of
    * the current user, whose writes fail, and the cache, and forgets who has last logged in.
    * @param {{forget?: boolean} | {preventDefault: Function}} [options] With `forget`, all tabs of
-   *   this browser lose their anonymous user for ever, and get a new one. An event is no option, so
+   *   this browser lose their anonymous user for ever, and get a new one. An event is ignored, so
    *   that this method can be the handler of a button.
    * @returns {Promise<void>} */
   signOut(options) {
@@ -403,7 +406,8 @@ export class Database {
       try {
         return await session.requests.call(call, signal);
       } catch (error) {
-        // If the application has not asked for the new session, the read continues there.
+        // Repeat the read in the new session if the client itself has replaced the old one, because
+        // it had assumed the wrong user or another page took over its writes.
         const continues = session.isMistaken || session.isTaken;
         if (error !== session.connection.ended || !continues) throw error;
       }

@@ -18,7 +18,7 @@ import { transact, unlessStalled, withRetry } from "./storage.js";
  * @property {"unsent" | "marking" | "sent" | "dropping" | "deleted"} state A write that is `marking`
  *   is sent when its mark is stored. If that fails it is `dropping`, and is sent when its record is
  *   deleted.
- * @property {number} version It counts the changes, so that a commit can tell if it has the last.
+ * @property {number} version Incremented on each change, to detect changes during a commit.
  * @property {boolean} [isTried] Whether IndexedDB may have the record.
  * @property {boolean} [isCommitted] Whether IndexedDB has confirmed the record.
  * @property {boolean} [isJournaled] Whether the journal has ever had a change of the record. */
@@ -33,8 +33,9 @@ import { transact, unlessStalled, withRetry } from "./storage.js";
 const RETRY_STORAGE_MS = 500;
 const MAX_RETRY_STORAGE_MS = 30_000;
 
-/** The deletions of `signOut`. The next session may have the same user, and must not adopt those
- * writes first. @type {Promise<unknown>} */
+/** Settles when `signOut` has deleted the stored writes. The next session waits for it, because it
+ * may have the same user and would otherwise adopt those writes.
+ * @type {Promise<unknown>} */
 let discarding = Promise.resolve();
 
 /** Whether this environment has what an outbox needs. */
@@ -48,7 +49,7 @@ const needsDeletion = ({ state }) => state === "deleted" || state === "dropping"
 
 /** The stored writes of one session. */
 export class Outbox {
-  /** It is fulfilled when the adoptions in progress have ended, with whether the last has failed.
+  /** Fulfilled when the adoptions in progress have ended. Its value is true if the last one failed.
    * @type {Promise<boolean>} */
   loaded = Promise.resolve(false);
 
@@ -60,7 +61,8 @@ export class Outbox {
   /** The database and user, as in a record's key. It is empty until the user is known. */
   #owner = "";
   #stamp = 0;
-  /** The stamp of the last write that has a sequence number. No adopted write may precede it. */
+  /** The timestamp of the last write that was given a sequence number. Adopted writes must be
+   * queued after it. */
   #numberedStamp = 0;
   #serial = 0;
   /** The number of unfinished calls of `#load`. */
@@ -68,11 +70,13 @@ export class Outbox {
   /** The stored writes, by their `params`, which a call and its request share.
    * @type {Map<object, Stored>} */
   #stored = new Map();
-  /** The writes that have no key yet. @type {Set<Request>} */
+  /** The new writes that have not been given a record key yet.
+   * @type {Set<Request>} */
   #added = new Set();
   /** The writes whose last change IndexedDB has not committed. @type {Set<Stored>} */
   #unsaved = new Set();
-  /** Those of them that have changed since the last `#flush`. @type {Set<Stored>} */
+  /** The writes in `#unsaved` that have changed since the last `#flush`.
+   * @type {Set<Stored>} */
   #changed = new Set();
   #willFlush = false;
   /** While IndexedDB fails, the timer of the next attempt. Changes go to the journal meanwhile.
@@ -81,7 +85,8 @@ export class Outbox {
   #retryMs = RETRY_STORAGE_MS;
   /** Whether the page moves records to its name, for which it needs the lock. */
   #isAdopting = false;
-  /** Whether the page is frozen or left, and whether it has ever been. */
+  /** `#isAway` is true while the page is frozen or being unloaded. `#wasAway` stays true
+   * afterwards. */
   #isAway = false;
   #wasAway = false;
   /** Whether the page has yet to learn if its writes were adopted while it was away. */
@@ -140,7 +145,8 @@ export class Outbox {
     this.#flushSoon();
   }
 
-  /** Whether a later page may find a write. @param {Call} call */
+  /** Whether a write may be in the storage, where a later page would find it.
+   * @param {Call} call */
   has({ params }) {
     const stored = this.#stored.get(params);
     return !!stored && (stored.isTried || stored.isJournaled || !this.#retry);
@@ -154,12 +160,14 @@ export class Outbox {
     const stored = this.#stored.get(request.params);
     if (!stored) return true;
     stored.call = request;
-    // A page that is being left may store the mark and never send the write, which would expire.
+    // Do not mark a write as sent while the page is unloading. It might never be sent, and a write
+    // that is marked can be retried only for a limited time.
     if (stored.state === "unsent" && !this.#isAway) this.#change(stored, "marking");
     return stored.state === "sent";
   }
 
-  /** Record that the node has not run a write, so that the write does not expire.
+  /** Mark a write as unsent because the node has not run it. The time limit for retrying a sent
+   * write then no longer applies.
    * @param {Request} request */
   markUnsent({ params }) {
     const stored = this.#stored.get(params);
@@ -175,14 +183,16 @@ export class Outbox {
 
   /** Let other sessions adopt the writes, because the page is left or the connection has ended. */
   leave() {
-    // A write that was marked and not sent must not expire.
+    // Undo the marks of writes that were not actually sent, so that the time limit for retries does
+    // not apply to them.
     for (const stored of this.#stored.values()) {
       if (stored.state !== "unsent" && !stored.call.sent) this.#change(stored, "unsent");
     }
     this.#isAway = true;
     this.#wasAway = true;
     for (const stored of this.#unsaved) this.#journal(stored);
-    // After `onTaken`, the next session repeats the writes that were made since the page's return.
+    // If another page may have adopted the records during a freeze, do not store the writes made
+    // since then. The next session submits them again.
     if (this.#isUnsure && this.#connection.ended) this.#added.clear();
     this.#flush();
   }
@@ -190,7 +200,8 @@ export class Outbox {
   /** Delete this session's writes, and those that other pages of the user have left.
    * @returns {Promise<Call[]>} those of the writes that no promise waits for */
   async discard() {
-    // The promises of an ended session have said that its writes stay, so these are returned too.
+    // Writes whose promises are still pending are reported through those promises. An ended session
+    // has already told its callers that their writes stay stored, so return its writes too.
     if (!this.#connection.ended) {
       for (const stored of this.#stored.values()) this.#change(stored, "deleted");
     }
@@ -210,8 +221,8 @@ export class Outbox {
       .catch(() => []);
   }
 
-  /** Without IndexedDB, delete the writes that other pages have left in the journal. Marks and
-   * deletions must stay, or their records would run a second time. */
+  /** When IndexedDB fails, delete the writes that other pages have left in the journal. Keep the
+   * items that mark a record as sent or deleted, or that write would run a second time. */
   async #discardJournal() {
     const calls = [];
     for (const key of await this.#orphansAmong([])) {
@@ -239,7 +250,8 @@ export class Outbox {
     this.#flush();
   }
 
-  /** Of some keys and those in the journal, the ones that no open page uses, oldest first.
+  /** Find the records whose page has closed, among `recordKeys` and the journal. Returns their
+   * keys, oldest first.
    * @param {RecordKey[]} recordKeys */
   async #orphansAmong(recordKeys) {
     const all = [...recordKeys, ...journal.keys().filter(([owner]) => owner === this.#owner)];
@@ -279,7 +291,7 @@ export class Outbox {
       readRecord(store, old, (record, hasReceipt) => {
         const change = journal.read(old);
         store.delete(old);
-        // Another page may have been faster.
+        // Skip a record that was deleted, or that another page has adopted first.
         if (change === null || (!record && (hasReceipt || !change?.params))) return;
         if (!hasReceipt) store.add(0, receiptOf(old));
         const stamp = Math.max(Math.min(old[1], latest ?? 0), this.#numberedStamp);
@@ -316,7 +328,7 @@ export class Outbox {
     if (!this.#hasRecords) return this.#events.onReady();
     this.#isUnsure = true;
     this.#load(async () => {
-      // A page adopts all records of a holder at once, so one record tells.
+      // A page adopts all records of a holder at once, so it is enough to check one record.
       const first = [...this.#stored.values()].find(({ call }) => this.has(call));
       const writes = new Set(first ? [first, ...this.#unsaved] : this.#unsaved);
       // If IndexedDB cannot tell, sending the writes could run them twice.
@@ -421,8 +433,9 @@ export class Outbox {
     }
     readRecord(store, key, (found, hasReceipt) => {
       const isMissed = stored.isCommitted || (isJournaled && journal.read(key) === undefined);
-      // A record that is missing without a receipt was never committed, or the user has cleared the
-      // site's data. But the receipt may also have expired while the page was away.
+      // An adopted record leaves a receipt behind. If both are missing, the record was never
+      // committed, or the user has cleared the site's data. But the receipt may also have expired
+      // during a freeze.
       const isTaken = !found && (hasReceipt || (this.#wasAway && isMissed));
       if (stored.state === "deleted") store.delete(key);
       else if (isTaken) this.#events.onTaken();

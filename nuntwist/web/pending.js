@@ -8,8 +8,8 @@ import { cloneOf, copyOf, isObject, merged, REMOVE, rounded } from "./values.js"
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
 /** @import { State } from "./state.js" */
-/** An operation with the time of its call, on the node's clock. The default is the present time.
- * `stamp` is that of the call.
+/** An operation with the time of its call. `time` is on the node's clock, and defaults to now.
+ * `stamp` is on the device's clock, and determines the order in which writes are sent.
  * @typedef {Operation & {time?: number, stamp?: number}} Timed */
 /** The pending operations of one key, in order. They apply to `base`, the node's value. `base` does
  * not follow the node while there are pending `increments`, which the node's value may include, or
@@ -96,7 +96,8 @@ export class Pending {
     return all.slice(all.indexOf(operation)).some(({ op }) => op === "increment");
   }
 
-  /** Whether a pending operation on a key was called at a time. @param {string} key
+  /** Whether a key has a pending operation with exactly this `time`.
+   * @param {string} key
    * @param {any} time */
   hasTime(key, time) {
     const all = /** @type {Timed[]} */ ([...(this.#overlays.get(key)?.operations ?? [])]);
@@ -203,8 +204,8 @@ export class Pending {
     ]);
   }
 
-  /** Predict the value after an operation, with the fields that the node writes into it. An existing
-   * key keeps its old ones.
+  /** Predict the value after an operation, including the fields that the node fills in, such as the
+   * owner and the creation time. An existing key keeps the values of those fields.
    * @param {any} before @param {Timed} operation */
   #apply(before, operation) {
     const value = applied(before, operation);
@@ -266,7 +267,8 @@ export class Updates {
     this.#pending.add(write);
     const compute = this.#guessing(change, guess, queue);
     const { last } = queue;
-    // The write is made later, when the page may be online and the backlog may have been sent.
+    // Decide now whether the update belongs to the backlog of offline writes, which a rate limit
+    // delays and does not fail. By the time of its write, that backlog may have been sent.
     const isBacklog = this.#requests.hasBacklog();
     const turn = (async () => {
       const isSeen = this.#state.covers(key) && !rounded.has(this.#state.known.get(key) ?? {});

@@ -57,7 +57,7 @@ export class Presence {
     return isEphemeral;
   }
 
-  /** Note that the ephemeral keys may differ from what `claim` has predicted. */
+  /** Discard the predicted set of ephemeral keys, so that the next `claim` computes it again. */
   dropClaims() {
     this.#claimed = undefined;
   }
@@ -83,7 +83,8 @@ export class Presence {
       if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
       const until = ttl_ms ? Date.now() + ttl_ms : (own?.until ?? 0);
       this.owned.set(key, { value: next, until });
-      // `claim` knows neither the key of an `add` nor the write of an `update`.
+      // The prediction may have missed this key: `claim` runs before an `add` has its key, and is
+      // not called for an `update`.
       if (!this.#claimed?.has(key)) this.dropClaims();
       // The write may have run on the previous socket, whose loss removes the key.
       if (ephemeral && request.isRepeated) this.#unrenewed.add(key);

@@ -13,7 +13,7 @@ import { abortReason, failure, NuntwistError } from "./errors.js";
  * @property {boolean} [isPlain] Whether it has no sequence number, so that it cannot be retried.
  * @property {boolean} [isStored] Whether it is a write that the outbox keeps.
  * @property {boolean} [isUpdate] Whether it is an attempt of an `update`.
- * @property {boolean} [isBacklog] Whether it belongs to the backlog, even if it can be sent now.
+ * @property {boolean} [isBacklog] Whether to treat it as a write that has waited for a connection.
  * @property {number} [time] When the page has made the write, on the node's clock.
  * @property {number} [stamp] When the page has made the call, on the device's clock, which all tabs
  *   share. The queue is in the order of the stamps.
@@ -132,8 +132,8 @@ export class Requests {
     return answers;
   }
 
-  /** After a login, generate the keys of the `add` calls that have waited for the node's time. What
-   * has waited for a new socket is a backlog. */
+  /** After a login, generate the keys of the `add` calls that have waited for the node's time. Mark
+   * the queued requests as backlog, so that a rate limit delays them and does not fail them. */
   resume() {
     for (const request of this.waiting.values()) {
       this.#makeKey(request);
@@ -243,7 +243,8 @@ export class Requests {
     this.waiting.clear();
   }
 
-  /** Whether a new write belongs to a backlog, which always begins with the first write. */
+  /** Whether a new write would queue behind writes that have waited for a connection. Those are at
+   * the front of the queue, so only the first write is checked. */
   hasBacklog() {
     if (!this.#connection.canWrite) return true;
     for (const { method, isPlain, isBacklog } of this.waiting.values()) {
@@ -255,8 +256,9 @@ export class Requests {
     for (const request of this.waiting.values()) request.isBacklog = true;
   }
 
-  /** Send the requests that do not wait for a rate limit: reads, and those ephemeral writes that
-   * may run twice and whose key no earlier write has. Such a write gets no sequence number. */
+  /** While a rate limit pauses the queue, send the requests that may skip it: reads, and idempotent
+   * ephemeral writes to keys without an earlier queued write. Such a write gets no sequence
+   * number. */
   #overtake() {
     const { socket } = this.#connection;
     const written = new Set();

@@ -37,7 +37,7 @@ const writeOf = (call) =>
 
 /** A connection with its requests, and the page's copy of the data. */
 export class Session {
-  /** Whether the session has ended because its first login named another user than the assumed. */
+  /** Whether the session has ended because its first login did not return the remembered user. */
   isMistaken = false;
   /** Whether the session has ended because another page adopted its stored writes. */
   isTaken = false;
@@ -95,7 +95,7 @@ export class Session {
     this.#startAsUser();
   }
 
-  /** Do what has waited for the user and the time of the node. */
+  /** Start the work that needs to know the user and the node's time. */
   #startAsUser() {
     this.requests.resume();
     this.#onTime();
@@ -185,7 +185,8 @@ export class Session {
     const writes = calls.map(writeOf);
     this.pending.merge(writes);
     for (const [place, answer] of this.requests.adopt(calls).entries()) {
-      // One `then`, like the `await` of the page's own writes, so that all are dropped in order.
+      // Use a single `then`, which takes as many microtasks as the `await` in `submit`. Adopted
+      // writes and the page's own then leave `pending` in the order of their responses.
       answer.then(
         (result) => this.pending.drop(writes[place], result),
         (error) => {

@@ -13,9 +13,10 @@ import { levelsOf, matches } from "./values.js";
  * node has answered.
  * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
  *   isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean, since?: string}} Source */
-/** The fields that the node writes into the keys of a template, in which `*` is any segment.
- * `initial` has their values for a new key, except that the field `created` gets the time. The
- * page's own owner and time are kept in the fields `settable`. All names are dotted paths.
+/** The fields that the node fills in for keys that match a template, in which `*` is any segment.
+ * `initial` has their values for a new key, and `created` names the field for the creation time.
+ * `settable` lists the fields in which the node keeps an owner or time that the page supplies. All
+ * names are dotted paths.
  * @typedef {{template: string, initial: object, created?: string, settable?: string[]}} NodeFields */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group.
@@ -109,7 +110,7 @@ export class State {
     );
   }
 
-  /** The fields that the node writes into a key, if a watch has been told of any.
+  /** The fields that the node fills in for a key, if the response to a watch has listed any.
    * @param {string} key */
   fieldsOf(key) {
     for (const { fields } of this.#sources.values()) {

@@ -8,8 +8,8 @@
 // in the journal that has a receipt is not inserted again, so a journal can safely be read twice.
 
 /** @import { Call } from "./requests.js" */
-/** The key of a record: the database and user, a time that orders the writes, the holder, and a
- * number that orders the holder's writes of one millisecond.
+/** The key of a stored write: the database and user, a time that orders the writes, the page that
+ * holds the write, and a number that orders that page's writes within one millisecond.
  * @typedef {[owner: string, stamp: number, holder: string, serial: number]} RecordKey */
 /** A record. In the journal it lacks `method`, `params` and `time` if IndexedDB has them, and null
  * stands for its deletion. Of the two copies, the one with the higher `version` counts.
@@ -22,7 +22,7 @@ const STALLED_SECONDS = 5;
 /** How long a receipt is kept at least, because a crash can bring back a deleted journal item. */
 const RECEIPT_MS = 7 * 86_400_000;
 /** Beyond this many characters, a page adds no values to the journal. The rest of `localStorage` is
- * for marks and deletions, and for the application. */
+ * left for the application, and for the small items that mark a record as sent or deleted. */
 const MAX_JOURNAL_LENGTH = 2_000_000;
 /** The error of a step that has timed out. */
 const STALLED = "the storage does not answer";
@@ -34,8 +34,8 @@ let opening;
 /** The number of answered requests, which distinguishes a long transaction from a stalled one. */
 let storageProgress = 0;
 
-/** Reject with STALLED if the storage makes no progress. Ticks are counted instead of time, because
- * a page that was suspended has given the storage no chance.
+/** Reject with STALLED if the storage makes no progress. This counts timer ticks and not elapsed
+ * time, so that a period in which the page was suspended does not count.
  * @template T @param {Promise<T>} step @returns {Promise<T>} */
 export const unlessStalled = (step) =>
   new Promise((resolve, reject) => {
@@ -112,7 +112,8 @@ const attempt = (action) => {
   }
 };
 
-/** The key of a record's receipt. No page reads it as a write, because no owner is empty.
+/** The key of a record's receipt. Its first part is empty, unlike that of any record, so no page
+ * mistakes it for a write.
  * @param {RecordKey} key */
 export const receiptOf = ([, ...rest]) => ["", ...rest];
 

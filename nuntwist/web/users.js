@@ -26,7 +26,8 @@ const MAX_LOGINS = 8;
  * @param {Settings} settings */
 export const kindOf = ({ getToken, token, user, database }) => {
   if (getToken || !token) return getToken ? "getToken" : "anonymous";
-  // `publicName` takes 55 characters: the 32 of the previous hash, and 23 of the text.
+  // The hash function takes at most 55 characters, so hash in rounds: each takes the 32 characters
+  // of the previous hash and the next 23 of the text.
   const text = encodeURI(JSON.stringify([database, user, token]));
   return (text.match(/.{1,23}/g) ?? []).reduce((hash, part) => publicName(hash + part), "");
 };
@@ -130,12 +131,14 @@ export class Users {
     const wasLocal = this.#readLocal("user") != null && this.#writeLocal("user", token);
     this.ownToken = token;
     this.#keepScope();
-    // A worker may have stored a user of its own, whose writes would be stranded without it.
+    // A worker may have stored the token of a different anonymous user. Keep that token, because
+    // the worker's stored writes cannot be sent without it.
     const copying = this.#update("user", (stored) =>
       wasDiscarded || stored === undefined || isExpected(stored) ? token : stored,
     );
     if (wasLocal) return true;
-    // A new user must be stored before its writes. The transaction also decides between two tabs.
+    // Wait until a new user's token is stored, because its stored writes are useless without it. If
+    // two tabs store a token at once, the first transaction wins.
     const isCopied = await copying;
     if (!isExpected(this.readToken())) return false;
     if (this.#writeLocal("user", token)) return true;
@@ -271,7 +274,7 @@ export class Users {
     this.#update(item, () => "", !!this.#store);
   }
 
-  /** A store of the application replaces `localStorage`.
+  /** Run an action on `localStorage`, unless the application has supplied its own `storage`.
    * @template T @param {(storage: Storage) => T} action */
   #locally(action) {
     return this.#settings.storage ? undefined : locally(action);

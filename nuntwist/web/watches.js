@@ -148,9 +148,9 @@ export class Watches {
       const fromCache = this.#state.isCached(name);
       const before = noted;
       noted = JSON.stringify([pending, fromCache]);
-      // A callback without a parameter for the metadata would be called for nothing.
+      // If only the metadata has changed, skip a callback that does not declare that parameter.
       if (watch.isTold && !changed.size && (tell.length < 4 || noted === before)) return;
-      // Keys that another watch has loaded were not marked, but they are new to this callback.
+      // The first result reports all keys as changed, even those that another watch had loaded.
       if (!shown) changed = keysOf(result);
       watch.isTold = true;
       watch.isShown = true;
@@ -249,8 +249,8 @@ export class Watches {
     if (!isTyping) this.#onTold();
   }
 
-  /** Call `onError` of the watches that the node has refused, unless it has had this refusal. They
-   * wait for the next login if that can help, and end otherwise.
+  /** Call `onError` of the watches that the node has refused, unless the same kind of error was
+   * already reported. A watch is retried after the next login if that can help, and ends otherwise.
    * @param {string | undefined} name of their subscription; undefined for all
    * @param {NuntwistError} error */
   refuse(name, error) {
@@ -378,20 +378,23 @@ export class Watches {
     if (count !== undefined || !written.length) return present;
     /** @param {string} key @param {any} value */
     const place = (key, value) => {
-      // A sub-prefix may begin before the bounds that its keys are in.
+      // Place a sub-prefix without the query's bounds: it may sort before the lower bound even
+      // though its keys are within the bounds.
       if (prefixes.has(key)) return placeOf({ pattern }, key, null);
       const found = placeOf(query, key, value);
       const isCreated = order_by && order_by === this.#state.fieldsOf(key)?.created;
-      // The node will give a new key a later time than all keys that it has now. By the time of its
-      // call, a message would jump behind the earlier ones of its page as these are confirmed.
+      // When sorting by creation time, put a pending new key after all confirmed keys, as the node
+      // will. If the time of the call were used, the key would move whenever an earlier write was
+      // confirmed with a later time.
       const time = isCreated && fieldAt(value, order_by);
       const isNew = isCreated && time !== fieldAt(stored(key), order_by);
       return found && isNew && this.#pending.hasTime(key, time) ? `\xff${found}` : found;
     };
     /** @param {string} left @param {string} right */
     const order = (left, right) => (reverse ? compare(right, left) : compare(left, right));
-    // The page does not know which keys follow the last one of a full window. So no key enters
-    // there, and a key that moves there stays at the end until the node has decided.
+    // If the result has reached its limit, the page does not know which keys follow the last one.
+    // So a new key that sorts after it is left out, and a listed key that moves past it stays at
+    // the end until the node sends the new result.
     const last = keys[limit - 1];
     const end = last && place(last, stored(last));
     /** @type {[string, string][]} */

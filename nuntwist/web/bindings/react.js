@@ -28,7 +28,9 @@ const EMPTY = {
   loading: false,
 };
 
-/** A text that differs for values that the client treats differently. @param {any} value */
+/** Serialise an option for comparison. Values that the client treats differently get different
+ * texts.
+ * @param {any} value */
 const textOf = (value) => {
   const plain = value?.toJSON?.() ?? value;
   // `String` throws for an object without a prototype.
@@ -145,7 +147,8 @@ export function useWatch(db, pattern, options) {
   // oxlint-disable-next-line react/exhaustive-deps
   const store = useMemo(() => watchStore(db, pattern, query, history), [db, pattern, content]);
   const result = useSyncExternalStore(store.subscribe, store.read, store.readOnServer);
-  // The id differs for each database and user, whose data must not be kept for another one.
+  // `db.id` changes with the database and the user. It keeps `keepPreviousData` from showing the
+  // data of one database or user to another.
   const session = db?.id;
   useEffect(() => {
     if (result.loading || (result.error && result.error === store.instability)) return;

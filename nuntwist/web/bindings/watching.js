@@ -4,7 +4,7 @@
 /** @typedef {"onstatus" | "onuser" | "onpending" | "onerror"} Callback */
 
 /**
- * The functions that follow each callback of each database.
+ * The listeners added by `follow`, by callback name and database.
  * @type {Record<Callback, WeakMap<Database, Set<Function>>>}
  */
 const followers = {
@@ -75,7 +75,9 @@ export function keepWatching(db, pattern, options, { tell, onError, onOtherUser 
     }
   }
 
-  /** It declares all four parameters, to be told of changes of the metadata. @type {Tell<any>} */
+  /** This declares all four parameters, because `db.watch` only then reports changes of the
+   * metadata.
+   * @type {Tell<any>} */
   function show(state, changed, prefixes, metadata) {
     hasResult = true;
     // The client itself tries a refused watch again after a login.

@@ -116,7 +116,7 @@ export function shareAwareness(db, prefix, awareness, { origin, batchMs, onError
     clearTimeout(timer);
     receiver.end();
     awareness.off("update", onUpdate);
-    // If the removal fails, the key goes with the session.
+    // If the removal fails, the node removes the ephemeral key when the session ends.
     if (hasKey) db.remove(ownKey).catch(() => {});
     receiver.forgetClients();
   };

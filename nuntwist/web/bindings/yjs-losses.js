@@ -1,13 +1,15 @@
 // Finds the confirmed updates of a Yjs document that the node has lost, as after a restore.
 //
-// A fold removes keys too. So an update is lost only if the stored updates lack its content.
+// Keys also disappear in a fold, which merges several updates into one. So an update is lost only
+// if the stored updates lack its content.
 
 import * as Y from "yjs";
 import { documentOf, isApplied, join } from "./yjs-updates.js";
 
 /** @import { Range, Update } from "./yjs-updates.js" */
 
-/** Make a function that tells whether updates have all insertions, or all deletions, of another.
+/** Make a function that tests whether `updates` contain all insertions or all deletions of a given
+ * update. `field` selects which of the two.
  * @param {Update[]} updates @param {"inserted" | "deleted"} field
  * @returns {(update: Update) => boolean} */
 function coverageOf(updates, field) {
@@ -50,7 +52,8 @@ function wouldChange(updates, stored, doc) {
 
 /** The updates that the node has confirmed. Each is kept until other updates have its content. */
 export class ConfirmedUpdates {
-  /** By the name of the first key. @type {Map<string, Update>} */
+  /** The confirmed updates, by the name of their first key.
+   * @type {Map<string, Update>} */
   #updates = new Map();
   /** The answered parts of the page's own incomplete updates. @type {Map<string, string>} */
   #parts = new Map();
@@ -91,7 +94,8 @@ export class ConfirmedUpdates {
       (update) => this.#updates.has(update.names[0]) && isApplied(update, doc),
     );
     if (!lost.length || !lost.every(hasInsertions)) return lost;
-    // A folded state also lists the deletions that Yjs derives, as from concurrent writes to a map.
+    // A merged update also lists deletions that Yjs derives by itself, as from concurrent writes to
+    // a map. Their absence is no loss, so check that the document would really change.
     if (wouldChange(lost, stored, doc)) return lost;
     this.forget(lost);
     return [];

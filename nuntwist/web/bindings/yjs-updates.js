@@ -11,13 +11,16 @@ import * as Y from "yjs";
  * @typedef {{id: string, names: string[], bytes: Uint8Array, inserted: Range[],
  *   deleted: Range[]}} Update */
 
-/** A page folds when the document has this many updates. */
+/** A page folds (merges updates into one) when the document has this many updates. */
 const FOLD_AT = 16;
-/** Each operation counts against the rate, which is 50 a second by default. */
+/** The most operations in one fold. Each counts against the node's rate limit, which is 50 writes a
+ * second by default. */
 export const MAX_FOLD_OPERATIONS = 40;
-/** As base64 this is half of a node's default limits for a request, and for a minute's upload. */
+/** The largest fold. As base64 it is half of a node's default limits on the size of a request and
+ * on a user's upload per minute. */
 const MAX_FOLD_BYTES = 384 * 1024;
-/** All updates are replaced by the state when they are this many times as large as the state. */
+/** When the updates are this many times as large as a snapshot of the document, the snapshot
+ * replaces them all. */
 const MAX_OVERHEAD = 1.5;
 /** The number of characters with which `newKey` writes the time. */
 export const TIME_LENGTH = 9;

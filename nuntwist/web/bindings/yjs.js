@@ -14,13 +14,16 @@ import { failure, invalid, isTemporary, NuntwistError, safely } from "../errors.
 /** @import { Update } from "./yjs-updates.js" */
 
 const DEFAULTS = { batchMs: 200, maxBytes: 64 * 1024, fold: true, connect: true };
-/** The pause after a refusal that names none, and between the folds of a backlog. */
+/** The pause after a refusal without `retry_after_ms`, and between consecutive folds. A fold
+ * replaces several stored updates with one merged update. */
 const PAUSE_MS = 1000;
 /** Offline, nobody waits for a batch, and longer batches keep the outbox short. */
 const OFFLINE_BATCH_MS = 1000;
-/** A fold of a linked site may arrive key by key, so a loss is reported only after this time. */
+/** When another site merges updates, the removals may be replicated before the merged update. So
+ * missing updates are reported as lost only after this time. */
 const LOSS_DELAY_MS = 2000;
-/** After the first two events the page may never run again. The third says that it does. */
+/** The page may never run again after `pagehide` or `visibilitychange`. `pageshow` says that it has
+ * resumed. */
 const LIFECYCLE = ["pagehide", "visibilitychange", "pageshow"];
 
 /** @param {string} prefix @param {unknown} doc @param {ProviderOptions} options */
@@ -54,9 +57,11 @@ export class NuntwistProvider {
   #user;
   /** @type {Map<string, Map<Function, {isOnce: boolean}>>} */
   #listeners = new Map();
-  /** What `destroy` undoes. It is empty afterwards. @type {(() => void)[]} */
+  /** The functions that `destroy` calls to clean up. The list is empty afterwards.
+   * @type {(() => void)[]} */
   #cleanups;
-  /** It exists from `connect` to `disconnect`. @type {{end: () => void} | undefined} */
+  /** The watch of the stored updates. It exists from `connect` to `disconnect`.
+   * @type {{end: () => void} | undefined} */
   #watch;
   /** @type {(() => void) | undefined} */
   #stopAwareness;
@@ -73,7 +78,7 @@ export class NuntwistProvider {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #lossTimer;
   #isLossReported = false;
-  /** Whether writes have waited for the connection, which may be the edits of an earlier page. */
+  /** Whether any writes were queued while offline. They may include edits from an earlier page. */
   #hadBacklog;
   /** What the document had before this provider. @type {Uint8Array | undefined} */
   #initial;
@@ -92,7 +97,8 @@ export class NuntwistProvider {
   /** Whether the page is being left, so that no timer will run. */
   #isLeaving = false;
   #isFolding = false;
-  /** It shrinks until a fold fits the rate. With 0 the page does not fold. */
+  /** The most operations in one fold. It shrinks until a fold fits the rate limit; 0 disables
+   * folding. */
   #foldOperations;
 
   /** @param {Database} db @param {string} prefix @param {Y.Doc} doc
@@ -160,7 +166,7 @@ export class NuntwistProvider {
       onError: (error) => {
         this.#isLoaded = false;
         this.#isRefused = true;
-        // The next result does not name the keys that are removed until then.
+        // Forget the updates, because a restarted watch does not report the keys removed meanwhile.
         this.#updates.clear();
         this.#refresh();
         this.#report(error);
@@ -185,7 +191,7 @@ export class NuntwistProvider {
 
   resend() {
     const lost = this.#lost;
-    // From here on they are ordinary edits, which are retried or reported.
+    // Treat the lost updates as new edits from now on, so that a failure is retried or reported.
     this.#confirmed.forget(lost);
     for (const { bytes } of lost) this.#batch.push(bytes);
     this.#endLoss();
@@ -252,7 +258,8 @@ export class NuntwistProvider {
     const syncing = this.#syncing;
   }
 
-  /** Be `synced` unless the node lacks confirmed updates, and report a loss that lasts. */
+  /** Set `synced` unless the node lacks updates that it had confirmed. Report an error if they stay
+   * missing. */
   #checkForLoss() {
     const lost = this.#confirmed.findLost(this.#updates, this.doc);
     if (lost.length) {
@@ -307,7 +314,8 @@ export class NuntwistProvider {
     if (synced === this.synced) return;
     this.synced = synced;
     if (synced && this.#initial) {
-      // The event has only what the stored updates lack, and is not emitted if that is nothing.
+      // Apply the initial content to a copy of the stored document. The copy's `update` event then
+      // has only the content that is not stored yet, and is not emitted if there is none.
       const stored = documentOf([...this.#updates.values()], this.doc);
       const initial = this.#initial;
       this.#initial = undefined;
@@ -323,7 +331,8 @@ export class NuntwistProvider {
     return this.#db.user === null && !!this.#user?.startsWith("anon:");
   }
 
-  /** End with the user, so that nobody's edits are sent in the name of the next one. */
+  /** Destroy the provider when the user changes, so that one user's edits are not sent as
+   * another's. */
   #checkUser() {
     const { user } = this.#db;
     if (this.#user === undefined) this.#user = user;
@@ -396,14 +405,15 @@ export class NuntwistProvider {
     this.#timer ??= setTimeout(() => this.#flush(), Math.max(this.#settings.batchMs, least));
   }
 
-  /** Hand the batch to the outbox, and the first of the refused parts or all of them.
+  /** Write the batched edits. Also retry the first refused part of a long update, or all refused
+   * parts if `hasAllParts` is set.
    * @param {boolean} [hasAllParts] */
   #flush(hasAllParts) {
     clearTimeout(this.#timer);
     this.#timer = undefined;
     if (!this.#watch || this.#db.user !== this.#user) return;
-    // Of edits that build on lost updates, other pages would apply only the deletions. Until the
-    // loss is reported, a page that is left must still save them.
+    // Hold back edits that depend on lost updates, because other pages would apply only their
+    // deletions. But if the page is unloading before the loss was reported, save them anyway.
     if (this.#isLossReported || (this.#lost.length && !hasAllParts)) return;
     const writes = this.#parts.splice(0, hasAllParts ? Infinity : 1);
     if (this.#batch.length) {
@@ -433,13 +443,15 @@ export class NuntwistProvider {
     if (error.data.stored) return;
     const pause = error.data.retry_after_ms ?? PAUSE_MS;
     if (!this.#cleanups.length) {
-      // The last edits of a closed editor are worth waiting for, too.
+      // Retry a temporary failure even after the editor has closed, so that its last edits are
+      // saved.
       if (!isTemporary(error)) return this.#report(error);
       const retry = () =>
         this.#db.user === this.#user ? this.#write(name, value) : this.#report(error);
       return void setTimeout(retry, pause);
     }
-    // Joining the next batch slows the writes down to any rate.
+    // Merge the failed update into the next batch, so that retries add no writes under a rate
+    // limit.
     if (parseName(name).count === 1) this.#batch.push(decode(value));
     else this.#parts.push([name, value]);
     this.#pausedUntil = Date.now() + pause;
@@ -450,7 +462,8 @@ export class NuntwistProvider {
   /** Take over a failed write that the database has adopted from a closed page.
    * @param {NuntwistError} error @param {Write} write */
   #recover(error, { method, params: { key, value } }) {
-    // The other kinds say that the node has the write, or that its user has discarded it.
+    // Retry only this document's updates, and not after an error which means that the node already
+    // has the write or that the user has discarded it.
     if (method !== "set" || !key.startsWith(this.#prefix) || !isTemporary(error)) return;
     this.#keep(error, key.slice(this.#prefix.length), value);
   }
@@ -494,7 +507,7 @@ export class NuntwistProvider {
     const removed = fold.updates.flatMap(({ names }) => names);
     return [
       ...added.map(([name, value]) => ({ key: this.#prefix + name, value, if_exists: false })),
-      // Of two pages that fold the same update, one fails.
+      // Require that each key still exists, so that only one of two concurrent folds succeeds.
       ...removed.map((name) => ({ op: "remove", key: this.#prefix + name, if_exists: true })),
     ];
   }

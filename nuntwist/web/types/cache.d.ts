@@ -29,7 +29,7 @@ export type Copy = {
     entries: Map<string, Entry>;
     position: string;
     /**
-     * When it was last stored or meant to be stored.
+     * When the watch was last saved or queued for saving.
      */
     time: number;
     /**
@@ -45,7 +45,7 @@ export type Copy = {
      */
     digest: Digest;
     /**
-     * Whether `entries` follows the node.
+     * Whether `entries` is being updated with the node's changes.
      */
     isLive?: boolean;
     /**
@@ -57,7 +57,7 @@ export type Copy = {
      */
     isStored?: boolean;
     /**
-     * How many attempts to save have found unexpected rows, in a row.
+     * How many consecutive saves have found rows from another tab.
      */
     misses?: number;
     /**

@@ -62,8 +62,8 @@ export declare class Connection {
     secret: string;
     /** The public id of the session. */
     id: string;
-    /** The user of the session: the assumed one, or else that of the first login. It is undefined
-     * while unknown, and null for a token without a user.
+    /** The user of the session. Before the first login, it may be assumed from an earlier visit. It
+     * is undefined while unknown, and null for a token without a user.
      * @type {string | null | undefined} */
     user: string | null | undefined;
     /** The answer to the last login that has confirmed `user`. @type {any} */
@@ -80,8 +80,8 @@ export declare class Connection {
     constructor(settings: Settings & {
         url: string[];
     }, users: Users, assumed: Login | undefined, events: ConnectionEvents);
-    /** Whose stored writes and watches the session uses; undefined while the user is unknown. Tokens
-     * without a user differ in their rights, so they share nothing. */
+    /** The name under which writes and watches are stored; undefined while the user is unknown. Each
+     * token without a user has its own name, because such tokens differ in their rights. */
     get owner(): string | string[] | undefined;
     /** Whether a write that is sent now is certain to run as `user`. */
     get canWrite(): boolean;

@@ -79,15 +79,16 @@ export declare class Database {
     /** Called when `user` or `roles` has changed.
      * @type {(user: string | null | undefined) => void} */
     onuser: (user: string | null | undefined) => void;
-    /** It is fulfilled by the login. If `user` is assumed, it is also fulfilled when the node cannot
-     * be reached. It is rejected if the token is wrong or the database is closed before that. A
-     * change of user replaces it. @type {Promise<void>} */
+    /** Fulfilled when the login succeeds. If `user` is remembered from an earlier visit, it is also
+     * fulfilled when the node cannot be reached. It is rejected if the token is wrong or the database
+     * is closed before that. A change of user replaces this promise.
+     * @type {Promise<void>} */
     ready: Promise<void>;
     /** @type {Status} */
     status: Status;
     /** Called with each new status. @type {(status: Status) => void} */
     onstatus: (status: Status) => void;
-    /** The number of writes that are not answered yet, with those adopted from closed pages. */
+    /** The number of unanswered writes, including those taken over from closed pages. */
     pending: number;
     /** Called when `pending` has changed. @type {(pending: number) => void} */
     onpending: (pending: number) => void;
@@ -116,7 +117,7 @@ export declare class Database {
     /** Switch to the anonymous user of this browser, as `signIn` does. It also deletes the outbox of
      * the current user, whose writes fail, and the cache, and forgets who has last logged in.
      * @param {{forget?: boolean} | {preventDefault: Function}} [options] With `forget`, all tabs of
-     *   this browser lose their anonymous user for ever, and get a new one. An event is no option, so
+     *   this browser lose their anonymous user for ever, and get a new one. An event is ignored, so
      *   that this method can be the handler of a button.
      * @returns {Promise<void>} */
     signOut(options?: {

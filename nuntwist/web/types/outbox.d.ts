@@ -11,7 +11,7 @@ export type Stored = {
      */
     state: "unsent" | "marking" | "sent" | "dropping" | "deleted";
     /**
-     * It counts the changes, so that a commit can tell if it has the last.
+     * Incremented on each change, to detect changes during a commit.
      */
     version: number;
     /**
@@ -50,7 +50,7 @@ export declare const hasStorage: () => boolean;
 /** The stored writes of one session. */
 export declare class Outbox {
     #private;
-    /** It is fulfilled when the adoptions in progress have ended, with whether the last has failed.
+    /** Fulfilled when the adoptions in progress have ended. Its value is true if the last one failed.
      * @type {Promise<boolean>} */
     loaded: Promise<boolean>;
     /** @param {import("./users.js").Users} users
@@ -65,12 +65,14 @@ export declare class Outbox {
     adopt(): void;
     /** Store a write at the end of this task. @param {Request} request */
     add(request: Request): void;
-    /** Whether a later page may find a write. @param {Call} call */
+    /** Whether a write may be in the storage, where a later page would find it.
+     * @param {Call} call */
     has({ params }: Call): boolean;
     /** Whether a request may be sent now. If it is stored as unsent, it is marked as sent first, and
      * `onReady` follows. @param {Request} request */
     maySend(request: Request): boolean;
-    /** Record that the node has not run a write, so that the write does not expire.
+    /** Mark a write as unsent because the node has not run it. The time limit for retrying a sent
+     * write then no longer applies.
      * @param {Request} request */
     markUnsent({ params }: Request): void;
     /** Delete the record of a write that is answered or abandoned. @param {Request} request */

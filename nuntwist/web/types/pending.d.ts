@@ -32,7 +32,8 @@ export declare class Pending {
     /** Whether an increment of the same key is pending after this operation. @param {Operation}
      * operation */
     precedesIncrement(operation: Operation): boolean;
-    /** Whether a pending operation on a key was called at a time. @param {string} key
+    /** Whether a key has a pending operation with exactly this `time`.
+     * @param {string} key
      * @param {any} time */
     hasTime(key: string, time: any): boolean;
     /** The number of unanswered writes. */

@@ -17,7 +17,7 @@ export declare class Presence {
      * because the key is removed when the page is left.
      * @param {Call} call */
     claim(call: Call): boolean;
-    /** Note that the ephemeral keys may differ from what `claim` has predicted. */
+    /** Discard the predicted set of ephemeral keys, so that the next `claim` computes it again. */
     dropClaims(): void;
     /** Record what a request has done to the ephemeral keys.
      * @param {Call} request @param {any} result */

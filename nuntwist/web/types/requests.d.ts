@@ -28,7 +28,7 @@ export type Call = {
      */
     isUpdate?: boolean;
     /**
-     * Whether it belongs to the backlog, even if it can be sent now.
+     * Whether to treat it as a write that has waited for a connection.
      */
     isBacklog?: boolean;
     /**
@@ -96,8 +96,8 @@ export declare class Requests {
     /** Merge the writes that the page has adopted into the queue.
      * @param {Call[]} calls @returns {Promise<any>[]} their answers */
     adopt(calls: Call[]): Promise<any>[];
-    /** After a login, generate the keys of the `add` calls that have waited for the node's time. What
-     * has waited for a new socket is a backlog. */
+    /** After a login, generate the keys of the `add` calls that have waited for the node's time. Mark
+     * the queued requests as backlog, so that a rate limit delays them and does not fail them. */
     resume(): void;
     /** Send the queued requests in order, until the most writes are in flight.
      *
@@ -121,7 +121,8 @@ export declare class Requests {
     settle(): void;
     /** Settle all promises, because no answer will come any more. @param {NuntwistError} error */
     end(error: NuntwistError): void;
-    /** Whether a new write belongs to a backlog, which always begins with the first write. */
+    /** Whether a new write would queue behind writes that have waited for a connection. Those are at
+     * the front of the queue, so only the first write is checked. */
     hasBacklog(): boolean | undefined;
     /** Generate a key that sorts by the node's time, and after all earlier keys of this session.
      * @param {string} prefix */

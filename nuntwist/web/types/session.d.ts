@@ -68,7 +68,7 @@ export declare class Session {
     /** @type {Pending} */
     pending: Pending;
     updates: Updates;
-    /** Whether the session has ended because its first login named another user than the assumed. */
+    /** Whether the session has ended because its first login did not return the remembered user. */
     isMistaken: boolean;
     /** Whether the session has ended because another page adopted its stored writes. */
     isTaken: boolean;

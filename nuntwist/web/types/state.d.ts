@@ -72,7 +72,7 @@ export declare class State {
     has(name: string): boolean | undefined;
     /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
     covers(key: string): boolean;
-    /** The fields that the node writes into a key, if a watch has been told of any.
+    /** The fields that the node fills in for a key, if the response to a watch has listed any.
      * @param {string} key */
     fieldsOf(key: string): NodeFields | undefined;
     /** The time on the node's clock, in milliseconds. */

@@ -3,8 +3,8 @@ export type RecordKey = [owner: string, stamp: number, holder: string, serial: n
 export type Change = (Partial<Call> & {
     version?: number;
 }) | null;
-/** Reject with STALLED if the storage makes no progress. Ticks are counted instead of time, because
- * a page that was suspended has given the storage no chance.
+/** Reject with STALLED if the storage makes no progress. This counts timer ticks and not elapsed
+ * time, so that a period in which the page was suspended does not count.
  * @template T @param {Promise<T>} step @returns {Promise<T>} */
 export declare const unlessStalled: <T>(step: Promise<T>) => Promise<T>;
 /** Run a transaction, which begins at once if the database is open. The promise is fulfilled when
@@ -18,7 +18,8 @@ export declare const transact: (run: (store: IDBObjectStore) => void, { mode, du
 /** Run a step, and repeat it once if it fails, because a closed database can usually be reopened.
  * @template T @param {() => Promise<T>} step */
 export declare const withRetry: <T>(step: () => Promise<T>) => Promise<T>;
-/** The key of a record's receipt. No page reads it as a write, because no owner is empty.
+/** The key of a record's receipt. Its first part is empty, unlike that of any record, so no page
+ * mistakes it for a write.
  * @param {RecordKey} key */
 export declare const receiptOf: ([, ...rest]: RecordKey) => (string | number)[];
 /** Read a record, and whether it has a receipt.

@@ -52,8 +52,8 @@ export declare class Watches {
      * @param {boolean} [isTyping] Call only the watches of newly written keys, but even during a
      *   batch: a keystroke that is not shown would be overwritten by the next one. */
     tell(isTyping?: boolean): void;
-    /** Call `onError` of the watches that the node has refused, unless it has had this refusal. They
-     * wait for the next login if that can help, and end otherwise.
+    /** Call `onError` of the watches that the node has refused, unless the same kind of error was
+     * already reported. A watch is retried after the next login if that can help, and ends otherwise.
      * @param {string | undefined} name of their subscription; undefined for all
      * @param {NuntwistError} error */
     refuse(name: string | undefined, error: NuntwistError): void;

@@ -44,7 +44,7 @@ function page(database, { watched, written, valueOf }, login) {
   const options = Object.entries({ database, ...login }).map(([k, v]) => `${k}: ${literal(v)}`);
   const value = literal(valueOf("Hello from JavaScript"));
   const key = keyLiteral(written ?? "");
-  // The application may keep something of this visitor in that key already.
+  // The example must not overwrite a value that the application has stored for this visitor.
   const write =
     written === watched
       ? [

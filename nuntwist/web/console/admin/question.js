@@ -7,7 +7,8 @@ import { explain, field, form, input, notice, submitButton } from "../ui/ui.js";
 
 export const ACTIONS = ["read", "list", "create", "update", "delete", "publish"];
 const WITH_VALUE = ["create", "update", "publish"];
-/** Only requirements see claims, and only these actions have requirements. */
+/** The actions whose rules can have requirements, which are the only rules that read token
+ * claims. */
 const WITH_CLAIMS = ["create", "update", "delete"];
 
 /** The JSON in a control; undefined if it is empty.

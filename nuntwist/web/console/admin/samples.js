@@ -9,27 +9,29 @@
  * @property {(text: string) => unknown} valueOf makes a value that it may write */
 
 export const USER = `anon:${"0".repeat(24)}`;
-/** It has the length of the ids that `add` makes. */
+/** A placeholder id, as long as the ids that `add` generates. */
 const ID = "0".repeat(17);
 /** The longest text of an example. */
 const TEXT = "Hello from JavaScript";
 /** @type {Sample["valueOf"][]} */
 const VALUES = [(text) => ({ text }), (text) => text, (name) => ({ name }), (title) => ({ title })];
 const TEMPLATE = /^[ \t]*(?:\[\s*keys\s*\.\s*|keys\s*\.\s*)(?:"([^"\\]+)"|'([^']+)'|([\w-]+))/gm;
-/** Prefixes for the keys of a back end, of which one should match no template. */
+/** Candidate prefixes for the Python and curl examples. At least one should match no access
+ * rule. */
 const SPARE = ["notes/", "hello/", "hello/from/the/console/"];
 
 /** The sample of a database without rules. @type {Sample & {written: string}} */
 export const NOTES = { watched: "notes/*", written: "notes/", valueOf: VALUES[0] };
 
-/** The templates of some rules, each with the text up to the next one. @param {string} rules */
+/** Split the rules into their key templates, each with the TOML text of its section.
+ * @param {string} rules */
 const templatesOf = (rules) =>
   [...rules.matchAll(TEMPLATE)].map((found, at, all) => ({
     template: found[1] ?? found[2] ?? found[3],
     settings: rules.slice(found.index, all[at + 1]?.index),
   }));
 
-/** Ask the node about the action of a visitor.
+/** Ask the node whether the rules allow a visitor an action on a key.
  * @param {Context} context @param {string | null} user @param {string} action @param {string} key
  * @param {unknown} [value] @returns {Promise<{allowed: boolean, template: string | null}>} */
 const check = ({ db, signal }, user, action, key, value) =>

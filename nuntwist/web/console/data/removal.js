@@ -21,13 +21,13 @@ import {
 /** Removes some of the keys.
  * @typedef {(signal: AbortSignal) => Promise<{removed: number | null, more: boolean}>} Step */
 
-/** How many of the selected keys the question names. */
+/** How many of the selected keys the confirmation dialog lists. */
 const MAX_NAMED = 5;
 /** How many keys of a filter one transaction removes. Their names must fit into one message. */
 const FILTERED_KEYS = 200;
 
-/** Ask, and then repeat a step until no keys are left. Closing the dialog stops that, and
- * resolves the result.
+/** Ask for confirmation, and then call `step` until no keys are left. Closing the dialog stops the
+ * removal, and resolves the returned promise.
  * @param {Context} context @param {number} total @param {Child[]} details @param {Step} step */
 function askAndRemove(context, total, details, step) {
   const life = within(context.signal);
@@ -76,7 +76,8 @@ export function removeKeys(context, keys) {
   });
 }
 
-/** Make the step for a filter, which the node's removal of a pattern does not take.
+/** Make a step that queries and removes one batch of matching keys. It is needed because the node's
+ * removal by pattern accepts no filter.
  * @param {Context} context @param {{pattern: string, where: object}} query @returns {Step} */
 const filteredStep =
   ({ db }, query) =>

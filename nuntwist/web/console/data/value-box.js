@@ -6,7 +6,7 @@ import { button, newId, size } from "../ui/ui.js";
 
 /** A longer text gets no colours, because typing in it would be slow. */
 const MAX_COLOURED = 30_000;
-/** How many times of a value are shown as dates below the field. */
+/** The most timestamps in a value that are shown as dates below the field. */
 const MAX_TIMES = 4;
 
 export class ValueBox {

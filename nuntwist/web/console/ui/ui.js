@@ -6,7 +6,8 @@ import { fill, h, icon } from "./dom.js";
 
 const TOAST_MS = 5_000;
 const MAX_TOASTS = 3;
-/** How many characters at the end of a clipped text stay visible. The styles have it too. */
+/** How many characters at the end of a clipped text stay visible. Keep it equal to the number in
+ * the `.clipped` rules of style.css. */
 const TAIL = 12;
 let lastId = 0;
 
