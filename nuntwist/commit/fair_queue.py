@@ -80,7 +80,9 @@ class FairQueue:
 
     def unpause(self) -> None:
         """Let the tasks of all paused accounts run again."""
-        paused, self.paused, self.paused_size = self.paused, [], 0
+        paused = self.paused
+        self.paused = []
+        self.paused_size = 0
         for account in paused:
             self._list(account)
 

@@ -218,14 +218,14 @@ class Journal:
     def _check_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
         left = []
-        for one in waiting:
-            holds, done = one
+        for waiter in waiting:
+            holds, done = waiter
             if done.called:
                 continue
             if holds():
                 done.callback(None)
             else:
-                left.append(one)
+                left.append(waiter)
         # A callback may have added new waits.
         self._waiting = left + self._waiting
 

@@ -86,7 +86,8 @@ class Arbitration:
     def begin(self, session: Session, database: Database) -> list[LogEntry]:
         """Register a session as an arbiter, and return the first conflicts to send it."""
         if session not in database.arbiters:
-            database.arbiters[session], self._outboxes[session] = None, _Outbox()
+            database.arbiters[session] = None
+            self._outboxes[session] = _Outbox()
             self._journal.log.arbiters_changed()
         self._offer(session, again=True)
         return self._take(session)

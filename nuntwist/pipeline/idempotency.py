@@ -103,7 +103,9 @@ class SavedAnswers(Struct, array_like=True):
         if lowest == self.lowest + 1:
             self.answers.pop(self.lowest, None)
         elif lowest > self.lowest:
-            self.answers = {one: found for one, found in self.answers.items() if one >= lowest}
+            self.answers = {
+                call_id: found for call_id, found in self.answers.items() if call_id >= lowest
+            }
         self.lowest = max(self.lowest, lowest)
         self.answers[number] = Raw(encoded)
 
@@ -129,7 +131,7 @@ class SavedAnswers(Struct, array_like=True):
 
 def encode_results(results: Sequence[WriteResult]) -> bytes:
     """Encode the results of a request for saving, without long values or those of conflicts."""
-    return json.encode([_shortened(one) for one in results])
+    return json.encode([_shortened(result) for result in results])
 
 
 def _shortened(result: WriteResult) -> WriteResult:
@@ -170,7 +172,9 @@ class IdempotencyTable:
         if (unlogged := self._unlogged.get(place)) is not None:
             kept.lowest = max(kept.lowest, unlogged.lowest)
             both = unlogged.answers | kept.answers
-            kept.answers = {one: both[one] for one in sorted(both) if one >= kept.lowest}
+            kept.answers = {
+                call_id: both[call_id] for call_id in sorted(both) if call_id >= kept.lowest
+            }
         if once in kept.answers:
             return kept.results(once)[0]
         # The predecessor of a backlog's write may be waiting for a rate limit, and must not be
@@ -214,13 +218,13 @@ class IdempotencyTable:
         sessions = database.sessions
         losses = [database.find(RESTORED)]
         if own is not None and own[VALUE] is not None:
-            losses = [one for one in losses if one is not None and one[INDEX] > own[INDEX]]
+            losses = [loss for loss in losses if loss is not None and loss[INDEX] > own[INDEX]]
         else:
             if len(sessions) >= MAX_SESSIONS:
                 losses.append(database.find(next(iter(sessions))))
             losses.append(_oldest_of_visitor(database, session, OF_VISITOR))
         since = (self._clock.wall() - REPEAT_SECONDS) * 1000.0
-        return any(one is not None and stamp_milliseconds(one[STAMP]) >= since for one in losses)
+        return any(loss is not None and stamp_milliseconds(loss[STAMP]) >= since for loss in losses)
 
     def find(self, database: Database, session: int | bytes) -> SavedAnswers | None:
         """Return the saved answers of a session; None if it is not in the table."""

@@ -55,7 +55,7 @@ class LongAnswers:
         journal = self._journal
         if not session.streaming:
             while not session.closed and (session.held or session.ready or session.paused):
-                needed = max((one[0] for one in session.held), default=0)
+                needed = max((held[0] for held in session.held), default=0)
                 if needed <= journal.visible:
                     yield self._delivery.drained(session)
                 elif journal.is_stalled:

@@ -220,8 +220,8 @@ class Access:
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user's permissions no longer allow. The user None stands for
         the database token."""
-        listed = [one for one in database.selected if not one.principal.is_visitor]
-        for session in [one for one in listed if one.principal.user == user]:
+        listed = [client for client in database.selected if not client.principal.is_visitor]
+        for session in [client for client in listed if client.principal.user == user]:
             before = session.read_scope
             watches = session.watch_count
             self._update_read_scope(session)

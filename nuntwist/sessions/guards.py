@@ -72,7 +72,7 @@ class Guard:
                 groups += by_state.values()
                 continue
             if outcome:
-                groups += (one for expected, one in by_state.items() if expected != state)
+                groups += (group for expected, group in by_state.items() if expected != state)
             elif state in by_state:
                 groups.append(by_state[state])
         return {session: None for sessions in groups for session in sessions}

@@ -323,7 +323,8 @@ class Session:
 
         :param notify: encodes a notification for its transport.
         """
-        self.speaks_json, self.read_scope = True, ReadScope(notify)
+        self.speaks_json = True
+        self.read_scope = ReadScope(notify)
 
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
@@ -360,7 +361,8 @@ class Session:
 
     def forget_database(self) -> None:
         """Deselect the database and reset the principal; an admin stays an admin."""
-        self.database, self.principal = None, Principal(admin=self.admin)
+        self.database = None
+        self.principal = Principal(admin=self.admin)
         self._visitor_policy = None
 
     def drop_token(self, database: Database) -> None:

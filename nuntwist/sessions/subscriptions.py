@@ -80,7 +80,7 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
 
 def all_watchers(database: Database) -> dict[Session, None]:
     """The sessions that watch any key of a database."""
-    groups = [sessions for one in database.watchers.values() for sessions in one.values()]
+    groups = [sessions for by_key in database.watchers.values() for sessions in by_key.values()]
     return {session: None for sessions in groups for session in sessions}
 
 
@@ -157,7 +157,11 @@ class Subscriptions:
         topics = self.tracker.key_topics
         known = session.known
         if len(topics) <= session.watch_count:
-            return [one for one in topics.values() if one.last > known and session in one.sessions]
+            return [
+                topic
+                for topic in topics.values()
+                if topic.last > known and session in topic.sessions
+            ]
         return [
             topic
             for database, names in session.watching.items()
@@ -402,12 +406,19 @@ class Subscriptions:
 
 def watchers_of_order(order: Order) -> list[Session]:
     """Return the session of each subscription to a live query on a sorted index."""
-    groups = [one for some in order.followers.values() for one in some]
-    topics = [topic for one in groups if isinstance(one, WindowGroup) for topic in one.topics]
+    groups = [follower for followers in order.followers.values() for follower in followers]
+    topics = [
+        topic
+        for follower in groups
+        if isinstance(follower, WindowGroup)
+        for topic in follower.topics
+    ]
     return [session for topic in topics for session in topic.sessions]
 
 
 def _held_by(session: Session) -> int:
     """Return the bytes of a session's subscriptions, with its share of live query results."""
     windows = session.windows.values()
-    return session.watched_bytes + sum([one.window.size // len(one.sessions) for one in windows])
+    return session.watched_bytes + sum(
+        [topic.window.size // len(topic.sessions) for topic in windows]
+    )

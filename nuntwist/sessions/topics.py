@@ -165,7 +165,9 @@ class KeyTopic(Topic):
         if self.last <= sequence:
             self.changes.clear()
         else:
-            self.changes = {key: one for key, one in self.changes.items() if one[0] > sequence}
+            self.changes = {
+                key: change for key, change in self.changes.items() if change[0] > sequence
+            }
 
 
 class WindowTopic(Topic):

@@ -141,15 +141,17 @@ class CatchUp:
         :return: a Deferred that fires with True when the session was sent everything up to the
             current position, or with False if its database or its rights have changed.
         """
-        one, is_new = self._state_of(session)
+        behind, is_new = self._state_of(session)
         done: Deferred[bool] = Deferred()
-        one.source = keys
-        one.source_ready = ready
-        one.done = done
+        behind.source = keys
+        behind.source_ready = ready
+        behind.done = done
         if window is not None:
-            one.collected[window] = UNKNOWN
-        if is_new and not (are_few and not ready and session.direct and self._step(session, one)):
-            self._later(session, one)
+            behind.collected[window] = UNKNOWN
+        if is_new and not (
+            are_few and not ready and session.direct and self._step(session, behind)
+        ):
+            self._later(session, behind)
         return done
 
     def fall_behind(self, session: Session, topic: KeyTopic | None = None) -> None:
@@ -160,23 +162,23 @@ class CatchUp:
         """
         if session.database is None or session.revoked:
             return
-        one, is_new = self._state_of(session)
+        behind, is_new = self._state_of(session)
         if is_new:
-            self._later(session, one)
-        one.is_slow |= session.paused or session.unsent > BEHIND
+            self._later(session, behind)
+        behind.is_slow |= session.paused or session.unsent > BEHIND
         if topic is not None:
-            self._collect_keys(session, one, [topic])
+            self._collect_keys(session, behind, [topic])
 
     def collect(self, session: Session) -> None:
         """Mark a session as behind, and collect all its keys that have changed up to now."""
         self.fall_behind(session)
-        if (one := self.sessions.get(session)) is not None and one.is_for(session):
-            self._collect_all_keys(session, one)
+        if (behind := self.sessions.get(session)) is not None and behind.is_for(session):
+            self._collect_all_keys(session, behind)
 
     def has_collected(self, session: Session) -> bool:
         """Whether changes of keys or live queries are queued for a session."""
-        one = self.sessions.get(session)
-        return one is not None and bool(one.keys or one.windows)
+        behind = self.sessions.get(session)
+        return behind is not None and bool(behind.keys or behind.windows)
 
     def must_wait(self, session: Session, written: Iterable[bytes], may_work: bool) -> bool:
         """Whether the answer to a write must wait until its session has caught up. A slow reader
@@ -187,14 +189,14 @@ class CatchUp:
         :param may_work: whether the CPU time is now charged to this session, so that a chunk may be
             sent at once.
         """
-        one = self.sessions.get(session)
-        if one is None or not one.is_for(session):
+        behind = self.sessions.get(session)
+        if behind is None or not behind.is_for(session):
             return False
-        if not one.is_slow:
-            return not (may_work and session.direct and self._step(session, one))
-        if own := [key for key in written if key in one.keys]:
-            one.has_sent = True
-            text = self._notifications.changes(one.scope, map(one.entry, own), (), False)
+        if not behind.is_slow:
+            return not (may_work and session.direct and self._step(session, behind))
+        if own := [key for key in written if key in behind.keys]:
+            behind.has_sent = True
+            text = self._notifications.changes(behind.scope, map(behind.entry, own), (), False)
             self._notifications.write((session,), text)
         return False
 
@@ -212,77 +214,81 @@ class CatchUp:
             self._scheduler.enqueue(session)
 
     def _state_of(self, session: Session) -> tuple[_Behind, bool]:
-        one = self.sessions.get(session)
-        if one is not None and one.is_for(session):
-            return one, False
+        behind = self.sessions.get(session)
+        if behind is not None and behind.is_for(session):
+            return behind, False
         assert session.database is not None
-        one = self.sessions[session] = _Behind(session.database, session.read_scope, session.known)
-        return one, True
+        behind = self.sessions[session] = _Behind(
+            session.database, session.read_scope, session.known
+        )
+        return behind, True
 
     # -- collecting ----------------------------------------------------------------------------
 
-    def _collect_all_keys(self, session: Session, one: _Behind) -> None:
+    def _collect_all_keys(self, session: Session, behind: _Behind) -> None:
         tracker = self._subscriptions.tracker
         if session.known < tracker.sequence:
-            self._collect_keys(session, one, self._subscriptions.changed_for(session))
+            self._collect_keys(session, behind, self._subscriptions.changed_for(session))
             session.known = tracker.sequence
 
-    def _collect_keys(self, session: Session, one: _Behind, topics: list[KeyTopic]) -> None:
+    def _collect_keys(self, session: Session, behind: _Behind, topics: list[KeyTopic]) -> None:
         for topic in topics:
             entries = reversed(list(topic.since(session.known)))
-            self._add(session, one, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
-        if len(one.keys) > MAX_KEYS:
+            self._add(session, behind, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
+        if len(behind.keys) > MAX_KEYS:
             why = "changed keys wait for it; the client reads too slowly for the keys it watches"
             self._close(session, f"over {MAX_KEYS} {why}")
 
-    def _add(self, session: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
-        size = sum(_EACH + len(key) for key in keys if key not in one.keys)
-        one.keys.update(keys)
-        one.size += size
+    def _add(self, session: Session, behind: _Behind, keys: dict[bytes, bool]) -> None:
+        size = sum(_EACH + len(key) for key in keys if key not in behind.keys)
+        behind.keys.update(keys)
+        behind.size += size
         self._subscriptions.charge(session, size)
 
-    def _collect_windows(self, session: Session, one: _Behind) -> bool:
+    def _collect_windows(self, session: Session, behind: _Behind) -> bool:
         """Refresh the live queries of a session and queue their changes, until a time or size limit
         is reached. Return whether all of them are up to date."""
         scheduler = self._scheduler
         sequence = self._subscriptions.tracker.sequence
         now = scheduler.seconds()
-        size = sum(map(len, one.windows))
-        deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, MAX_STEP)
+        size = sum(map(len, behind.windows))
+        deadline = now + scheduler.turn_seconds * min(1 + behind.setbacks, MAX_STEP)
         has_room = size <= MAX_UNSENT_QUERY_BYTES
         is_setback = False
         for name, topic in session.windows.items():
-            known = one.collected.get(name, one.since)
+            known = behind.collected.get(name, behind.since)
             is_stale = topic.match()
             if not is_stale and topic.last <= known:
                 continue
             if not has_room:
-                self._note_setback(session, one, is_setback, now)
+                self._note_setback(session, behind, is_setback, now)
                 return False
             if is_stale:
                 self._notifications.refresh(topic)
-            was_collected = one.collected.get(name, UNKNOWN) != UNKNOWN
+            was_collected = behind.collected.get(name, UNKNOWN) != UNKNOWN
             is_setback = is_setback or was_collected
-            one.collected[name] = sequence
+            behind.collected[name] = sequence
             text, keys = topic.window.difference(known)
-            self._add(session, one, dict.fromkeys(keys, False))
+            self._add(session, behind, dict.fromkeys(keys, False))
             if text:
-                one.windows.append(text)
+                behind.windows.append(text)
                 size += len(text)
-                one.size += len(text)
+                behind.size += len(text)
                 self._subscriptions.charge(session, len(text))
-            is_full = len(one.keys) > LAST_KEYS or size > MAX_UNSENT_QUERY_BYTES
+            is_full = len(behind.keys) > LAST_KEYS or size > MAX_UNSENT_QUERY_BYTES
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
 
-    def _note_setback(self, session: Session, one: _Behind, is_setback: bool, now: float) -> None:
+    def _note_setback(
+        self, session: Session, behind: _Behind, is_setback: bool, now: float
+    ) -> None:
         if not is_setback:
             return
-        if not one.setbacks:
-            one.starved_at = now
-        one.setbacks += 1
+        if not behind.setbacks:
+            behind.starved_at = now
+        behind.setbacks += 1
         # Require enough setbacks too: on a busy node, a session may just have had few steps.
-        if one.setbacks > 2 * MAX_STEP and now > one.starved_at + STARVED_SECONDS:
+        if behind.setbacks > 2 * MAX_STEP and now > behind.starved_at + STARVED_SECONDS:
             why = "have changed faster than they were refreshed; watch fewer or smaller ones"
             self._close(session, f"for {STARVED_SECONDS:g} s its live queries {why}")
 
@@ -295,69 +301,72 @@ class CatchUp:
 
     # -- sending -------------------------------------------------------------------------------
 
-    def _later(self, session: Session, one: _Behind) -> None:
-        self._scheduler.submit(session.account, partial(self._run, session, one))
+    def _later(self, session: Session, behind: _Behind) -> None:
+        self._scheduler.submit(session.account, partial(self._run, session, behind))
 
-    def _run(self, session: Session, one: _Behind) -> None:
+    def _run(self, session: Session, behind: _Behind) -> None:
         """Run the next step of a catch-up, or wait until the session can take more output."""
         wait: Deferred[None] | None = None
         try:
-            if self.sessions.get(session) is not one or not one.is_for(session):
-                self._end(session, one, False)
+            if self.sessions.get(session) is not behind or not behind.is_for(session):
+                self._end(session, behind, False)
                 return
-            if one.source_ready is not None:
-                wait, one.source_ready = one.source_ready, None
+            if behind.source_ready is not None:
+                wait, behind.source_ready = behind.source_ready, None
             elif session.paused or session.held or session.ready:
                 wait = self._delivery.drained(session)
                 if session.paused:
                     # The client causes this delay, so do not blame it on fast-changing queries.
-                    one.setbacks = 0
-                    one.is_slow = True
-            elif self._step(session, one):
+                    behind.setbacks = 0
+                    behind.is_slow = True
+            elif self._step(session, behind):
                 return
         except Exception:
             _logger.failure("unexpected error in a watch")
             session.connection.abort("internal error")
-            self._end(session, one, False)
+            self._end(session, behind, False)
             return
         if wait is None:
-            self._later(session, one)
+            self._later(session, behind)
         else:
-            wait.addCallback(lambda _: self._later(session, one))
+            wait.addCallback(lambda _: self._later(session, behind))
 
-    def _step(self, session: Session, one: _Behind) -> bool:
+    def _step(self, session: Session, behind: _Behind) -> bool:
         """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
         because the session would otherwise never catch up.
 
         :return: whether the session is no longer behind.
         """
         self._notifications.review()
-        if one.is_for(session):
-            self._collect_all_keys(session, one)
-        is_current = one.is_for(session) and not one.source and self._collect_windows(session, one)
-        if not one.is_for(session):
-            self._end(session, one, False)
+        if behind.is_for(session):
+            self._collect_all_keys(session, behind)
+        is_current = (
+            behind.is_for(session) and not behind.source and self._collect_windows(session, behind)
+        )
+        if not behind.is_for(session):
+            self._end(session, behind, False)
             return True
         sends_all = False
-        if one.source is None:
-            before, one.backlog = one.backlog, len(one.keys) + len(one.windows)
-            sizes = (len(one.database.value(key) or b"") + len(key) for key in one.keys)
-            is_stuck = before is not None and before <= one.backlog
-            sends_all = is_stuck and len(one.keys) <= LAST_KEYS and sum(sizes) <= LAST_BYTES
-        elif len(one.keys) < STEP_KEYS:
+        if behind.source is None:
+            before, behind.backlog = behind.backlog, len(behind.keys) + len(behind.windows)
+            sizes = (len(behind.database.value(key) or b"") + len(key) for key in behind.keys)
+            is_stuck = before is not None and before <= behind.backlog
+            sends_all = is_stuck and len(behind.keys) <= LAST_KEYS and sum(sizes) <= LAST_BYTES
+        elif len(behind.keys) < STEP_KEYS:
             # Fetch two batches, so that the end of a source with only one is detected at once.
-            steps = list(islice(one.source, 2))
-            one.keys = dict.fromkeys(chain(*steps), False) | one.keys
+            steps = list(islice(behind.source, 2))
+            behind.keys = dict.fromkeys(chain(*steps), False) | behind.keys
             if len(steps) < 2:
-                one.source, is_current = None, self._collect_windows(session, one)
-        while not (is_last := self._send_chunk(session, one, is_current)):
-            if not (sends_all and (one.keys or one.windows)):
+                is_current = self._collect_windows(session, behind)
+                behind.source = None
+        while not (is_last := self._send_chunk(session, behind, is_current)):
+            if not (sends_all and (behind.keys or behind.windows)):
                 break
         if is_last:
-            self._end(session, one, True)
+            self._end(session, behind, True)
         return is_last
 
-    def _send_chunk(self, session: Session, one: _Behind, is_current: bool) -> bool:
+    def _send_chunk(self, session: Session, behind: _Behind, is_current: bool) -> bool:
         """Send the next chunk; return whether it was the last one.
 
         :param is_current: whether all changes that the session is missing have been collected.
@@ -365,37 +374,39 @@ class CatchUp:
         entries: list[bytes] = []
         windows: list[bytes] = []
         size = freed = 0
-        for key in one.keys:
-            entry = one.entry(key)
+        for key in behind.keys:
+            entry = behind.entry(key)
             size += len(entry) + 1
             if entries and size > CHUNK:
                 break
             entries.append(entry)
-        for key in list(islice(one.keys, len(entries))):
-            del one.keys[key]
+        for key in list(islice(behind.keys, len(entries))):
+            del behind.keys[key]
             freed += _EACH + len(key)
-        while one.windows and not one.keys and (size <= CHUNK or not windows):
-            windows.append(one.windows.popleft())
+        while behind.windows and not behind.keys and (size <= CHUNK or not windows):
+            windows.append(behind.windows.popleft())
             size += len(windows[-1])
-        self._release(session, one, min(one.size, freed + sum(map(len, windows))))
-        is_last = is_current and not one.keys and not one.windows
+        self._release(session, behind, min(behind.size, freed + sum(map(len, windows))))
+        is_last = is_current and not behind.keys and not behind.windows
         # A new watch gets its log position in the answer to the ``watch`` request instead.
-        has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
+        has_position = (
+            is_last and behind.done is None and (behind.has_sent or bool(entries or windows))
+        )
         if entries or windows or has_position:
-            one.has_sent = True
-            text = self._notifications.changes(one.scope, entries, windows, has_position)
+            behind.has_sent = True
+            text = self._notifications.changes(behind.scope, entries, windows, has_position)
             self._notifications.write((session,), text)
         return is_last
 
-    def _release(self, session: Session, one: _Behind, size: int) -> None:
-        one.size -= size
+    def _release(self, session: Session, behind: _Behind, size: int) -> None:
+        behind.size -= size
         self._subscriptions.charge(session, -size)
 
-    def _end(self, session: Session, one: _Behind, is_complete: bool) -> None:
-        if self.sessions.get(session) is one:
+    def _end(self, session: Session, behind: _Behind, is_complete: bool) -> None:
+        if self.sessions.get(session) is behind:
             del self.sessions[session]
             self._release_answers(session)
-        self._release(session, one, one.size)
-        done, one.done = one.done, None
+        self._release(session, behind, behind.size)
+        done, behind.done = behind.done, None
         if done is not None:
             done.callback(is_complete)

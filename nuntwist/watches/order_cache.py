@@ -235,7 +235,8 @@ class OrderCache:
         order = cached.order
         size = 0
         for work in order.build(weight):
-            self._size, size = self._size + order.size - size, order.size
+            self._size = self._size + order.size - size
+            size = order.size
             try:
                 charge(work)
                 self._make_room(0, session)
@@ -309,10 +310,10 @@ class OrderCache:
         """
         places = self._by_prefix.get(keys, SortedDict())
         own = self._by_address.get(address, {}) if (address := _address(session)) else {}
-        above = [one for end in range(len(prefix)) for one in places.get(prefix[:end], ())]
+        above = [cached for end in range(len(prefix)) for cached in places.get(prefix[:end], ())]
         # A stack of nested prefixes, each with all the indexes that contain its keys, and with how
         # many of those the address of the session has requested.
-        stack = [(b"", above, sum(one in own for one in above))]
+        stack = [(b"", above, sum(cached in own for cached in above))]
         below = [prefix, *places.irange(prefix, prefix + END, inclusive=(False, False))]
         for place in below:
             while not place.startswith(stack[-1][0]):
@@ -329,11 +330,11 @@ class OrderCache:
     def _thin_out(self, orders: list[_Cached], session: Session) -> None:
         """Evict one of the indexes that contain a key, if a session could not add another."""
         address = _address(session)
-        left = [one for one in orders if one in self._by_address.get(one.address, ())]
-        own = [one for one in left if address and one.address == address]
+        left = [cached for cached in orders if cached in self._by_address.get(cached.address, ())]
+        own = [cached for cached in left if address and cached.address == address]
         if len(own) >= OF_KEY // ADDRESS_DIVISOR or len(left) >= OF_KEY:
             chosen = own if len(own) >= OF_KEY // ADDRESS_DIVISOR else left
-            chosen.sort(key=lambda one: one.used)
+            chosen.sort(key=lambda cached: cached.used)
             self._drop_one(chosen, b"these keys are watched in too many orders already", session)
 
     def _make_room(self, size: int, session: Session) -> None:
@@ -345,7 +346,7 @@ class OrderCache:
             return
         everything = self._cached.values()
         chosen = []
-        unused = (one for one in everything if one.is_unused)
+        unused = (cached for cached in everything if cached.is_unused)
         for cached in chain(unused, _by_memory(everything, session, size)):
             chosen.append(cached)
             if (lacking := lacking - cached.order.size) <= 0:
@@ -375,7 +376,7 @@ class OrderCache:
 
         :raise CommandError: with the message ``refusal``, if none can be evicted.
         """
-        chosen = next((one for one in candidates if one.is_unused), None)
+        chosen = next((cached for cached in candidates if cached.is_unused), None)
         if chosen is None and (chosen := _to_take_back(candidates, session)):
             self._subscriptions.close_watchers_of(chosen.order)
         if chosen is None:
@@ -417,11 +418,15 @@ def _to_take_back(candidates: Collection[_Cached], session: Session) -> _Cached 
     """Choose a visitors' index that must make room for a session: among those of the address that
     has the most, the one with the fewest watchers at other addresses. If the session is a visitor,
     that address must have at least two more than its own."""
-    held = Counter([one.address for one in candidates])
+    held = Counter([cached.address for cached in candidates])
     least = held[_address(session)] + 2 if session.principal.is_visitor else 0
-    found = [one for one in _of_other_visitors(candidates, session) if held[one.address] >= least]
-    most = max([held[one.address] for one in found], default=0)
-    found = [one for one in found if held[one.address] == most]
+    found = [
+        cached
+        for cached in _of_other_visitors(candidates, session)
+        if held[cached.address] >= least
+    ]
+    most = max([held[cached.address] for cached in found], default=0)
+    found = [cached for cached in found if held[cached.address] == most]
     return min(found, key=_watchers_elsewhere, default=None)
 
 
@@ -430,23 +435,25 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
     always one of the address that has the most bytes left. If the session is a visitor, that
     address must have more than twice what its own will have, so that the two do not alternate."""
     held = Counter[str | None]()
-    for one in candidates:
-        held[one.address] += 0 if one.is_unused else one.order.size
+    for cached in candidates:
+        held[cached.address] += 0 if cached.is_unused else cached.order.size
     least = 2 * (held[_address(session)] + size) if session.principal.is_visitor else 0
-    found = [one for one in _of_other_visitors(candidates, session) if one.order.size]
-    found.sort(key=lambda one: (_watchers_elsewhere(one) > 0, -one.order.size))
+    found = [cached for cached in _of_other_visitors(candidates, session) if cached.order.size]
+    found.sort(key=lambda cached: (_watchers_elsewhere(cached) > 0, -cached.order.size))
     left = {}
-    for one in found:
-        left[one] = held[one.address]
-        held[one.address] -= one.order.size
-    yield from sorted((one for one in found if left[one] > least), key=lambda one: -left[one])
+    for cached in found:
+        left[cached] = held[cached.address]
+        held[cached.address] -= cached.order.size
+    yield from sorted(
+        (cached for cached in found if left[cached] > least), key=lambda cached: -left[cached]
+    )
 
 
 def _of_other_visitors(candidates: Collection[_Cached], session: Session) -> list[_Cached]:
     """Return the indexes that visitors watch, and that a session does not."""
     own = {topic.group.order for topic in session.windows.values()}
-    watched = [one for one in candidates if one.is_of_visitors and not one.is_unused]
-    return [one for one in watched if one.order not in own]
+    watched = [cached for cached in candidates if cached.is_of_visitors and not cached.is_unused]
+    return [cached for cached in watched if cached.order not in own]
 
 
 def _watchers_elsewhere(cached: _Cached) -> int:

@@ -94,10 +94,10 @@ class Patterns:
     """
 
     def __init__(self, patterns: Sequence[bytes], scope: ReadScope) -> None:
-        self.exact = dict.fromkeys(one for one in patterns if not one.endswith(b"*"))
-        self.prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
-        self._special = tuple(one for one in self.prefixes if one.startswith(b"$"))
-        self._secure = tuple(one for one in self._special if one.startswith(b"$$"))
+        self.exact = dict.fromkeys(pattern for pattern in patterns if not pattern.endswith(b"*"))
+        self.prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(b"*"))
+        self._special = tuple(prefix for prefix in self.prefixes if prefix.startswith(b"$"))
+        self._secure = tuple(prefix for prefix in self._special if prefix.startswith(b"$$"))
         self._scope = scope
 
     def choose(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -121,7 +121,7 @@ class Patterns:
     def ranges(self) -> Ranges:
         """Return key ranges that cover all readable keys with one of the prefixes."""
         shown = self._scope.policy.shown_ranges
-        return union(one for prefix in self.prefixes for one in shown(prefix + b"*")[0])
+        return union(span for prefix in self.prefixes for span in shown(prefix + b"*")[0])
 
     def all_keys(self, database: Database) -> Keys:
         """Yield the matching keys of a database. Keys created or removed meanwhile may be
@@ -141,8 +141,8 @@ class _Probe:
     """Notes whether the log has a change of some keys and patterns, and reports none of them."""
 
     def __init__(self, patterns: Sequence[bytes]) -> None:
-        self.exact = {one for one in patterns if not one.endswith(b"*")}
-        self.prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
+        self.exact = {pattern for pattern in patterns if not pattern.endswith(b"*")}
+        self.prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(b"*"))
         self.has_found = False
 
     def choose(self, keys: Sequence[bytes]) -> list[bytes]:

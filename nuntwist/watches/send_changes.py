@@ -210,38 +210,38 @@ class ChangeSender:
         source.has_news = False
         return _Pass(source, followers, self._tracker.sequence)
 
-    def _advance(self, one: _Pass) -> int:
+    def _advance(self, this_pass: _Pass) -> int:
         """Serve the next followers of a pass; return how many sessions were among them."""
-        source = one.source
+        source = this_pass.source
         scheduler = self._scheduler
-        before = one.done
+        before = this_pass.done
         began = scheduler.seconds()
         weight = 1.0
-        followers = one.followers[before : before + min(SLICE, self._most_sends)]
+        followers = this_pass.followers[before : before + min(SLICE, self._most_sends)]
         if isinstance(source, Topic):
-            one.done += self._serve(source, followers, one.sequence, began)
+            this_pass.done += self._serve(source, followers, this_pass.sequence, began)
             weight = HELD_COST if self._journal.visible < self._journal.index else 1.0
         else:
-            one.done += len(followers)
+            this_pass.done += len(followers)
             for topic in followers:
                 if topic.sessions:
                     topic.match()
         # Cap the measured time: more means that the process was suspended, which must not lengthen
         # the pause after this pass.
         longest = scheduler.turn_seconds + MAX_VISIT * len(followers)
-        one.cost += min(scheduler.seconds() - began, longest) * weight
-        if one.done < len(one.followers):
-            self._long_passes.append(one)
+        this_pass.cost += min(scheduler.seconds() - began, longest) * weight
+        if this_pass.done < len(this_pass.followers):
+            self._long_passes.append(this_pass)
         else:
-            source.passed(one.sequence)
-            if one.cost * REST < MIN_REST:
+            source.passed(this_pass.sequence)
+            if this_pass.cost * REST < MIN_REST:
                 self._tracker.rested(source)
             else:
-                rest = one.cost * REST
+                rest = this_pass.cost * REST
                 if scheduler.is_busy:
-                    rest = max(rest, min(one.cost * BUSY_REST, MAX_BUSY_REST))
+                    rest = max(rest, min(this_pass.cost * BUSY_REST, MAX_BUSY_REST))
                 scheduler.call_later(rest, self._end_rest, source)
-        return one.done - before if isinstance(source, Topic) else 0
+        return this_pass.done - before if isinstance(source, Topic) else 0
 
     def _end_rest(self, source: Source) -> None:
         self._tracker.rested(source)
@@ -330,7 +330,7 @@ class ChangeSender:
         if len(windows) > FEW_WINDOWS:
             if (scheduled := tracker.scheduled_windows(FEW_WINDOWS)) is None:
                 return None
-            windows = [one for one in scheduled if session in one.sessions]
+            windows = [other for other in scheduled if session in other.sessions]
         topics: list[Topic] = [*self._subscriptions.changed_for(session)] if looked_at else []
         for window in windows:
             if window.match():

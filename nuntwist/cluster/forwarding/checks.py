@@ -55,7 +55,7 @@ class CallChecker:
         """Whether the arguments have the types with which the operation is annotated."""
         if (parameters := self._parameters.get(call.operation)) is None:
             _session, *rest = inspect.signature(operation.run, eval_str=True).parameters.values()
-            parameters = [(one.name, one.annotation) for one in rest]
+            parameters = [(parameter.name, parameter.annotation) for parameter in rest]
             self._parameters[call.operation] = parameters
         if len(call.arguments) != len(parameters):
             return False

@@ -247,7 +247,8 @@ class Forwarder(WriteForwarder):
 
         :param address: the primary's address for clients.
         """
-        self._send, self._address = send, address.encode()
+        self._send = send
+        self._address = address.encode()
         self._clear_timer()
         self._is_opening = False
         self._opening = None
@@ -310,8 +311,8 @@ class Forwarder(WriteForwarder):
             if scheduler.is_heavy(session.account) or scheduler.has_heavy_address(session.account)
         }
         while len(self._queue) > len(heavy) and len(self._requests) < OPEN_REQUESTS:
-            self._open(self._first(one for one in self._queue if one not in heavy), False)
-        must_wait = self._is_pausing or any(one.is_heavy for one in self._requests.values())
+            self._open(self._first(queued for queued in self._queue if queued not in heavy), False)
+        must_wait = self._is_pausing or any(request.is_heavy for request in self._requests.values())
         if heavy and not must_wait and len(self._requests) < OPEN_REQUESTS:
             self._open(self._first(sorted(heavy, key=_used_time)[:HEAVY_SESSIONS]), True)
 
@@ -453,7 +454,7 @@ class Forwarder(WriteForwarder):
     def _expire(self, number: int, outcome: Outcome, milliseconds: int) -> None:
         """Answer a request whose changes were not applied or committed within the timeout."""
         unmet = not_met(milliseconds)
-        results = [one if isinstance(one, Error) else unmet for one in outcome.results]
+        results = [result if isinstance(result, Error) else unmet for result in outcome.results]
         self._done(number, self._requests[number], results)
 
     # -- answers -----------------------------------------------------------------------------
@@ -533,8 +534,8 @@ def _data_of(entry: _Entry) -> bytes:
     connection. Renewals have no sequence number, so this one could run after the renewal that the
     client sends over its next connection. This node would then own the key, and remove it."""
     if entry.session.closed:
-        writes = (one for one in entry.call.arguments if isinstance(one, Write))
-        if any(one.renew for one in writes) and entry.call.numbering is None:
+        writes = (argument for argument in entry.call.arguments if isinstance(argument, Write))
+        if any(write.renew for write in writes) and entry.call.numbering is None:
             return WITHDRAWN
     return entry.data
 
