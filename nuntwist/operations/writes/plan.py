@@ -73,12 +73,16 @@ class Plan(Struct, gc=False):
     :ivar sizes: for each key, the value bytes to charge to a visitor's ``upload`` limit.
     :ivar is_counted: whether the writes have been charged to the visitor's rate limits.
     :ivar read: the total size of the old values that merges and increments have read.
+    :ivar position: the index of the write that is being checked, which an error reports; None
+        while the request is checked as a whole.
     """
 
-    rules: Rules | None
-    key_rules: dict[bytes, KeyRule | None]
-    allowed: dict[bytes, bool]
-    changes: dict[bytes, Change]
-    sizes: dict[bytes, int]
+    rules: Rules | None = None
+    # msgspec gives each instance its own copy of an empty default.
+    key_rules: dict[bytes, KeyRule | None] = {}
+    allowed: dict[bytes, bool] = {}
+    changes: dict[bytes, Change] = {}
+    sizes: dict[bytes, int] = {}
     read: int = 0
     is_counted: bool = False
+    position: int | None = None

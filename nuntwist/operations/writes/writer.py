@@ -113,15 +113,16 @@ class Writer:
             return Error(ErrorKind.TOO_LARGE, text)
         rules = author.rules_in(database)
         if rules is None:
-            return self._write(author, database, writes, Plan(None, {}, {}, {}, {}))
+            return self._write(author, database, writes, Plan())
         if not database.order.is_complete:
             rule_checks.refuse_unsorted(author, rules, writes)
-        plan = Plan(rules, {one.key: rules.of_key(one.key) for one in writes}, {}, {}, {})
-        plan.is_counted = is_counted
+        key_rules = {write.key: rules.of_key(write.key) for write in writes}
+        plan = Plan(rules, key_rules, is_counted=is_counted)
         result = self._write(author, database, writes, plan)
         if author.principal.is_visitor and isinstance(result, Error) and not plan.is_counted:
             size = sum(
-                len(one.key) + plan.sizes.get(one.key, len(one.value or b"")) for one in writes
+                len(write.key) + plan.sizes.get(write.key, len(write.value or b""))
+                for write in writes
             )
             self.buckets.spend_refused(database.number, rules, author.principal, result, size)
         return result
@@ -129,50 +130,79 @@ class Writer:
     def _write(
         self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
     ) -> Written | Error:
-        rules = plan.rules
-        index = None
-        is_limited = rules is not None and author.principal.is_visitor and not plan.is_counted
+        """Take a request through its stages. Nothing is applied until every check has passed."""
+        is_limited = plan.rules is not None and author.principal.is_visitor and not plan.is_counted
         try:
             if is_limited and len(writes) > FEW_WRITES:
                 rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
-            for index, write in enumerate(writes):  # noqa: B007 (the handler uses the index)
-                if write.key in plan.allowed:
-                    raise CommandError(b"a transaction may have only one operation per key")
-                plan.allowed[write.key] = self.authorise(author, database, write)
+            self._authorise_all(author, database, writes, plan)
             if is_limited:
-                meter = value_checks.Meter()
-                for index, write in enumerate(writes):  # noqa: B007
-                    rule_checks.measure(author, database, write, meter, plan)
-                index = None
-                rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
-            for index, write in enumerate(writes):  # noqa: B007
-                if (conflict := self._plan(author, database, write, plan)) is not None:
-                    return conflict
+                self._check_sizes_and_rates(author, database, writes, plan)
+            refusal = self._plan_all(author, database, writes, plan)
         except CommandError as error:
-            return structs.replace(error.error, index=index)
-        changes = plan.changes
-        refusal = None
-        if writes and not CONVENTIONS[writes[-1].source].is_decided:
-            refusal = self._lack_of_room(author, database, changes.values())
+            return structs.replace(error.error, index=plan.position)
+        if refusal is None and writes and not CONVENTIONS[writes[-1].source].is_decided:
+            refusal = self._lack_of_room(author, database, plan.changes.values())
         if refusal is None and is_limited:
-            refusal = rule_checks.last_refusal(self.buckets, author, database, writes, plan)
-        if refusal is None and is_limited and rules is not None and rules.has_requirements:
-            now = self.clock.wall()
-            limit = self.limits.line
-            refusal = rule_checks.unmet_requirement(author, database, writes, plan, now, limit)
+            refusal = self._visitor_refusal(author, database, writes, plan)
         if refusal is not None:
             return refusal
+        self._apply_all(database, plan)
+        if writes and not CONVENTIONS[writes[-1].source].shows_result:
+            return Written(None)
+        return _result(author.policy, database, writes, plan.changes)
+
+    def _authorise_all(
+        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+    ) -> None:
+        """Check the author's right to each write, and that no key is written twice."""
+        for position, write in enumerate(writes):
+            plan.position = position
+            if write.key in plan.allowed:
+                raise CommandError(b"a transaction may have only one operation per key")
+            plan.allowed[write.key] = self.authorise(author, database, write)
+
+    def _check_sizes_and_rates(
+        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+    ) -> None:
+        """Check a visitor's sizes and rate limits, before any value is decoded."""
+        meter = value_checks.Meter()
+        for position, write in enumerate(writes):
+            plan.position = position
+            rule_checks.measure(author, database, write, meter, plan)
+        plan.position = None
+        rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
+
+    def _plan_all(
+        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+    ) -> Error | None:
+        """Plan the change of each write. Stop at a conflict, and return its error."""
+        for position, write in enumerate(writes):
+            plan.position = position
+            if (conflict := self._plan(author, database, write, plan)) is not None:
+                return conflict
+        return None
+
+    def _visitor_refusal(
+        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+    ) -> Error | None:
+        """Return the error of a rate limit, a deferred refusal or an unmet requirement, if any."""
+        refusal = rule_checks.last_refusal(self.buckets, author, database, writes, plan)
+        if refusal is not None or plan.rules is None or not plan.rules.has_requirements:
+            return refusal
+        now = self.clock.wall()
+        return rule_checks.unmet_requirement(author, database, writes, plan, now, self.limits.line)
+
+    def _apply_all(self, database: Database, plan: Plan) -> None:
+        """Apply the planned changes, and update the counts that they affect."""
         try:
-            for change in changes.values():
+            for change in plan.changes.values():
                 self._apply(database, change)
-            if rules is not None and rules.counting:
-                self._update_counts(database, rules, changes.values())
+            if plan.rules is not None and plan.rules.counting:
+                self._update_counts(database, plan.rules, plan.changes.values())
         except Exception as error:
             self.journal.interrupted(error)
             raise
-        if writes and not CONVENTIONS[writes[-1].source].shows_result:
-            return Written(None)
-        return _result(author.policy, database, writes, changes)
 
     def _plan(self, author: Author, database: Database, write: Write, plan: Plan) -> Error | None:
         """Add the change of an authorised write to a plan.
@@ -217,7 +247,7 @@ class Writer:
         # as the author.
         if version is None:
             if old is None:  # The conflict creates the key with an empty value.
-                rule_checks.apply_rule(author, database, rule, key, None, b"", now)
+                rule_checks.apply_rule(author, database, rule, key, old=None, value=b"", now=now)
                 self.validators.run(author.principal, database, write, None, b"")
             return self._open_conflict(author, database, write, old, value or b"")
         lifetime = self._lifetime(author, database, write, old)
@@ -340,8 +370,14 @@ class Writer:
     # -- counts --------------------------------------------------------------------------------
 
     def _update_counts(self, database: Database, rules: Rules, changes: Iterable[Change]) -> None:
-        came_or_went = (one.key for one in changes if (one.old is None) != (one.value is None))
-        for key in {found: None for one in came_or_went for found in rules.counting_keys(one)}:
+        came_or_went = (
+            change.key for change in changes if (change.old is None) != (change.value is None)
+        )
+        for key in {
+            found: None
+            for changed_key in came_or_went
+            for found in rules.counting_keys(changed_key)
+        }:
             self.recount(database, key)
 
     def recount(self, database: Database, key: bytes) -> None:
@@ -484,7 +520,7 @@ def _added(change: Change) -> int | None:
     lowest, highest = CONVENTIONS["classic"].sums
     before = b"0" if change.old is None else change.old[VALUE]
     old, new = (
-        json_values.whole_number(one or b"", lowest, highest) for one in (before, change.value)
+        json_values.whole_number(value or b"", lowest, highest) for value in (before, change.value)
     )
     return None if old is None or new is None else new - old
 
