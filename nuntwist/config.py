@@ -86,9 +86,13 @@ class NodeConfig(Settings):
         sources, environment = _origin or (self._read_fields(), {})
         put = partial(object.__setattr__, self)
         put("credentials_configured", "password" in sources)
-        for one in SETTINGS:
-            if one.field in _LISTENERS and one.field not in sources and "password" in sources:
-                put(one.field, one.read(every_interface(one.default)))
+        for setting in SETTINGS:
+            if (
+                setting.field in _LISTENERS
+                and setting.field not in sources
+                and "password" in sources
+            ):
+                put(setting.field, setting.read(every_interface(setting.default)))
         reword = str if _origin else _with_field_names
         try:
             _check_credentials(self, sources)
@@ -102,17 +106,17 @@ class NodeConfig(Settings):
     def _read_fields(self) -> dict[str, str]:
         """Check and normalize the fields that were given in Python; return their sources."""
         sources = {}
-        for one in SETTINGS:
-            value = getattr(self, one.field)
-            default = getattr(_DEFAULTS, one.field)
+        for setting in SETTINGS:
+            value = getattr(self, setting.field)
+            default = getattr(_DEFAULTS, setting.field)
             if value is default:
                 continue
-            text = _as_text(one.field, value)
-            is_given = _is_given(one, text)
-            value = _read(one, one.field, text) if is_given else default
-            object.__setattr__(self, one.field, value)
-            if is_given and (value != default or one.field in _LISTENERS):
-                sources[one.field] = one.field
+            text = _as_text(setting.field, value)
+            is_given = _is_given(setting, text)
+            value = _read(setting, setting.field, text) if is_given else default
+            object.__setattr__(self, setting.field, value)
+            if is_given and (value != default or setting.field in _LISTENERS):
+                sources[setting.field] = setting.field
         # A value that equals its default cannot be distinguished from one that was not given.
         if "password" in sources or self.credentials_configured:
             sources |= {"user": "user", "password": "password"}
@@ -129,7 +133,7 @@ class NodeConfig(Settings):
         :raise ConfigError: if a value is invalid, or a ``NUN_…`` variable is not a setting.
         :raise TypeError: if a keyword is not a setting.
         """
-        for name in fields.keys() - {one.field for one in SETTINGS}:
+        for name in fields.keys() - {setting.field for setting in SETTINGS}:
             raise TypeError(f"NodeConfig has no setting {name!r}")
         given = {name: (name, _as_text(name, value)) for name, value in fields.items()}
         return _read_config(given, os.environ if environment is None else environment)
@@ -144,7 +148,9 @@ def make_config(options: Mapping[str, str | None], environment: Mapping[str, str
     :raise ConfigError: if a value is invalid. The message is one sentence with the option or
         variable, and with its value unless that is a secret.
     """
-    given = {one.field: (f"--{one.option}", options.get(one.option)) for one in SETTINGS}
+    given = {
+        setting.field: (f"--{setting.option}", options.get(setting.option)) for setting in SETTINGS
+    }
     return _read_config(given, environment)
 
 
@@ -155,12 +161,12 @@ def _read_config(
     _check_names(environment)
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
-    for one in SETTINGS:
-        variable = one.variable, environment.get(one.variable)
-        for source, text in (given.get(one.field, variable), variable):
-            if text is not None and _is_given(one, text):
-                values[one.field] = _read(one, source, text)
-                sources[one.field] = source
+    for setting in SETTINGS:
+        variable = setting.variable, environment.get(setting.variable)
+        for source, text in (given.get(setting.field, variable), variable):
+            if text is not None and _is_given(setting, text):
+                values[setting.field] = _read(setting, source, text)
+                sources[setting.field] = source
                 break
     return NodeConfig(**values, _origin=_Origin(sources, environment))
 
@@ -192,13 +198,13 @@ def _as_text(name: str, value: object) -> str:
 
 def _with_field_names(sentence: str) -> str:
     """Replace the variables and options in a message by field names, for a Python caller."""
-    fields = {one.variable: one.field for one in SETTINGS}
+    fields = {setting.variable: setting.field for setting in SETTINGS}
     sentence = re.sub(r" \([^()]*or --[^()]*\)", "", sentence)
     return re.sub(r"\bNUN_\w+", lambda found: fields.get(found[0], found[0]), sentence)
 
 
 def _check_names(environment: Mapping[str, str]) -> None:
-    variables = [one.variable for one in SETTINGS]
+    variables = [setting.variable for setting in SETTINGS]
     known = {*variables, *ELSEWHERE, *OF_NUNDB}
     for name in sorted(environment):
         if name.startswith("NUN_") and environment[name] and name not in known:

@@ -220,9 +220,9 @@ class ConfigError(StartError):
     """A setting is wrong."""
 
 
-def counted(number: int, one: str, many: str = "") -> str:
+def counted(number: int, singular: str, many: str = "") -> str:
     """Format a number with its noun: ``1 key``, ``2,000 keys``."""
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
+    return f"{number:,} {singular if number == 1 else many or singular + 's'}"
 
 
 def reason_of(reason: object) -> str:

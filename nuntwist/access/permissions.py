@@ -91,7 +91,7 @@ class Permissions:
         self._groups: list[tuple[bytes, tuple[bytes, ...]]] = []
         for group in text.split(b"|") if text else ():
             letters, _, patterns = group.strip(b" ").partition(b" ")
-            named = tuple(p for one in patterns.split(b",") if (p := one.strip(b" ")))
+            named = tuple(p for part in patterns.split(b",") if (p := part.strip(b" ")))
             if not letters or not named or letters.strip(LETTERS):
                 raise CommandError(b"invalid permission list")
             self._groups.append((letters, named))

@@ -131,7 +131,7 @@ class Counters:
         self.commands[word] = self.commands.get(word, 0) + 1
 
 
-EVENTS: Final = {one.name: one.metadata for one in fields(Counters) if one.metadata}
+EVENTS: Final = {counter.name: counter.metadata for counter in fields(Counters) if counter.metadata}
 """Maps each event counter to its metric name, and to its help text or ``reason`` label."""
 
 

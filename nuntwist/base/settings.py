@@ -193,7 +193,9 @@ def path(text: str) -> str:
 def listeners(text: str) -> tuple[str, ...]:
     """Read addresses to listen on; ``~/`` in a path is the home directory."""
     home = quote(os.path.expanduser("~"))
-    return tuple(re.sub("(?<=[:=])~(?=/)", lambda _: home, one) for one in parse_listeners(text))
+    return tuple(
+        re.sub("(?<=[:=])~(?=/)", lambda _: home, listener) for listener in parse_listeners(text)
+    )
 
 
 _ORIGIN = re.compile(r"null|[a-z][a-z0-9+.-]*://[^\s/?#*]+|[a-z0-9.-]+:[0-9]+")
@@ -215,7 +217,8 @@ def networks(text: str) -> tuple[str, ...]:
     """Read addresses and networks, separated by commas; the word ``unix`` is allowed."""
     try:
         return tuple(
-            one if one == "unix" else str(ipaddress.ip_network(one)) for one in names(text)
+            network if network == "unix" else str(ipaddress.ip_network(network))
+            for network in names(text)
         )
     except ValueError:
         raise ValueError(

@@ -76,7 +76,8 @@ class LinkState:
 
     def __init__(self) -> None:
         self.size = 0
-        self.lineage_id = self.site = ""
+        self.lineage_id = ""
+        self.site = ""
         self.is_open = False
         self.own: SortedDict[int, str] = SortedDict()
         self.vector: VersionVector = {}

@@ -379,15 +379,14 @@ class Logins:
     def _unchecked(self, reason: Failure) -> Failure:
         """Count a login that the full hash queue has refused; warn at most once a minute."""
         reason.trap(CommandError)
-        counters = self.counters
         now = self.scheduler.seconds()
-        counters.refused_logins += 1
+        self.counters.refused_logins += 1
         if now >= self._logged_at + TELL_SECONDS:
             self._logged_at = now
             _logger.warn(
                 "logins are refused because too many tokens wait to be checked ({count} since the"
                 " start): many clients log in for the first time, or tokens are being guessed; see"
                 " the addresses of wrong credentials in the server log, and block them",
-                count=counters.refused_logins,
+                count=self.counters.refused_logins,
             )
         return reason

@@ -140,7 +140,9 @@ class Presence:
             for database in self._catalogue.by_id.values()
             for owner in sorted(database.lifetimes.by_owner.keys() - self._connected.keys())
         ]
-        earlier, self._last_alive, work = self._last_alive, {}, 0
+        earlier = self._last_alive
+        self._last_alive = {}
+        work = 0
         for database, owner in owners:
             if work >= SLICE:
                 work = 0

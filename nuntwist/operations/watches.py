@@ -151,11 +151,10 @@ class Watches:
 
         def lacking() -> Keys:
             nonlocal is_reset
-            history = self.history
             if since is not None and (
-                yield from history.are_unchanged(database, bans or (), since, until)
+                yield from self.history.are_unchanged(database, bans or (), since, until)
             ):
-                found = yield from history.changes_since(database, patterns, since, until)
+                found = yield from self.history.changes_since(database, patterns, since, until)
                 is_reset = not found
             if is_reset:
                 yield from patterns.all_keys(database)
@@ -188,7 +187,7 @@ class Watches:
         :raise CommandError: if there are too many watches.
         """
         database = selected(session)
-        new = [one for one in patterns if one not in session.watching.get(database, ())]
+        new = [pattern for pattern in patterns if pattern not in session.watching.get(database, ())]
         try:
             for pattern in new:
                 self.subscriptions.subscribe(session, database, pattern)

@@ -60,7 +60,7 @@ def _items(headers: Iterable[bytes]) -> list[list[bytes]]:
     if len(text) > MAX_LIST:
         return []
     # No known parameter has a quoted value other than a number, and others may hide separators.
-    text = _QUOTED.sub(lambda one: one[0] if one[0][1:-1].isdigit() else b"?", text)
+    text = _QUOTED.sub(lambda quoted: quoted[0] if quoted[0][1:-1].isdigit() else b"?", text)
     return [[part.strip() for part in item.split(b";")] for item in text.split(b",")]
 
 
@@ -71,7 +71,7 @@ def accept_deflate(headers: Iterable[bytes]) -> str | None:
     :return: the value of that header in the response; None to go without compression.
     """
     for name, *parameters in _items(headers):
-        names = {one.partition(b"=")[0].strip() for one in parameters}
+        names = {parameter.partition(b"=")[0].strip() for parameter in parameters}
         is_valid = len(names) == len(parameters) and all(map(_PARAMETER.fullmatch, parameters))
         if name == b"permessage-deflate" and is_valid:
             has_window = b"server_max_window_bits" in names

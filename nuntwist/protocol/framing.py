@@ -63,7 +63,8 @@ class LineFramer:
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._parts: list[bytes] = []
-        self._overlong = self.begun = False
+        self._overlong = False
+        self.begun = False
         self.pending = 0
 
     def feed(self, data: bytes) -> Chunk | None:

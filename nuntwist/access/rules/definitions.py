@@ -104,12 +104,16 @@ class KeyRule:
     @property
     def expressions(self) -> list[Expression]:
         """The expressions of all requirements."""
-        return [one.expression for some in self.requirements.values() for one in some]
+        return [
+            requirement.expression
+            for of_action in self.requirements.values()
+            for requirement in of_action
+        ]
 
     def describe_fields(self, principal: Principal) -> dict[str, Any]:
         """Return what a client needs to predict the node fields of its own writes, as the answer to
         ``watch`` has it. The names of variables and the counted patterns are left out."""
-        segments = (b"*" if one is None else one for one in self.template.literals)
+        segments = (b"*" if literal is None else literal for literal in self.template.literals)
         initial: dict[str, Any] = dict.fromkeys(self.node_fields) | dict.fromkeys(self.counts, 0)
         described = {"template": b"/".join(segments).decode(), "initial": initial}
         if self.created is not None:
@@ -117,7 +121,7 @@ class KeyRule:
         if self.owner is not None and principal.is_visitor:
             initial[self.owner] = principal.name
         if not principal.is_visitor and (self.owner or self.created):
-            described["settable"] = [one for one in (self.owner, self.created) if one]
+            described["settable"] = [path for path in (self.owner, self.created) if path]
         return described
 
 
@@ -189,13 +193,18 @@ class Rules:
         self.has_node_fields = any(rule.node_fields for rule in keys)
         self.has_requirements = any(rule.requirements for rule in keys)
         self.counting = [rule for rule in keys if rule.counts]
-        conditions = [one for rule in keys for some in rule.conditions.values() for one in some]
+        conditions = [
+            condition
+            for rule in keys
+            for of_action in rule.conditions.values()
+            for condition in of_action
+        ]
         self.superusers = superusers
         self.banned = banned
         self.granting = (*conditions, *superusers)
         self.granting_roles = _roles_of(self.granting)
         self.roles = self.granting_roles | _roles_of(banned)
-        self.roles.update(*(one.roles for rule in keys for one in rule.expressions))
+        self.roles.update(*(expression.roles for rule in keys for expression in rule.expressions))
         groups = b"|".join(b"(%b)" % rule.template.regex for rule in keys)
         self.match = re.compile(rb"(?!\$)(?:%b)" % groups).fullmatch
 
@@ -221,7 +230,9 @@ class Rules:
 
 
 def _roles_of(conditions: Sequence[Condition]) -> set[bytes]:
-    return {term.argument for one in conditions for term in one.terms if term.kind == "role"}
+    return {
+        term.argument for condition in conditions for term in condition.terms if term.kind == "role"
+    }
 
 
 def ranges_of(rules: Sequence[KeyRule]) -> Ranges:

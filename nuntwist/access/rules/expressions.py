@@ -132,7 +132,7 @@ class Expression:
 
 
 def _wrong(operation: str, *values: Any) -> EvaluationError:
-    kinds = " and ".join(_KINDS[type(one)] for one in values)
+    kinds = " and ".join(_KINDS[type(value)] for value in values)
     return EvaluationError(f"`{operation}` cannot take {kinds}")
 
 
@@ -153,9 +153,13 @@ def _equal(scope: Scope, left: Any, right: Any) -> bool:
         # Python's own comparison would take true for 1.
         scope.spend(4 + len(left))
         if kind is list:
-            return all(_equal(scope, one, other) for one, other in zip(left, right, strict=True))
+            return all(
+                _equal(scope, member, other) for member, other in zip(left, right, strict=True)
+            )
         scope.spend(len(left) + sum(map(len, left)) // _CHARACTERS_PER_STEP)
-        return all(name in right and _equal(scope, one, right[name]) for name, one in left.items())
+        return all(
+            name in right and _equal(scope, member, right[name]) for name, member in left.items()
+        )
     if kind is str and len(left) >= _CHARACTERS_PER_STEP:
         scope.spend(len(left) // _CHARACTERS_PER_STEP)
     return bool(left == right)
@@ -175,7 +179,7 @@ def _ordering(sign: str, compare: Callable[[Any, Any], bool]) -> Callable[[Scope
 def _is_in(scope: Scope, item: Any, whole: Any) -> bool:
     if type(whole) is list:
         scope.spend(len(whole))
-        return any(_equal(scope, item, one) for one in whole)
+        return any(_equal(scope, item, member) for member in whole)
     if type(item) is not str or type(whole) not in (str, dict):
         raise _wrong("in", item, whole)
     searched = len(whole) // _SEARCHED_PER_STEP if type(whole) is str else 0
@@ -315,7 +319,7 @@ def _named_roles(tree: ast.expr) -> frozenset[bytes]:
                 strings.append(string)
             case ast.Name("roles"):
                 uses += 1
-    return frozenset(one.encode() for one in (tested if uses == len(tested) else strings))
+    return frozenset(role.encode() for role in (tested if uses == len(tested) else strings))
 
 
 class _Compiler:
@@ -347,29 +351,31 @@ class _Compiler:
             case ast.Subscript(whole, index):
                 return _applied(_item, [part(whole), part(index)])
             case ast.List(items):
-                codes = [part(one) for one in items]
+                codes = [part(item) for item in items]
                 return lambda scope: [code(scope) for code in codes]
             case ast.Dict(keys, values):
                 fields = dict(zip(_field_names(keys), map(part, values), strict=True))
                 return lambda scope: {name: code(scope) for name, code in fields.items()}
             case ast.BoolOp(word, operands):
-                return _logical(isinstance(word, ast.Or), [part(one) for one in operands])
+                return _logical(isinstance(word, ast.Or), [part(operand) for operand in operands])
             case ast.UnaryOp(ast.Not(), operand):
                 return _applied(lambda _, value: not _truth("not", value), [part(operand)])
             case ast.UnaryOp(ast.USub(), operand):
                 return _applied(_subtract, [_literal(0), part(operand)])
             case ast.BinOp(left, sign, right) if type(sign) in _OPERATORS:
                 return _applied(_OPERATORS[type(sign)], [part(left), part(right)])
-            case ast.Compare(left, signs, others) if all(type(one) in _OPERATORS for one in signs):
-                tests = [_OPERATORS[type(one)] for one in signs]
-                return _compared(tests, [part(one) for one in (left, *others)])
+            case ast.Compare(left, signs, others) if all(
+                type(sign) in _OPERATORS for sign in signs
+            ):
+                tests = [_OPERATORS[type(sign)] for sign in signs]
+                return _compared(tests, [part(operand) for operand in (left, *others)])
             case ast.IfExp(test, body, otherwise):
                 asked = part(test)
                 yes = part(body)
                 no = part(otherwise)
                 return lambda scope: (yes if _truth("if", asked(scope)) else no)(scope)
             case ast.Call(ast.Name(name), arguments, []):
-                return self._call(name, [part(one) for one in arguments])
+                return self._call(name, [part(argument) for argument in arguments])
         raise ValueError(
             "an expression has only literals, fields, subscripts, ==, !=, <, <=, >, >=, in, and,"
             f" or, not, if and else, +, -, and the functions {', '.join(_FUNCTIONS)}"
@@ -411,8 +417,8 @@ def _literal(value: Any) -> _Code:
 
 
 def _field_names(keys: list[ast.expr | None]) -> list[str]:
-    given = [one.value for one in keys if isinstance(one, ast.Constant)]
-    names = [one for one in given if isinstance(one, str)]
+    given = [key.value for key in keys if isinstance(key, ast.Constant)]
+    names = [key for key in given if isinstance(key, str)]
     if len(set(names)) < len(keys):
         raise ValueError("the fields of an object must be different strings")
     return names
@@ -432,7 +438,7 @@ def _applied(function: Callable[..., Any], arguments: list[_Code]) -> _Code:
             return lambda scope: function(scope, only(scope))
         case [left, right]:
             return lambda scope: function(scope, left(scope), right(scope))
-    return lambda scope: function(scope, *[one(scope) for one in arguments])
+    return lambda scope: function(scope, *[argument(scope) for argument in arguments])
 
 
 def _logical(is_or: bool, operands: list[_Code]) -> _Code:

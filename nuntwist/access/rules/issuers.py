@@ -22,7 +22,8 @@ def is_safe_url(url: str, allow_http: bool = False) -> bool:
     """
     try:
         parts = urlsplit(url)
-        host, is_plain = parts.hostname or "", url.isascii() and url.isprintable()
+        host = parts.hostname or ""
+        is_plain = url.isascii() and url.isprintable()
         if not (host and is_plain and parts.port != 0 and parts.username is None) or " " in url:
             return False
         if parts.scheme != "http":
@@ -48,9 +49,9 @@ def checked_issuers(spellings: Sequence[str], allow_http: bool) -> tuple[str, ..
     :raise ValueError: if there is no such URL, or they are different issuers. A ``sub`` is unique
         only within its issuer, so two people could get the same id.
     """
-    issuers = sorted(dict.fromkeys(spellings), key=lambda one: "://" not in one)
+    issuers = sorted(dict.fromkeys(spellings), key=lambda spelling: "://" not in spelling)
     checked_url(issuers[0] if issuers else "", allow_http)
-    if len({one.removeprefix("https://").removesuffix("/") for one in issuers}) > 1:
+    if len({spelling.removeprefix("https://").removesuffix("/") for spelling in issuers}) > 1:
         raise ValueError(
             "the entries may differ only in https:// and in a final /, because their users share"
             f" ids; give each other issuer its own provider, or use {TENANT} and tenants"

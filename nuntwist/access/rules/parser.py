@@ -125,20 +125,28 @@ def parse(text: str, is_stored: bool = False) -> Rules:
     top.finish()
     anonymous = auth.get("anonymous", _rate)
     upload = auth.get("upload", _byte_rate)
-    providers = [_provider(*one, is_stored) for one in auth.table("providers").tables(16).items()]
-    for_all = {one: auth.get(one, _conditions_for_all) or () for one in ("superusers", "banned")}
+    providers = [
+        _provider(*named_table, is_stored)
+        for named_table in auth.table("providers").tables(16).items()
+    ]
+    for_all = {
+        setting: auth.get(setting, _conditions_for_all) or ()
+        for setting in ("superusers", "banned")
+    }
     claims = auth.get("claims", _claim_names) or ()
     auth.finish()
-    issuers = [issuer for one in providers for issuer in one.issuers]
+    issuers = [issuer for provider in providers for issuer in provider.issuers]
     if len(set(issuers)) < len(issuers):
         auth.fail("providers", "two providers have the same issuer")
-    rules = [_key_rule(*one, is_stored) for one in keys.items()]
-    for one, other in combinations([rule.template for rule in rules], 2):
-        if one.overlaps(other):
-            keys[other.text].fail("", f'a key could match both this and "{one.text}"')
+    rules = [_key_rule(*named_table, is_stored) for named_table in keys.items()]
+    for template, other in combinations([rule.template for rule in rules], 2):
+        if template.overlaps(other):
+            keys[other.text].fail("", f'a key could match both this and "{template.text}"')
     for rule in rules:
         # Such a claim would always be null, so a test such as `claims.muted != true` would hold.
-        for name in (name for one in rule.expressions for name in one.claims.difference(claims)):
+        for name in (
+            name for expression in rule.expressions for name in expression.claims.difference(claims)
+        ):
             keys[rule.template.text].fail("require", f'[auth] claims does not list "{name}"')
     digest = sha256(text.encode()).hexdigest()[:16].encode()
     return Rules(
@@ -207,7 +215,7 @@ _text: Final = partial(_typed, str, "a text")
 
 def _texts(value: object) -> list[str]:
     """Read a string, or a list of strings."""
-    return [_text(one) for one in (value if isinstance(value, list) else [value])]
+    return [_text(item) for item in (value if isinstance(value, list) else [value])]
 
 
 def _size(value: object) -> int:
@@ -249,11 +257,13 @@ def _provider(name: str, table: _Table, is_stored: bool) -> Provider:
     if TENANT in issuers[0] and not (tenants or is_stored):
         table.fail("tenants", f'an issuer with {TENANT} needs a list of tenants, or "*" for all')
     roles = {}
-    for role, one in table.table("roles").tables(64).items():
+    for role, role_table in table.table("roles").tables(64).items():
         if not _NAME.fullmatch(role):
-            one.fail("", "the name of a role is a short word")
-        roles[role] = Role(tuple(one.require("claim", _texts)), one.require("has", _claim_value))
-        one.finish()
+            role_table.fail("", "the name of a role is a short word")
+        roles[role] = Role(
+            tuple(role_table.require("claim", _texts)), role_table.require("has", _claim_value)
+        )
+        role_table.finish()
     table.finish()
     return Provider(name, issuers, audiences, jwks_uri, roles, tenants)
 
@@ -284,7 +294,9 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
         action: table.get(action, partial(_conditions, template, action, bool(owner))) or ()
         for action in (*ACTIONS, "write")
     }
-    conditions = {one: given[one] + (given["write"] if one in _WRITES else ()) for one in ACTIONS}
+    conditions = {
+        action: given[action] + (given["write"] if action in _WRITES else ()) for action in ACTIONS
+    }
     conditions["read"] += conditions["list"]
     rule = KeyRule(
         template,
@@ -303,12 +315,12 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
     unseen = () if conditions["publish"] else rule.node_fields
     rule.schema = table.get("schema", partial(_schema, is_stored, unseen))
     table.finish()
-    if any(_NOT_IN_FIELDS.search(one or "") for one in (rule.owner, rule.created)):
+    if any(_NOT_IN_FIELDS.search(path or "") for path in (rule.owner, rule.created)):
         table.fail(
             "", "owner and created must not contain quotes, backslashes or control characters"
         )
-    paths = sorted(f"{one}." for one in rule.node_fields)
-    if any(other.startswith(one) for one, other in pairwise(paths)):
+    paths = sorted(f"{path}." for path in rule.node_fields)
+    if any(other.startswith(path) for path, other in pairwise(paths)):
         table.fail("", "owner, created and counts must name different fields, none within another")
     return rule
 
@@ -319,7 +331,7 @@ def _conditions(
     conditions = []
     for text in _texts(value):
         words = " ".join(text.split())
-        terms = tuple(_term(one, template) for one in words.split(" and "))
+        terms = tuple(_term(word, template) for word in words.split(" and "))
         if Term("owner") in terms and action not in ("update", "delete"):
             raise ValueError("owner is a condition only for update and delete")
         if Term("owner") in terms and not has_owner:
@@ -338,7 +350,7 @@ def _conditions_for_all(value: object) -> tuple[Condition, ...]:
     except ValueError as error:
         why = str(error).replace("the template has no variable", "this setting has no variable")
         raise ValueError(why) from None
-    for term in (term for one in conditions for term in one.terms):
+    for term in (term for condition in conditions for term in condition.terms):
         if term.kind in ("anyone", "not exists"):
             raise ValueError(f"{term.kind} is not allowed here, because it holds for a new user")
     return conditions
@@ -347,7 +359,7 @@ def _conditions_for_all(value: object) -> tuple[Condition, ...]:
 def _field_test(field: str, key: str, value: str, template: Template) -> FieldTest:
     path = tuple(field.split("."))
     expected = None
-    if not all(path) or any(one in field for one in "{}\"'"):
+    if not all(path) or any(character in field for character in "{}\"'"):
         raise ValueError(f"{field} is not a field, such as type or settings.type")
     if key.endswith("*"):
         raise ValueError(f"a field belongs to one key, and {key} is a pattern")
@@ -389,16 +401,17 @@ def _term(text: str, template: Template) -> Term:
     )
 
 
-_SIMPLE: Final = {one.kind: one for one in (Term("anyone"), Term("signed-in"), Term("owner"))}
+_SIMPLE: Final = {term.kind: term for term in (Term("anyone"), Term("signed-in"), Term("owner"))}
 
 
 def _requirements(template: Template, value: object) -> dict[str, list[Requirement]]:
     by_action: dict[str, list[Requirement]] = {}
-    for number, one in enumerate(value if isinstance(value, list) else [value], 1):
-        item = _Table("", one if isinstance(one, dict) else {"if": one})
+    for number, declared in enumerate(value if isinstance(value, list) else [value], 1):
+        item = _Table("", declared if isinstance(declared, dict) else {"if": declared})
         try:
             expression = item.require("if", lambda text: Expression(_text(text), template.places))
-            actions, message = item.get("on", _write_actions), item.get("message", _message)
+            actions = item.get("on", _write_actions)
+            message = item.get("message", _message)
             item.finish()
         except CommandError as error:
             raise ValueError(f"item {number}, {error}") from None
@@ -452,9 +465,9 @@ def _fields(value: object) -> frozenset[tuple[str, ...]]:
 
 
 def _filters(value: object) -> frozenset[tuple[tuple[str, ...], ...]]:
-    if not isinstance(value, list) or not all(isinstance(one, list) for one in value):
+    if not isinstance(value, list) or not all(isinstance(item, list) for item in value):
         raise ValueError('this must be a list of lists of fields, such as [["status", "owner"]]')
-    filters = [tuple(sorted(_fields(one))) for one in value]
+    filters = [tuple(sorted(_fields(item))) for item in value]
     for given, paths in zip(value, filters, strict=True):
         if not 1 <= len(given) == len(paths) <= MAX_WHERE:
             raise ValueError(f"each list must have 1 to {MAX_WHERE} different fields")

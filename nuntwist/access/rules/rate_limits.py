@@ -52,7 +52,7 @@ class TokenBuckets:
             if (wait := full_at - rate.seconds - now) > 1e-6:
                 waits[name] = math.ceil(min(wait, rate.seconds) * 1000)
         if waits:
-            return max(waits.items(), key=lambda one: one[1])
+            return max(waits.items(), key=lambda wait: wait[1])
         for name_and_rate, full_at in () if dry_run else after.items():
             self._full_at[name_and_rate] = full_at
         return None
@@ -108,7 +108,7 @@ class TokenBuckets:
         if (lack := next(excess, None) or self.spend(costs, dry_run)) is None:
             return
         name, wait = lack
-        rule = next((one for its, one in names.items() if its == name), None)
+        rule = next((candidate for its, candidate in names.items() if its == name), None)
         what = "a user may write" if rule is None else f'the rate for "{rule.template.text}" is'
         rate, amount = costs[name]
         why = f"{what} {rate.text}"

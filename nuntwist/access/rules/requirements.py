@@ -186,7 +186,9 @@ def count_removable(
         checker = new_checker(database, principal, now, max_decoded, planned)
         pairs = ((rules.of_key(key), key) for key in planned)
         errors = (checker.refusal(rule, key, "delete") if rule else None for rule, key in pairs)
-        place, error = next((one for one in enumerate(errors) if one[1] is not None), (0, None))
+        place, error = next(
+            (numbered for numbered in enumerate(errors) if numbered[1] is not None), (0, None)
+        )
         if error is None:
             break
         if not checker.is_exhausted or count == 1:

@@ -29,7 +29,9 @@ _BY_TYPE: Final = {
     "object": "properties patternProperties additionalProperties propertyNames required"
     " minProperties maxProperties dependencies dependentRequired dependentSchemas",
 }
-_TYPE_OF: Final = {one: kind for kind, some in _BY_TYPE.items() for one in some.split()}
+_TYPE_OF: Final = {
+    keyword: kind for kind, keywords in _BY_TYPE.items() for keyword in keywords.split()
+}
 _ANY_TYPE: Final = frozenset((*_BY_TYPE, "boolean", "null"))
 _HARMLESS: Final = (
     *("title", "description", "default", "examples", "deprecated", "$comment"),
@@ -74,7 +76,7 @@ def ignored_part(schema: dict[str, Any], unseen: Collection[str] = ()) -> str:
 
 
 def _suggestion(word: str, known: Collection[str]) -> str:
-    by_lower = {one.lower(): one for one in known}
+    by_lower = {spelling.lower(): spelling for spelling in known}
     near = difflib.get_close_matches(word.lower(), by_lower, 1)
     return f"; did you mean {by_lower[near[0]]}?" if near else ""
 
@@ -84,7 +86,7 @@ class _Search:
 
     def __init__(self, root: dict[str, Any], unseen: Collection[str]) -> None:
         self._root = root
-        self._unseen = {tuple(one.split(".")) for one in unseen}
+        self._unseen = {tuple(path.split(".")) for path in unseen}
         self._draft = _DRAFTS[jsonschema_rs.validator_cls_for(root)]
         self._target = Expansion(root).target
 
@@ -111,16 +113,16 @@ class _Search:
             yield from self.through(to, schema["$ref"].removeprefix("#"), types, path)
         # A definition is searched where it is used. The others may have cycles, and check nothing.
         for keyword in APPLICATORS:
-            for name, one in subschemas(keyword, schema.get(keyword)):
+            for name, subschema in subschemas(keyword, schema.get(keyword)):
                 below = f"{place}/{keyword}" + ("" if name is None else f"/{name}")
                 if keyword in _SAME_VALUE:
-                    yield from self.through(one, below, types, path)
+                    yield from self.through(subschema, below, types, path)
                     continue
                 field = (*path, name) if keyword == "properties" and path is not None else None
                 if field in self._unseen:
                     yield f"{below} would be ignored: the schema does not see node-managed fields"
                 allowed = frozenset(["string"]) if keyword == "propertyNames" else _ANY_TYPE
-                yield from self.through(one, below, allowed, field)
+                yield from self.through(subschema, below, allowed, field)
 
     def _beside_reference(self, schema: dict[str, Any]) -> list[str]:
         """Return the keywords that a draft up to 7 ignores because the subschema has ``$ref``."""
@@ -133,12 +135,15 @@ class _Search:
             return _ANY_TYPE
         given = schema.get("type", _ANY_TYPE)
         names = [given] if isinstance(given, str) else given
-        types = frozenset("number" if one == "integer" else one for one in names)
+        types = frozenset("number" if name == "integer" else name for name in names)
         target = self._target(schema) if "$ref" in schema else None
-        for _, one in subschemas("allOf", [*schema.get("allOf", ()), target]):
-            types &= self._types(one)
+        for _, subschema in subschemas("allOf", [*schema.get("allOf", ()), target]):
+            types &= self._types(subschema)
         for branches in filter(None, map(schema.get, ("anyOf", "oneOf"))):
-            each = (self._types(one) if isinstance(one, dict) else _ANY_TYPE for one in branches)
+            each = (
+                self._types(branch) if isinstance(branch, dict) else _ANY_TYPE
+                for branch in branches
+            )
             types &= frozenset[str]().union(*each)
         return types
 
@@ -157,8 +162,12 @@ class _Search:
         if self._draft < _FIRST_DRAFT.get(keyword, 0):
             return "the draft that $schema names does not have it"
         if keyword in _TYPE_OF and _TYPE_OF[keyword] not in types:
-            fitting = [one for one, kind in _TYPE_OF.items() if kind in types]
-            near = [one for one in fitting if one[:3] == keyword[:3] and one[:3] in ("min", "max")]
+            fitting = [candidate for candidate, kind in _TYPE_OF.items() if kind in types]
+            near = [
+                candidate
+                for candidate in fitting
+                if candidate[:3] == keyword[:3] and candidate[:3] in ("min", "max")
+            ]
             hint = f"; did you mean {near[0]}?" if near else ""
             return f"it applies only to the type {_TYPE_OF[keyword]}{hint}"
         if (needed := _NEEDS_ONE_OF.get(keyword)) and schema.keys().isdisjoint(needed):

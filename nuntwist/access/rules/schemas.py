@@ -122,7 +122,7 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
 def _pointer(error: jsonschema_rs.ValidationError) -> str:
     """Return the location of an error within the value, as a JSON Pointer (RFC 6901)."""
     return "".join(
-        "/" + str(one).replace("~", "~0").replace("/", "~1") for one in error.instance_path
+        "/" + str(step).replace("~", "~0").replace("/", "~1") for step in error.instance_path
     )
 
 
@@ -197,8 +197,8 @@ class Expansion:
                 self._named[base, name] = schema
         self._bases[id(schema)] = base
         for keyword in (*APPLICATORS, *DEFINITIONS):
-            for _, one in subschemas(keyword, schema.get(keyword)):
-                self._index(one, base)
+            for _, subschema in subschemas(keyword, schema.get(keyword)):
+                self._index(subschema, base)
 
     def target(self, schema: dict[str, Any]) -> Any:
         """Return what the ``$ref`` of a subschema refers to."""
@@ -206,7 +206,7 @@ class Expansion:
         anchor, *path = unquote(fragment).split("/")
         try:
             found = self._named[base, anchor]
-            for name in (one.replace("~1", "/").replace("~0", "~") for one in path):
+            for name in (step.replace("~1", "/").replace("~0", "~") for step in path):
                 found = found[int(name) if isinstance(found, list) else name]
         except (LookupError, ValueError, TypeError):
             raise _Unbounded("it refers to another document") from None
@@ -232,7 +232,7 @@ class Expansion:
         for keyword in _UNBOUNDED:
             if keyword in schema:
                 raise _Unbounded(f"it uses {keyword}")
-        copy = {name: one for name, one in schema.items() if name not in _LEFT_OUT}
+        copy = {name: value for name, value in schema.items() if name not in _LEFT_OUT}
         if "$ref" in schema:
             # Up to draft 7, the keywords beside a reference are ignored.
             copy = {k: v for k, v in copy.items() if k == "$schema" or not self._is_old}
@@ -241,20 +241,20 @@ class Expansion:
         # their subschemas applies to a given field or item, so take the maximum.
         added = [_Width(1, _comparisons(copy)) if is_repeated else _Width()]
         named = [_Width()]
-        for keyword in (one for one in APPLICATORS if one in copy):
+        for keyword in (applicator for applicator in APPLICATORS if applicator in copy):
             given = copy[keyword]
             is_named = keyword in ("properties", "prefixItems")
             repeats = is_repeated or keyword in _REPEATED
             if isinstance(given, list) or keyword in _BY_NAME:
                 copy[keyword] = given.copy()
-            for place, one in subschemas(keyword, given):
-                expanded, width = self.expand(one, repeats, above)
+            for place, subschema in subschemas(keyword, given):
+                expanded, width = self.expand(subschema, repeats, above)
                 holder: Any = copy if place is None else copy[keyword]
                 holder[keyword if place is None else place] = expanded
                 (named if is_named else added).append(width)
         # Wrap anyOf and oneOf in a double `not`. Their errors would include the errors of all
         # branches, which can be huge, whereas the error of `not` includes none.
-        for keyword in (one for one in _UNIONS if one in copy):
+        for keyword in (union for union in _UNIONS if union in copy):
             union = {"not": {"not": {keyword: copy.pop(keyword)}}}
             copy["allOf"] = [*copy.get("allOf", ()), union]
         added.append(_Width(*map(max, zip(*named, strict=True))))
@@ -274,13 +274,13 @@ def subschemas(keyword: str, given: Any) -> Iterator[tuple[str | int | None, dic
         found = enumerate(given)
     elif isinstance(given, dict) and keyword in _BY_NAME:
         found = given.items()
-    return ((place, one) for place, one in found if isinstance(one, dict))
+    return ((place, subschema) for place, subschema in found if isinstance(subschema, dict))
 
 
 def _comparisons(schema: dict[str, Any]) -> int:
     """Count the numeric constants with which a subschema compares a value, ignoring its
     children."""
-    return _numbers([schema.get(one) for one in (*_BOUNDS, "const", "enum")])
+    return _numbers([schema.get(keyword) for keyword in (*_BOUNDS, "const", "enum")])
 
 
 def _numbers(value: object) -> int:

@@ -53,14 +53,16 @@ class Template:
     def __init__(self, text: str) -> None:
         parts = _parse(text)
         self.text = text
-        self.literals = tuple(one if isinstance(one, bytes) else None for one in parts)
-        self.places = {one: place for place, one in enumerate(parts) if isinstance(one, str)}
+        self.literals = tuple(part if isinstance(part, bytes) else None for part in parts)
+        self.places = {part: place for place, part in enumerate(parts) if isinstance(part, str)}
         if len(self.places) != self.literals.count(None):
             raise ValueError("a variable may stand only once in a template")
         if "me" in self.places:
             raise ValueError("{me} stands only in conditions; give the variable another name")
         self.prefix = text.partition("{")[0].encode()
-        self.regex = b"/".join(_VALUE if one is None else re.escape(one) for one in self.literals)
+        self.regex = b"/".join(
+            _VALUE if literal is None else re.escape(literal) for literal in self.literals
+        )
 
     def overlaps(self, other: Template) -> bool:
         """Whether a key could match both templates."""
@@ -140,4 +142,4 @@ class KeyForm:
                 found[part] = segment
             elif segment != (found[part] if isinstance(part, int) else part):
                 return None
-        return b"/".join(one or b"" for one in found)
+        return b"/".join(segment or b"" for segment in found)

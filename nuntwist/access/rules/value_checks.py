@@ -87,7 +87,7 @@ def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
         failure = rule.schema.failure(value)
     if failure is None:
         return None
-    path, reason = (shorten(one.encode(), _MAX_REASON).decode() for one in failure)
+    path, reason = (shorten(part.encode(), _MAX_REASON).decode() for part in failure)
     why = f'the value breaks the rules for "{rule.template.text}"{path and " at "}{path}: {reason}'
     return rule_error(rule, action, why, ErrorKind.INVALID, path=path, reason=reason)
 
@@ -184,13 +184,17 @@ def with_fields(
     if rule.owner is not None:
         owner = plain_field(before, rule.owner) if old else user and user.decode()
         named = plain_field(text, rule.owner) if is_back_end else None
-        fields[rule.owner] = next((one for one in (named, owner) if isinstance(one, str)), None)
+        fields[rule.owner] = next(
+            (candidate for candidate in (named, owner) if isinstance(candidate, str)), None
+        )
     if rule.created is not None:
         # A value written before the rules has no creation time, so use the time of its last write.
         first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
         kept = plain_field(before, rule.created)
         given = plain_field(text, rule.created) if is_back_end else None
-        fields[rule.created] = next(one for one in (given, kept, first) if type(one) is int)
+        fields[rule.created] = next(
+            candidate for candidate in (given, kept, first) if type(candidate) is int
+        )
     # A visitor may create a key only while its counts are zero, which the policy has checked.
     are_zero = old is None and not is_back_end
     counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database, key)

@@ -146,7 +146,9 @@ class VisitorPolicy(Policy):
         keys = []
         for condition in self.rules.banned if self.principal.user else ():
             lookups = filter(None, (self._lookup(term, ()) for term in condition.terms))
-            if (false := next((one for one in lookups if not self._finds(one)), None)) is None:
+            if (
+                false := next((lookup for lookup in lookups if not self._finds(lookup)), None)
+            ) is None:
                 return None
             keys.append(false.wanted)
         return keys
@@ -236,10 +238,14 @@ class VisitorPolicy(Policy):
         # The answer must not reveal whether the key exists, so either create or update suffices
         # here. `check_write` decides the actual write.
         needed = _ONE_OF.get(action, ())
-        return action is Action.READ or any(self.allowing(rule, one, segments) for one in needed)
+        return action is Action.READ or any(
+            self.allowing(rule, rule_action, segments) for rule_action in needed
+        )
 
     def allows_any(self, *actions: Action) -> bool:
-        return self.principal.user is not None and any(one in _ONE_OF for one in actions)
+        return self.principal.user is not None and any(
+            rule_action in _ONE_OF for rule_action in actions
+        )
 
     def shows(self, key: bytes, is_named: bool = False) -> bool:
         return self.rules.of_key(key) is not None

@@ -53,7 +53,7 @@ def of_provider_token(token: Token, keys: Sequence[Key]) -> str:
         return f"{provider} publishes no usable key {key}"
     if not any(map(token.may_be_signed_by, keys)):
         return f"the key {key} of {provider} belongs to another issuer"
-    if all(one.algorithm != algorithm for one in keys):
+    if all(key.algorithm != algorithm for key in keys):
         return f"the key {key} of {provider} is not for the algorithm {algorithm}"
     return f"the signature does not match the key {key} of {provider}"
 
@@ -99,7 +99,7 @@ def _unknown_issuer(issuer: str, providers: Sequence[Provider]) -> str:
     for provider in providers:
         if provider.tenants and (tenant := tenant_in(issuer, provider.issuers)):
             return f"the tenant {tenant} is not in the tenants of the provider {provider.name}"
-    known = [one[:MAX_QUOTED] for provider in providers for one in provider.issuers]
+    known = [spelling[:MAX_QUOTED] for provider in providers for spelling in provider.issuers]
     near = difflib.get_close_matches(issuer[:MAX_QUOTED], known, 1)
     hint = f" (the nearest is {_quoted(near[0])})" if near else ""
     return f"no provider in the rules has the issuer {_quoted(issuer)}{hint}"

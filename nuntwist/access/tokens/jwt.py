@@ -122,10 +122,10 @@ def keys_from(text: bytes) -> Keys:
     else:
         _refuse_size(text)
         listed = [{"kty": "oct", "k": jwt.utils.base64url_encode(text).decode()}]
-    if not isinstance(listed, list) or not all(isinstance(one, dict) for one in listed):
+    if not isinstance(listed, list) or not all(isinstance(jwk, dict) for jwk in listed):
         raise CommandError(b"signing keys are a JWK set in JSON, or a secret")
     # A set may also contain keys for encryption, which are ignored.
-    listed = [one for one in listed if one.get("use", "sig") == "sig"]
+    listed = [jwk for jwk in listed if jwk.get("use", "sig") == "sig"]
     if not 0 < len(listed) <= MAX_KEYS:
         raise CommandError(b"there have to be one to %d signing keys" % MAX_KEYS)
     keys = tuple(map(_key_of, listed))
@@ -191,7 +191,9 @@ def check(
         return Claims(_subject(claims), expires, permissions)
     if not isinstance(subject, str) or not subject.isprintable():
         raise CommandError(b"sub of the token is no name of a user")
-    roles = [one for one in as_list(claims.get("roles")) if isinstance(one, str) and _is_name(one)]
+    roles = [
+        role for role in as_list(claims.get("roles")) if isinstance(role, str) and _is_name(role)
+    ]
     return Claims(subject.encode(), expires, None, tuple(roles), claims)
 
 

@@ -178,7 +178,7 @@ def _has_role(claims: Mapping[str, Any], role: Role) -> bool:
     if role.claim in _SCOPES and isinstance(found, str):
         found = [found, *found.split(" ")]
     # The types are compared because True equals 1 in Python.
-    return any(type(one) is type(role.has) and one == role.has for one in as_list(found))
+    return any(type(value) is type(role.has) and value == role.has for value in as_list(found))
 
 
 def _keys_of(jwk: object) -> list[Key]:
@@ -190,9 +190,9 @@ def _keys_of(jwk: object) -> list[Key]:
         allowed = RSA_ALGORITHMS if is_rsa else (ALGORITHM_BY_CURVE[jwk["kty"], jwk["crv"]],)
         material = jwt.PyJWK(jwk, allowed[0]).key
         if not is_rsa or is_usable_rsa(material):
-            names = [one for one in allowed if jwk.get("alg", one) == one]
+            names = [algorithm for algorithm in allowed if jwk.get("alg", algorithm) == algorithm]
             issuer = str(jwk["issuer"]) if "issuer" in jwk else None
-            return [Key(jwk.get("kid"), one, material, issuer) for one in names]
+            return [Key(jwk.get("kid"), algorithm, material, issuer) for algorithm in names]
     return []
 
 
@@ -298,7 +298,8 @@ class ProviderKeys:
     def _start(self, provider: Provider, cached: _Cached) -> None:
         def finish(result: list[Key] | Failure) -> None:
             self._fetches.discard(fetch)
-            cached.is_fetching, cached.tried_at = False, self._clock.seconds()
+            cached.is_fetching = False
+            cached.tried_at = self._clock.seconds()
             if isinstance(result, Failure):
                 self._failed(provider, cached, result.getErrorMessage())
             else:

@@ -86,7 +86,7 @@ def _parse(name: bytes, secret: bytes, text: bytes) -> tuple[bytes, bytes]:
     if not 0 < log_n <= HIGHEST_COST:
         raise ValueError("its cost is out of range")
     salt, result = (
-        base64.b64decode(one + b"=" * (-len(one) % 4), validate=True) for one in encoded
+        base64.b64decode(part + b"=" * (-len(part) % 4), validate=True) for part in encoded
     )
     return derive(secret, salt, log_n), result
 
@@ -209,7 +209,7 @@ class HashQueue:
         if count >= PER_ADDRESS:
             return fail(CommandError(TOO_MANY))
         check = Check(address, failures + count, work, Deferred())
-        insort_left(self._waiting, check, key=lambda one: one.rank)
+        insort_left(self._waiting, check, key=lambda queued: queued.rank)
         self._counts[address] += 1
         if len(self._waiting) > TOTAL:
             self._take(-1).done.errback(CommandError(TOO_MANY))

@@ -87,7 +87,7 @@ def check_audience(claims: Mapping[str, Any], audiences: Sequence[str], default:
 
     :param default: is used in place of ``aud`` if the token has no such claim.
     """
-    if not any(one in audiences for one in as_list(claims.get("aud", default))):
+    if not any(audience in audiences for audience in as_list(claims.get("aud", default))):
         names = " or ".join(audiences)
         raise CommandError(b"the token is for another audience than " + names.encode())
 

@@ -247,7 +247,7 @@ class FieldOrder(Order):
         for path in self._paths:
             found = values
             for name in path:
-                found = [one.get(name) if type(one) is dict else None for one in found]
+                found = [value.get(name) if type(value) is dict else None for value in found]
             columns.append(map(sort_key, found))
         items = list(map(b"".join, zip(*columns, keys, strict=True)))
         if max(map(len, texts)) > _LONG_VALUE:

@@ -49,7 +49,8 @@ class Listing:
         self._order: KeyOrder | None = None
         # For each key ahead of the scan that was created or removed: whether it existed at first.
         self._was_there: SortedDict[bytes, bool] = SortedDict()
-        self.length = self.index = 0
+        self.length = 0
+        self.index = 0
 
     def at_once(self, most: int) -> list[bytes] | None:
         """Return all keys at once; None if that would read more than ``most`` keys."""
@@ -59,7 +60,8 @@ class Listing:
     def begin(self) -> None:
         """Fix the point in time: the listing will show the keys that exist now."""
         if self._order is None:
-            self._order, self.index = self.database.order, self.database.last_index
+            self._order = self.database.order
+            self.index = self.database.last_index
             self._order.follow(self._prefix, self)
             self._order.listings += 1
 

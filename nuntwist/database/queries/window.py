@@ -144,7 +144,10 @@ class Window:
 
         :param sequence: the sequence number of these changes, which must increase with each call.
         """
-        pending, self._pending, self.is_stale, selection = self._pending, [], False, self._selection
+        pending = self._pending
+        self._pending = []
+        self.is_stale = False
+        selection = self._selection
         if self._query.count:
             total = selection.count()
             if total == self._total:

@@ -45,7 +45,7 @@ class Sampler:
     @operation(Needs.ADMIN, reads=False)
     def figures(self, session: Session, after: float) -> Figures:
         """Return the samples that were taken after a time, oldest first."""
-        return Figures(SAMPLE_SECONDS, [one for one in self._samples if one.time > after])
+        return Figures(SAMPLE_SECONDS, [sample for sample in self._samples if sample.time > after])
 
     def sample(self) -> None:
         """Record the load since the previous call."""
@@ -56,7 +56,8 @@ class Sampler:
             return
         self._last = now
         timed = list(accumulate(a - b for a, b in zip(now.timed, before.timed, strict=True)))
-        mean = slowest = None
+        mean = None
+        slowest = None
         if timed[-1]:
             mean = round((now.timed_seconds - before.timed_seconds) / timed[-1] * 1000.0, 3)
             slowest = BOUNDS[min(bisect_left(timed, 0.99 * timed[-1]), len(BOUNDS) - 1)] * 1000.0

@@ -116,10 +116,10 @@ class LinkOperations:
             values = ranked(record_of(database, key).entries)
             entry = database.find(key)
             assert entry is not None
-            winner, *siblings = (_candidate(database, one) for one in values)
+            winner, *siblings = (_candidate(database, value) for value in values)
             version = json_values.version_of(entry).decode()
             found.append(Conflict(key.decode(), version, winner, siblings))
-            size += sum(len(one.value or b"") for one in values)
+            size += sum(len(value.value or b"") for value in values)
         return ConflictList(len(keys), found, None)
 
     @operation(Needs.DATABASE, reads=False)
@@ -136,11 +136,11 @@ def _check_urls(urls: bytes) -> list[str]:
     if len(urls) > MAX_URLS:
         raise CommandError(b"the URLs of a link may have %d bytes" % MAX_URLS)
     try:
-        checked = [websocket_url(one) for one in urls.decode().split(",")]
+        checked = [websocket_url(url) for url in urls.decode().split(",")]
     except Invalid as error:
         raise CommandError(shorten(str(error).encode(), 200)) from None
-    plain = [one for one in checked if one.startswith("ws:")]
-    return [one for one in plain if not is_loopback(urlsplit(one).hostname or "")]
+    plain = [url for url in checked if url.startswith("ws:")]
+    return [url for url in plain if not is_loopback(urlsplit(url).hostname or "")]
 
 
 def _candidate(database: Database, entry: Entry) -> Candidate:

@@ -56,7 +56,9 @@ class Refusals:
     def refusals(self, session: Session) -> RefusalList:
         """Return the latest refusals in all databases, newest first."""
         latest = reversed(self._latest.items())
-        return RefusalList([structs.replace(one, count=n, time=at) for one, (n, at) in latest])
+        return RefusalList(
+            [structs.replace(refusal, count=n, time=at) for refusal, (n, at) in latest]
+        )
 
     def record(self, session: Session, call: Call, error: Error) -> None:
         """Record an error that is sent to a client, if it is a refusal."""

@@ -57,10 +57,10 @@ def try_requirements(
     trial.has_value = value is not None
     unchecked = ""
     # A write of an ephemeral key sets a lifetime.
-    for one in dict.fromkeys((action, "delete") if rule.ephemeral else (action,)):
-        for requirement in rule.requirements.get(one, ()):
+    for tried_action in dict.fromkeys((action, "delete") if rule.ephemeral else (action,)):
+        for requirement in rule.requirements.get(tried_action, ()):
             try:
-                error = trial.refusal(rule, key, one, [requirement])
+                error = trial.refusal(rule, key, tried_action, [requirement])
             except _NotGivenError as lack:
                 unchecked += f'; "{requirement.expression.text}" is not checked without {lack}'
                 continue
@@ -97,4 +97,6 @@ def _planned(
     database = policy.database
     user = policy.principal.user
     old = database.find(key) if action == "update" and database.value(key) is not None else None
-    return value_checks.with_fields(rule, database, key, to_text(value), old, user, now, False)
+    return value_checks.with_fields(
+        rule, database, key, to_text(value), old, user, now, is_back_end=False
+    )

@@ -189,9 +189,8 @@ class RuleOperations:
 
     def _recount(self, database: Database, job: object) -> Iterator[object]:
         rules = rules_of(database)
-        journal = self.journal
         for step in chain(self._scan(database, rules, rules.counting) if rules else (), [_DONE]):
-            while journal.refusal is not None and self._is_current(database, job):
+            while self.journal.refusal is not None and self._is_current(database, job):
                 pause: Deferred[None] = Deferred()
                 self.scheduler.call_later(RETRY_SECONDS, pause.callback, None)
                 yield pause
@@ -270,7 +269,9 @@ def _try(policy: VisitorPolicy, action: str, key: bytes, value: bytes | None) ->
         raise CommandError(rule_error(rule, action, "only a user can write: sign in"))
     refuse_unbounded(rule, action)
     if action == "create":
-        attempt = Attempt(key, False, False, True, rule.ephemeral, False, rule.ephemeral)
+        attempt = Attempt(
+            key, only_creates=True, sets_lifetime=rule.ephemeral, is_ephemeral=rule.ephemeral
+        )
         if not policy.check_write(attempt):
             raise CommandError(rule_error(rule, action))
     if value is not None and action != "delete":

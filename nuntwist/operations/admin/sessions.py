@@ -55,7 +55,9 @@ class Sessions:
     @operation(Needs.ADMIN, waits=True, reads=False)
     def disconnect(self, asking: Session, number: int) -> None:
         """Close a session. Its client may connect again."""
-        session = next((one for one, (own, _) in self._open.items() if own == number), None)
+        session = next(
+            (candidate for candidate, (own, _) in self._open.items() if own == number), None
+        )
         if session is None:
             raise CommandError(b"there is no such session here", ErrorKind.NOT_FOUND)
         session.close_reason = session.close_reason or DISCONNECTED

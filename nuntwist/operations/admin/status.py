@@ -54,15 +54,15 @@ class Status:
         oplog = self.journal.oplog
         obstacle = replica_set.obstacle()
         return SetState(
-            replica_set.view(),
-            counters,
-            self.counters.connections,
-            oplog.size,
-            oplog.refusal is not None,
-            replica_set.behind(),
-            replica_set.not_serving(),
-            None if obstacle is None else str(obstacle),
-            self.workers(),
+            view=replica_set.view(),
+            counters=counters,
+            connections=self.counters.connections,
+            log_bytes=oplog.size,
+            log_failing=oplog.refusal is not None,
+            behind=replica_set.behind(),
+            not_serving=replica_set.not_serving(),
+            obstacle=None if obstacle is None else str(obstacle),
+            workers=self.workers(),
         )
 
     @operation(Needs.ADMIN, reads=False)
@@ -98,15 +98,15 @@ class Status:
         """Return the size and the index range of the log, and whether it accepts writes."""
         oplog = self.journal.oplog
         return LogState(
-            self.replica_set().pending_count(),
-            oplog.segments,
-            oplog.size,
-            oplog.count,
-            oplog.first,
-            oplog.last.index,
-            oplog.last.epoch.number,
-            max(0, self.snapshots.covered()),
-            self.journal.refusal is None,
+            pending=self.replica_set().pending_count(),
+            segments=oplog.segments,
+            size=oplog.size,
+            operations=oplog.count,
+            first=oplog.first,
+            last=oplog.last.index,
+            epoch=oplog.last.epoch.number,
+            covered=max(0, self.snapshots.covered()),
+            takes_writes=self.journal.refusal is None,
         )
 
     @operation(Needs.ADMIN, waits=True, reads=False)
@@ -145,7 +145,10 @@ class Status:
 
     def _databases(self, with_sizes: bool) -> list[DatabaseState] | Deferred[list[DatabaseState]]:
         databases = [database for _, database in sorted(self.catalogue.by_name.items())]
-        states = [DatabaseState(one.name.decode(), one.strategy.decode()) for one in databases]
+        states = [
+            DatabaseState(database.name.decode(), database.strategy.decode())
+            for database in databases
+        ]
         if not with_sizes:
             return states
         steps = (step for pair in zip(databases, states, strict=True) for step in _measure(*pair))

@@ -67,7 +67,10 @@ class _Inbox:
         while not (self.position or self.has_ended):
             self._arrived = Deferred()
             await self._arrived
-        entries, position, self.entries, self.position = self.entries, self.position, {}, ""
+        entries = self.entries
+        position = self.position
+        self.entries = {}
+        self.position = ""
         values = {key: entry["value"] for key, entry in entries.items() if "value" in entry}
         removed = [] if reset else [key for key in entries if key not in values]
         return Changes(values, removed, position, reset) if position else None

@@ -54,7 +54,8 @@ class Expiry:
         self._clock = clock
         self._heap: list[tuple[int, int, bytes]] = []
         self._timer: IDelayedCall | None = None
-        self._is_running = self._has_stopped = False
+        self._is_running = False
+        self._has_stopped = False
         feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
 
     def lead(self) -> None:
@@ -87,7 +88,7 @@ class Expiry:
                 self._wait()
 
     def _count(self) -> int:
-        return sum(len(one.lifetimes.by_key) for one in self._catalogue.by_id.values())
+        return sum(len(database.lifetimes.by_key) for database in self._catalogue.by_id.values())
 
     def _wait(self) -> None:
         """Set the timer for the key that expires first."""

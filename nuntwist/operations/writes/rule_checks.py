@@ -106,7 +106,9 @@ def apply_rule(
     value_checks.check(rule, value, "write", is_limited)
     if not rule.node_fields:
         return value
-    return value_checks.with_fields(rule, database, key, value, old, user, now, not is_limited)
+    return value_checks.with_fields(
+        rule, database, key, value, old, user, now, is_back_end=not is_limited
+    )
 
 
 def spend(

@@ -77,8 +77,8 @@ class _Selected:
         self.validator = validator
         self.database: bytes = (validator.database or "").encode()
         patterns = [pattern.encode() for pattern in validator.patterns]
-        self._keys = {one for one in patterns if not one.endswith(b"*")}
-        self._prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
+        self._keys = {pattern for pattern in patterns if not pattern.endswith(b"*")}
+        self._prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(b"*"))
 
     def validate(self, write: ProposedWrite) -> None:
         # A validator that returns False or a new value expects an effect, so fail instead of
@@ -96,13 +96,13 @@ class Validators:
     """The validators of a node, in the order of their plugins."""
 
     def __init__(self, validators: Iterable[IWriteValidator], calls: PluginCalls) -> None:
-        self._selected = [_Selected(one) for one in validators]
+        self._selected = [_Selected(validator) for validator in validators]
         self._calls = calls
 
     @property
     def databases(self) -> frozenset[bytes]:
         """The names of the databases that have a validator; the empty name stands for all."""
-        return frozenset(one.database for one in self._selected)
+        return frozenset(selected.database for selected in self._selected)
 
     def run(
         self,
@@ -120,13 +120,17 @@ class Validators:
         :raise CommandError: if a validator refuses the write, or fails.
         """
         key = asked.key
-        for one in self._selected:
-            if one.covers(database.name, key) and key[:2] != b"$$" and database.name[:1] != b"$":
+        for selected in self._selected:
+            if (
+                selected.covers(database.name, key)
+                and key[:2] != b"$$"
+                and database.name[:1] != b"$"
+            ):
                 name = database.name.decode()
                 text = key.decode("utf-8", "replace")
                 write = ProposedWrite(
                     principal, name, text, held, value, asked.ttl_ms, asked.ephemeral
                 )
-                self._calls.call(one.validator.name, one.validate, write)
+                self._calls.call(selected.validator.name, selected.validate, write)
                 value = write.text
         return value

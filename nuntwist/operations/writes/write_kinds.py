@@ -104,4 +104,4 @@ def add_methods(methods: dict[str, Method]) -> None:
         if kind.help:
             gives = "version value" if kind.shows_value else "version"
             methods[name] = write_method(name, kind.takes, gives, kind.help, kind.unused)
-    methods["transaction"] = transaction_method({name: one.unused for name, one in KINDS.items()})
+    methods["transaction"] = transaction_method({name: kind.unused for name, kind in KINDS.items()})

@@ -122,12 +122,12 @@ def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> C
         by_name = dict(zip(given, arguments, strict=True))
         key = by_name["KEY"]
         version = by_name.get("VERSION", ANY_VERSION)
-        one = Write(
+        write = Write(
             "classic", kind, key, by_name.get("VALUE"), by_name.get("N", 1), version=version
         )
         if "DB" in by_name:
-            return "write_in", (by_name["DB"], one)
-        return "write_secure" if key.startswith(b"$$") else "write", (one,)
+            return "write_in", (by_name["DB"], write)
+        return "write_secure" if key.startswith(b"$$") else "write", (write,)
 
     operation = "write_in" if "DB" in given else "write"
     return command(usage, help, missing, operation=operation, build=build, kind=kind, **more)
@@ -344,11 +344,11 @@ TABLE: tuple[Command, ...] = (
 # fmt: on
 
 
-BY_WORD = {word.encode(): one for one in TABLE for word in (one.word, *one.aliases)}
+BY_WORD = {word.encode(): command for command in TABLE for word in (command.word, *command.aliases)}
 """All commands, by name and by alias."""
 
 
-def help_line(one: Command) -> str:
+def help_line(command: Command) -> str:
     """The line of ``help`` for a command."""
-    also = f" (also: {', '.join(one.aliases)})" if one.aliases else ""
-    return f"{one.synopsis}: {one.help}{also}"
+    also = f" (also: {', '.join(command.aliases)})" if command.aliases else ""
+    return f"{command.synopsis}: {command.help}{also}"

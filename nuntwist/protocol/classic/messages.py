@@ -117,7 +117,7 @@ def set_state(result: SetState, form: bytes) -> Messages:
         return (f"cluster-state {members}\n".encode(),)
     figures = result._asdict()
     state = dataclasses.asdict(figures.pop("view")) | figures
-    state["workers"] = [one._asdict() for one in result.workers]
+    state["workers"] = [worker._asdict() for worker in result.workers]
     for replica in state["replicas"]:
         index = replica.pop("index")
         epoch = replica.pop("epoch")
@@ -167,10 +167,12 @@ def debug(result: Any, word: bytes, form: bytes) -> Messages:
 
 def _databases(databases: Sequence[DatabaseState], as_json: bool) -> Messages:
     if not as_json:
-        return _lines(b"dbs-list", (f"{one.name} : {one.strategy}" for one in databases))
-    described = [dataclasses.asdict(one) for one in databases]
-    for one in described:
+        return _lines(
+            b"dbs-list", (f"{database.name} : {database.strategy}" for database in databases)
+        )
+    described = [dataclasses.asdict(database) for database in databases]
+    for description in described:
         for name in ("last_write", "last_selected", "last_snapshot"):
-            time = datetime.fromtimestamp(one[name], UTC).isoformat(timespec="milliseconds")
-            one[name] = time if one[name] else None
+            time = datetime.fromtimestamp(description[name], UTC).isoformat(timespec="milliseconds")
+            description[name] = time if description[name] else None
     return (b"dbs-list-json " + json.dumps(described, ensure_ascii=False).encode() + b"\n",)

@@ -58,7 +58,7 @@ def result_of(call: Call, result: Any) -> bytes:
 
 def ended(patterns: Sequence[bytes], reason: bytes) -> tuple[bytes, bytes, bytes]:
     """Return the :data:`Notify` arguments for the notification that watches have ended."""
-    texts = [one.decode("utf-8", "replace") for one in patterns]
+    texts = [pattern.decode("utf-8", "replace") for pattern in patterns]
     return b"ended", b"", json.encode({"patterns": texts, "reason": reason.decode()})[1:-1]
 
 

@@ -85,7 +85,7 @@ class Change(Struct, forbid_unknown_fields=True, gc=False):
         )
 
 
-_DEFAULTS: Final = {one.name: one.default for one in structs.fields(Change)}
+_DEFAULTS: Final = {field.name: field.default for field in structs.fields(Change)}
 
 
 class WriteParams(Change):
@@ -119,7 +119,7 @@ def numbering_of(
             raise wrong_parameters("`backlog` and `session` need `once`")
         return None
     name = None if params.session is None else session_name(params.session.encode())
-    if name is not None and any(one.ephemeral or one.renew for one in changes):
+    if name is not None and any(change.ephemeral or change.renew for change in changes):
         raise wrong_parameters("a write with `session` cannot have `ephemeral` or `renew`")
     return Numbering(params.once, params.answered or 0, params.again, params.backlog, name)
 
@@ -330,7 +330,11 @@ def get(params: GetParams) -> Call:
     if params.key is None:
         return Call("query", (query_of(params),), "json-list", _answer)
     if params != GetParams(key=params.key):
-        given = (one for one in structs.fields(params) if getattr(params, one.name) != one.default)
+        given = (
+            field
+            for field in structs.fields(params)
+            if getattr(params, field.name) != field.default
+        )
         raise wrong_parameters(f"`{next(given).encode_name}` needs `pattern`, not `key`")
     return Call("get", (key_of(params.key),), "json-get", _entry)
 
@@ -379,7 +383,15 @@ def _check_access(params: QuestionParams) -> Call:
     key = pattern_of(params.key)
     value = bytes(params.value) or None
     query = query_with(params.key, value) if value and params.action == "list" else None
-    question = Question(user or None, roles, params.action, key, value, query, params.claims)
+    question = Question(
+        user=user or None,
+        roles=roles,
+        action=params.action,
+        key=key,
+        value=value,
+        query=query,
+        claims=params.claims,
+    )
     return Call("check_access", (question,), "json-rules", _struct)
 
 
@@ -417,8 +429,24 @@ def write_method(kind: str, takes: str, gives: str, help: str, unused: Sequence[
         return remove_matching(params.pattern, numbering_of(params))
 
     if kind == "remove":
-        return Method(RemoveParams, remove, takes, f"{gives} [removed] [more]", help, True, unused)
-    return Method(WriteParams, call, takes, gives, help, True, unused)
+        return Method(
+            params=RemoveParams,
+            call=remove,
+            takes=takes,
+            gives=f"{gives} [removed] [more]",
+            help=help,
+            over_http=True,
+            unused=unused,
+        )
+    return Method(
+        params=WriteParams,
+        call=call,
+        takes=takes,
+        gives=gives,
+        help=help,
+        over_http=True,
+        unused=unused,
+    )
 
 
 def transaction_method(kinds: Mapping[str, Sequence[str]]) -> Method:
@@ -430,10 +458,12 @@ def transaction_method(kinds: Mapping[str, Sequence[str]]) -> Method:
     def call(params: TransactionParams) -> Call:
         # Keep only one write beyond the limit: that is enough for the transaction to be refused.
         del params.operations[MAX_WRITES + 1 :]
-        for one in params.operations:
-            if one.op not in kinds:
-                raise wrong_parameters(f"there is no such `op`: {one.op:.50}")
-        writes = Transaction([one.write(one.op, kinds[one.op]) for one in params.operations])
+        for operation in params.operations:
+            if operation.op not in kinds:
+                raise wrong_parameters(f"there is no such `op`: {operation.op:.50}")
+        writes = Transaction(
+            [operation.write(operation.op, kinds[operation.op]) for operation in params.operations]
+        )
         numbering = numbering_of(params, params.operations)
         return Call("transaction", (writes,), "json-write", _all_written, numbering=numbering)
 

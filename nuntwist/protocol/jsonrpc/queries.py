@@ -68,18 +68,18 @@ def query_of(params: QueryParams) -> Query:
     if params.count and (low, high, after) == (b"", END, b""):
         path = None  # Sorting cannot change the count, so no index is built for it.
     return Query(
-        _name(params),
-        pattern_of(params.pattern),
-        params.limit or MAX_IN_WINDOW,
-        params.reverse,
-        path,
-        wanted + low,
-        wanted + high,
-        after and wanted + after,
-        params.count,
-        params.shallow,
-        where,
-        wanted,
+        name=_name(params),
+        pattern=pattern_of(params.pattern),
+        limit=params.limit or MAX_IN_WINDOW,
+        reverse=params.reverse,
+        field=path,
+        low=wanted + low,
+        high=wanted + high,
+        after=after and wanted + after,
+        count=params.count,
+        shallow=params.shallow,
+        where=where,
+        wanted=wanted,
     )
 
 
@@ -99,7 +99,7 @@ def _name(params: QueryParams) -> bytes:
     # client that unwatches one query would also end an equivalent one that it had spelled
     # differently. Only the order of the fields in `where` is ignored, as in any JSON object.
     options = [value for name, value in structs.asdict(params).items() if name != "where"]
-    given = [bytes(one) if isinstance(one, Raw) else one for one in options]
+    given = [bytes(option) if isinstance(option, Raw) else option for option in options]
     given += sorted((name, bytes(value)) for name, value in (params.where or {}).items())
     return b"query " + blake2b(repr(given).encode(), digest_size=10).hexdigest().encode()
 
