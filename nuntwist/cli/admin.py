@@ -58,12 +58,18 @@ def list_databases(node: RemoteNode, as_json: bool) -> None:
     with client_errors():
         found = admin(node, node.urls).databases().values()
     if as_json:
-        for one in found:
-            say_json(one)
+        for database in found:
+            say_json(database)
         return
     rows = [
-        (one["name"], one["keys"], size(one["bytes"]), one["connections"], one["strategy"])
-        for one in found
+        (
+            database["name"],
+            database["keys"],
+            size(database["bytes"]),
+            database["connections"],
+            database["strategy"],
+        )
+        for database in found
     ]
     say_table(("NAME", "KEYS", "SIZE", "CONNECTIONS", "STRATEGY"), rows)
 
@@ -225,8 +231,8 @@ def status(node: RemoteNode, as_json: bool) -> int:
 
     with client_errors(), ThreadPoolExecutor() as threads:
         answers = list(threads.map(ask, node.urls))
-    states = [one for one in answers if isinstance(one, dict)]
-    errors = [sentence(one) for one in answers if not isinstance(one, dict)]
+    states = [answer for answer in answers if isinstance(answer, dict)]
+    errors = [sentence(answer) for answer in answers if not isinstance(answer, dict)]
     if not states:
         raise CliError(errors[0])
     rows = members(states)
@@ -251,11 +257,13 @@ def status(node: RemoteNode, as_json: bool) -> int:
 
 def without_writes(states: list[State]) -> list[str]:
     """Return the addresses of the nodes, and of their workers, that cannot accept writes."""
-    found = [one for state in states for one in state.get("workers", ()) if one["obstacle"]]
+    found = [
+        member for state in states for member in state.get("workers", ()) if member["obstacle"]
+    ]
     for state in states:
         if state.get("obstacle"):
-            found += [one for one in state["replicas"] if one["is_self"]]
-    return sorted({one["address"] for one in found})
+            found += [member for member in state["replicas"] if member["is_self"]]
+    return sorted({member["address"] for member in found})
 
 
 def _cells(row: dict[str, Any]) -> tuple[object, ...]:
@@ -269,17 +277,17 @@ def members(states: list[State]) -> list[dict[str, Any]]:
 
     A member's own report takes precedence, followed by that of the primary with the highest epoch.
     """
-    ranked = sorted(states, key=lambda one: (one["state"] == "primary", one["epoch"]))
-    reported = {one["address"]: one for state in ranked for one in state["replicas"]}
+    ranked = sorted(states, key=lambda state: (state["state"] == "primary", state["epoch"]))
+    reported = {member["address"]: member for state in ranked for member in state["replicas"]}
     own = {
-        one["address"]: (one, state)
+        member["address"]: (member, state)
         for state in ranked
-        for one in state["replicas"]
-        if one["is_self"]
+        for member in state["replicas"]
+        if member["is_self"]
     }
-    rows = {address: _member(one, own.get(address)) for address, one in reported.items()}
+    rows = {address: _member(member, own.get(address)) for address, member in reported.items()}
     # A worker that is down is connected to no node, so only its main process reports it.
-    for worker in (one for state in states for one in state.get("workers", ())):
+    for worker in (worker for state in states for worker in state.get("workers", ())):
         address = worker["address"]
         role = None if worker["down"] else "reader"
         row = rows.setdefault(address, dict.fromkeys(_COLUMNS) | {"node": address, "role": role})
@@ -310,5 +318,5 @@ def _member(reported: dict[str, Any], own: tuple[dict[str, Any], State] | None) 
         "lag": state.get("behind") if lag is None else lag,
         "connections": state.get("connections"),
         "log_bytes": state.get("log_bytes"),
-        "problem": "; ".join(str(one) for one in problems if one) or None,
+        "problem": "; ".join(str(problem) for problem in problems if problem) or None,
     }

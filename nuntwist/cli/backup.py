@@ -464,7 +464,7 @@ def _linked(node: RemoteNode, names: Iterable[str]) -> list[str]:
     """Return the databases among ``names`` that are linked to other sites."""
     # Skip invalid names, which could inject a command. The restore itself rejects them later.
     commands = (f"link-state {name}" for name in names if is_name(name.encode()))
-    answers = (node.send(";".join(some)) for some in batches(commands, PIECE))
+    answers = (node.send(";".join(batch)) for batch in batches(commands, PIECE))
     return [name for answer in answers for name in _LINKED.findall(answer)]
 
 

@@ -202,13 +202,13 @@ def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str 
         return found if mode == "merge" else sources.with_token(name, found)
 
     made = datetime.now(UTC).isoformat(timespec="seconds")
-    head = Head(made, 0, f"nun-db {__version__}", tuple(one for one, _ in databases))
-    pieces = archive_of(head, [prepared(one.name, entries) for one, entries in databases])
+    head = Head(made, 0, f"nun-db {__version__}", tuple(database for database, _ in databases))
+    pieces = archive_of(head, [prepared(database.name, entries) for database, entries in databases])
     with tempfile.TemporaryFile() as file:
         with file_errors("a temporary file"):
             file.writelines(pieces)
             file.seek(0)
-        send(node, mode, file, [one.name.decode() for one in head.databases])
+        send(node, mode, file, [database.name.decode() for database in head.databases])
 
 
 def _lines(name: str, opened: ExitStack) -> Iterator[LogEntry]:
@@ -299,7 +299,7 @@ def _of_directory(directory: str, names: list[str], strategy: str | None) -> lis
         )
     read = [_database(directory, name, strategy) for name in names or found]
     # Omit the database $admin if none of its entries is to be imported.
-    return [one for one in read if one[0].name != ADMIN_NAME or one[1]]
+    return [database for database in read if database[0].name != ADMIN_NAME or database[1]]
 
 
 def _database(directory: str, name: str, strategy: str | None) -> Database:
@@ -391,8 +391,8 @@ class _Copy:
             answer = ""
         found = [_VALUE.match(part) for part in answer.removesuffix("\n").split("\n;")]
         if answer.endswith("\n") and len(found) == len(keys) and None not in found:
-            for key, one in zip(keys, found, strict=True):
-                yield key, int(one[1]) if one else 0, one[2] if one else ""
+            for key, match in zip(keys, found, strict=True):
+                yield key, int(match[1]) if match else 0, match[2] if match else ""
         elif len(keys) == 1:
             reason = first_line(answer)
             raise CliError(f"{self.source.host} did not return the key {keys[0]!r}: {reason}.")

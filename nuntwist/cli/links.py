@@ -106,7 +106,7 @@ def _wait_for_connection(
     deadline = time.monotonic() + seconds
     while True:
         links: list[dict[str, Any]] = calls.link_state(database)["links"]
-        state = next((one for one in links if one["name"] == url), None)
+        state = next((link for link in links if link["name"] == url), None)
         if state is None:
             raise CliError("The link was removed before it had connected.")
         if state["connected"] or time.monotonic() >= deadline:
@@ -150,26 +150,30 @@ def link_status(node: RemoteNode, name: str, as_json: bool) -> None:
     with client_errors():
         state = admin(node, node.urls).link_state(name)
     if as_json:
-        for one in state["links"]:
-            say_json(one)
+        for link_state in state["links"]:
+            say_json(link_state)
         return
     rows = [
         (
-            one["name"],
-            one["direction"],
-            one["user"],
-            "yes" if one["connected"] else "no",
-            _moment(one["last_contact"]),
-            f"{one['lag']:.1f} s",
-            one["problem"] or "",
+            link["name"],
+            link["direction"],
+            link["user"],
+            "yes" if link["connected"] else "no",
+            _moment(link["last_contact"]),
+            f"{link['lag']:.1f} s",
+            link["problem"] or "",
         )
-        for one in state["links"]
+        for link in state["links"]
     ]
     say_table(("LINK", "DIRECTION", "USER", "CONNECTED", "LAST CONTACT", "LAG", "PROBLEM"), rows)
-    for one in state["links"]:
-        if abs(skew := one.get("clock_skew") or 0.0) > MAX_SKEW:
+    for link_state in state["links"]:
+        if abs(skew := link_state.get("clock_skew") or 0.0) > MAX_SKEW:
             how = f"{abs(skew):.0f} s {'ahead of' if skew > 0 else 'behind'}"
-            say(printable(f"The clock of {one['name']} is {how} this site's; set both by NTP."))
+            say(
+                printable(
+                    f"The clock of {link_state['name']} is {how} this site's; set both by NTP."
+                )
+            )
     if state["conflicts"]:
         found = counted(state["conflicts"], "conflict")
         say(printable(f"The database has {found}; see nun-db conflicts -d {name}."))
@@ -185,13 +189,13 @@ def conflicts(node: RemoteNode, name: str, as_json: bool) -> None:
     Clients read the winning value. Any write to the key resolves the conflict at all sites.
     """
     with client_errors():
-        for one in _all_conflicts(admin(node, node.urls), name):
+        for conflict in _all_conflicts(admin(node, node.urls), name):
             if as_json:
-                say_json(one)
+                say_json(conflict)
                 continue
-            say(printable(one["key"]))
-            _say_value("winner", one["winner"])
-            for sibling in one["losers"]:
+            say(printable(conflict["key"]))
+            _say_value("winner", conflict["winner"])
+            for sibling in conflict["losers"]:
                 _say_value("loser", sibling)
 
 

@@ -36,7 +36,10 @@ def say_json(value: object) -> None:
 
 def say_table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print rows in aligned columns; None is printed as a dash."""
-    lines = [head, *(["-" if one is None else printable(str(one)) for one in row] for row in rows)]
+    lines = [
+        head,
+        *(["-" if cell is None else printable(str(cell)) for cell in row] for row in rows),
+    ]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     for line in lines:
         say("  ".join(map(str.ljust, line, widths)).rstrip())

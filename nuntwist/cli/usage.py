@@ -73,7 +73,7 @@ def _options(context: click.Context, words: list[str]) -> tuple[list[click.Optio
         # That setting is meant for negative numbers, but would take any typo for an argument.
         words = ["0" if _NEGATIVE_NUMBER.fullmatch(word) else word for word in words]
     values, rest, order = context.command.make_parser(context).parse_args(list(words))
-    options = [one for one in order if isinstance(one, click.Option)]
+    options = [parameter for parameter in order if isinstance(parameter, click.Option)]
     for option in options:
         name = option.name or ""
         value = values[option.name or ""]

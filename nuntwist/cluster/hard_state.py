@@ -183,7 +183,9 @@ class Identity:
         if crc32(data.kept) != data.check:
             raise ValueError("it does not match its checksum")
         kept = json.decode(data.kept, type=_Stored)
-        self.node_id, self.epoch, state = kept.node_id, kept.epoch, kept.hard_state
+        self.node_id = kept.node_id
+        self.epoch = kept.epoch
+        state = kept.hard_state
         numbers = self.node_id, *self.epoch, state.formed, state.left, state.reached, state.shared
         if not self.node_id or not all(0 <= number < 1 << 64 for number in numbers):
             raise ValueError("a number is out of range")

@@ -129,6 +129,10 @@ class Readiness:
         self._hold_writes()
 
     def _hold_writes(self) -> None:
-        reasons = [one.reason for one in (self._imposed, self._reported) if one and one.is_stalled]
+        reasons = [
+            obstacle.reason
+            for obstacle in (self._imposed, self._reported)
+            if obstacle and obstacle.is_stalled
+        ]
         error = Error(ErrorKind.UNAVAILABLE, reasons[0].encode(), retry=True) if reasons else None
         self._forwarding.hold(error)

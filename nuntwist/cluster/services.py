@@ -84,16 +84,16 @@ class Services:
         self._stalls = pipeline.batches.stalls
         self._stalls.election_timeout = peers.options.timing.election_timeout
         self.sync_sender = sender = SyncSender(
-            catalogue,
-            journal,
-            pipeline.scheduler,
-            pipeline.batches.commit,
-            pipeline.limits,
-            consensus.own_epoch,
-            peers.send,
-            peers.clock,
-            on_synced,
-            syncs_committed,
+            catalogue=catalogue,
+            journal=journal,
+            scheduler=pipeline.scheduler,
+            commit=pipeline.batches.commit,
+            limits=pipeline.limits,
+            epoch=consensus.own_epoch,
+            send=peers.send,
+            clock=peers.clock,
+            on_sent=on_synced,
+            is_committed=syncs_committed,
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
         self.sync_receiver = SyncReceiver(
@@ -113,15 +113,15 @@ class Services:
             peers, journal.oplog, consensus.confirm, answered or self._answered_index
         )
         journal.log = SetLog(
-            journal.oplog,
-            peers,
-            self.forwarding.forwarder,
-            self._read_index,
-            sender,
-            parts.installer,
-            consensus.acknowledge,
-            self._arbiters.has_arbiter,
-            self._arbiters.changed,
+            oplog=journal.oplog,
+            peers=peers,
+            forwarder=self.forwarding.forwarder,
+            read_index=self._read_index,
+            sync_sender=sender,
+            installer=parts.installer,
+            acknowledge=consensus.acknowledge,
+            has_arbiter=self._arbiters.has_arbiter,
+            arbiters_changed=self._arbiters.changed,
         )
 
     def _answered_index(self) -> Deferred[int]:

@@ -34,15 +34,15 @@ class SetStatus(ABC):
         peers = self._peers
         state = "starting" if peers.primary is None else "following"
         return SetView(
-            f"{set_id:016x}",
-            is_formed,
-            peers.number,
-            None if peers.primary is None else peers.address_of(peers.primary),
-            "primary" if self._is_primary() else state,
-            self.replica.journal.committed,
-            self.replica.last.index,
-            peers.failed or trouble,
-            sorted(replicas, key=lambda replica: replica.address),
+            set_id=f"{set_id:016x}",
+            formed=is_formed,
+            epoch=peers.number,
+            primary=None if peers.primary is None else peers.address_of(peers.primary),
+            state="primary" if self._is_primary() else state,
+            committed=self.replica.journal.committed,
+            last=self.replica.last.index,
+            stopped=peers.failed or trouble,
+            replicas=sorted(replicas, key=lambda replica: replica.address),
         )
 
     def _own_view(self, role: str, is_member: bool) -> ReplicaView:

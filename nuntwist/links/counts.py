@@ -45,7 +45,9 @@ def recounted(database: Database, came_or_went: Iterable[bytes]) -> list[tuple[b
     rules = rules_of(database)
     found = []
     if rules is not None and rules.counting:
-        for key in {one: None for other in came_or_went for one in rules.counting_keys(other)}:
+        for key in {
+            counter: None for other in came_or_went for counter in rules.counting_keys(other)
+        }:
             rule = rules.of_key(key)
             if rule and (value := value_checks.recounted(rule, database, key)) is not None:
                 found.append((key, value))

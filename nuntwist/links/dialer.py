@@ -152,7 +152,9 @@ class Dialer:
     def _end(self, connection: Connection | None, reason: LinkEnded) -> None:
         if connection is None or connection is not self._connection:
             return
-        exchange, self.exchange, self._connection = self.exchange, None, None
+        exchange = self.exchange
+        self.exchange = None
+        self._connection = None
         if exchange is not None:
             exchange.end(reason, notify_peer=False)
         connection.close()

@@ -80,9 +80,9 @@ class Shown(NamedTuple):
     expires: int
 
 
-def join(one: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
+def join(vector: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
     """Return the element-wise maximum of two version vectors."""
-    return {**one, **beyond(other, one)}
+    return {**vector, **beyond(other, vector)}
 
 
 def beyond(vector: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
@@ -103,10 +103,12 @@ def covers(vector: Mapping[str, int], entry: Entry) -> bool:
 def ranked(entries: Entries) -> list[Entry]:
     """Return the entry of the winning value, followed by its siblings: the concurrent values that
     lost. Duplicate values are omitted."""
-    values = sorted((one for one in entries if one.kind is Kind.VALUE), key=_rank, reverse=True)
+    values = sorted(
+        (entry for entry in entries if entry.kind is Kind.VALUE), key=_rank, reverse=True
+    )
     distinct: dict[bytes | None, Entry] = {}
-    for one in values:
-        distinct.setdefault(one.value, one)
+    for entry in values:
+        distinct.setdefault(entry.value, entry)
     return list(distinct.values())
 
 
@@ -122,13 +124,13 @@ def shown(entries: Entries) -> Shown | None:
     if not parts:
         return None
     deadlines = _deadlines(entries)
-    expiries = [deadlines[one] for one in parts]
+    expiries = [deadlines[entry] for entry in parts]
     return Shown(value, max(expiries) if all(expiries) else 0)
 
 
 def next_deadline(entries: Entries) -> int:
     """Return the earliest expiry time of the entries, in milliseconds since 1970; 0 for none."""
-    if not any(one.expires for one in entries):
+    if not any(entry.expires for entry in entries):
         return 0
     return min(filter(None, _deadlines(entries).values()), default=0)
 
@@ -140,10 +142,12 @@ def after_write(held: Entries, write: Entry) -> Entries:
     Counter totals are kept, and the write records their current amounts as cuts. Other sites keep
     adding to their totals, so without the cuts the cancelled increments would be counted again.
     """
-    totals = [one for one in held if one.kind is Kind.TOTAL]
+    totals = [entry for entry in held if entry.kind is Kind.TOTAL]
     if not totals:
         return [write] if write.kind is Kind.VALUE else []
-    cuts = tuple(sorted((one.replica_id, one.run, one.index, one.total) for one in totals))
+    cuts = tuple(
+        sorted((entry.replica_id, entry.run, entry.index, entry.total) for entry in totals)
+    )
     replica_id = write.replica_id
     index = write.index
     stamp = write.stamp
@@ -158,26 +162,31 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
         database without links.
     """
     own = next(
-        (one for one in held if one.kind is Kind.TOTAL and one.replica_id == write.replica_id), None
+        (
+            entry
+            for entry in held
+            if entry.kind is Kind.TOTAL and entry.replica_id == write.replica_id
+        ),
+        None,
     )
     # If this replica's total was cancelled completely, start a new run from zero. Otherwise the old
     # amount would be counted again at a site that has already deleted the tombstone.
     run, total = (own.run, own.total) if own in _uncancelled(held) and own else (write.index, 0)
     # If several increments set a deadline, the one with the highest stamp wins. Exceed all existing
     # stamps, so that this increment does not lose to a site with a fast clock.
-    stamp = min(_HIGHEST, max([write.stamp, *(one.stamp + 1 for one in held)]))
+    stamp = min(_HIGHEST, max([write.stamp, *(entry.stamp + 1 for entry in held)]))
     total = _wrapped(total + by)
-    others = [one for one in held if one is not own]
+    others = [entry for entry in held if entry is not own]
     before = shown(held)
     if before is not None and before.expires != write.expires:
-        renewed = [one for one in _visible(held)[1] if one is not own]
+        renewed = [entry for entry in _visible(held)[1] if entry is not own]
     else:
-        renewed = [one for one in others if own and own.run == run and _is_renewed(one, own)]
+        renewed = [entry for entry in others if own and own.run == run and _is_renewed(entry, own)]
     new = Entry(
         write.replica_id, write.index, stamp, None, write.expires, Kind.TOTAL, (), run, total
     )
     # If no entry has a deadline, leave the list of renewed dots empty to save space.
-    has_deadline = write.expires or any(one.expires for one in others)
+    has_deadline = write.expires or any(entry.expires for entry in others)
     renews = tuple(sorted(dots_of(renewed))) if has_deadline else ()
     return [*others, structs.replace(new, renews=renews)]
 
@@ -188,14 +197,18 @@ def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
     :param removal: supplies the dot and the stamp of the tombstone that cancels expired increments.
     :param now: wall time in milliseconds since 1970.
     """
-    expired = {one for one, deadline in _deadlines(held).items() if 0 < deadline <= now}
-    values = [one for one in held if one.kind is Kind.VALUE and one not in expired]
-    totals = [one for one in held if one.kind is Kind.TOTAL]
+    expired = {entry for entry, deadline in _deadlines(held).items() if 0 < deadline <= now}
+    values = [entry for entry in held if entry.kind is Kind.VALUE and entry not in expired]
+    totals = [entry for entry in held if entry.kind is Kind.TOTAL]
     best = _best_cuts(held)
     # The tombstone inherits the cuts of the entries that are dropped. Otherwise the increments that
     # they cancelled would be counted again.
-    best |= {(one.replica_id, one.run): (one.index, one.total) for one in totals if one in expired}
-    runs = sorted(best.keys() & {(one.replica_id, one.run) for one in totals})
+    best |= {
+        (entry.replica_id, entry.run): (entry.index, entry.total)
+        for entry in totals
+        if entry in expired
+    }
+    runs = sorted(best.keys() & {(entry.replica_id, entry.run) for entry in totals})
     if not runs:
         return [*values, *totals]
     cuts = tuple((*run, *best[run]) for run in runs)
@@ -212,23 +225,27 @@ def merged(
     :param context: the other site's version vector for the key.
     """
     both = dots_of(theirs)
-    kept = [one for one in mine if (one.replica_id, one.index) in both or not covers(context, one)]
-    return kept + [one for one in theirs if not covers(known, one)]
+    kept = [
+        entry
+        for entry in mine
+        if (entry.replica_id, entry.index) in both or not covers(context, entry)
+    ]
+    return kept + [entry for entry in theirs if not covers(known, entry)]
 
 
 def dots_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:
     """Return the dots of the entries."""
-    return {(one.replica_id, one.index) for one in entries}
+    return {(entry.replica_id, entry.index) for entry in entries}
 
 
 def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
     """Return the value that clients read and the entries that contribute to it: the winner, equal
     values, and the uncancelled counter totals. If there are none, the key does not exist."""
-    values = [one for one in entries if one.kind is Kind.VALUE]
+    values = [entry for entry in entries if entry.kind is Kind.VALUE]
     value = (max(values, key=_rank).value or b"") if values else b"0"
     base = whole_number(value, _LOWEST, _HIGHEST)
     counted = {} if base is None else _uncancelled(entries)
-    parts = [*(one for one in values if (one.value or b"") == value), *counted]
+    parts = [*(entry for entry in values if (entry.value or b"") == value), *counted]
     if base is None or not counted:
         return value, parts
     return b"%d" % _wrapped(base + sum(counted.values())), parts
@@ -236,13 +253,13 @@ def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
 
 def _deadlines(entries: Entries) -> dict[Entry, int]:
     """Return the expiry time of each value and of each uncancelled total; 0 for never."""
-    live = [*(one for one in entries if one.kind is Kind.VALUE), *_uncancelled(entries)]
-    renewing = [one for one in entries if one.kind is Kind.TOTAL and one.renews != ()]
-    if not any(one.expires for one in entries):
+    live = [*(entry for entry in entries if entry.kind is Kind.VALUE), *_uncancelled(entries)]
+    renewing = [entry for entry in entries if entry.kind is Kind.TOTAL and entry.renews != ()]
+    if not any(entry.expires for entry in entries):
         renewing = []
     return {
-        one: max([one, *(by for by in renewing if _is_renewed(one, by))], key=_rank).expires
-        for one in live
+        entry: max([entry, *(by for by in renewing if _is_renewed(entry, by))], key=_rank).expires
+        for entry in live
     }
 
 
@@ -256,8 +273,8 @@ def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
     """For each counter total, identified by its replica id and first increment, return the log
     index of its last cancelled increment and the sum that was cancelled."""
     cuts: dict[tuple[str, int], tuple[int, int]] = {}
-    for one in entries:
-        for replica_id, run, index, total in one.cuts:
+    for entry in entries:
+        for replica_id, run, index, total in entry.cuts:
             cuts[replica_id, run] = max(cuts.get((replica_id, run), _NOT_CUT), (index, total))
     return cuts
 
@@ -267,10 +284,10 @@ def _uncancelled(entries: Entries) -> dict[Entry, int]:
     increments."""
     cuts = _best_cuts(entries)
     found = {}
-    for one in entries:
-        index, total = cuts.get((one.replica_id, one.run), _NOT_CUT)
-        if one.kind is Kind.TOTAL and one.index > index:
-            found[one] = one.total - total
+    for entry in entries:
+        index, total = cuts.get((entry.replica_id, entry.run), _NOT_CUT)
+        if entry.kind is Kind.TOTAL and entry.index > index:
+            found[entry] = entry.total - total
     return found
 
 

@@ -103,7 +103,7 @@ def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
     """
     if mine.site == theirs.site:
         raise LinkEnded(SAME_SITE, is_refusal=True)
-    settled = {one.lineage_id for one in (mine, theirs) if not one.is_open}
+    settled = {side.lineage_id for side in (mine, theirs) if not side.is_open}
     if len(settled) > 1:
         raise LinkEnded(UNRELATED, is_refusal=True)
     return min(settled or (mine.lineage_id, theirs.lineage_id))
@@ -343,7 +343,9 @@ class Exchange:
         if start.lineage_id != self._lineage_id:
             raise LinkEnded("the other site has adopted another lineage id meanwhile")
         self.status.connected()
-        self._their_start, self._known, self._connected_at = start, start.vector, self._seconds()
+        self._their_start = start
+        self._known = start.vector
+        self._connected_at = self._seconds()
         self._wake()
 
     async def _receive_all(self) -> None:
@@ -479,13 +481,13 @@ class Exchange:
 
     def _new_sync(self) -> sync.Sync:
         callbacks = sync.SyncCallbacks(
-            self._position,
-            self._skip_copies,
-            lambda: self._known,
-            self._sleep,
-            lambda index: self._wait(self._journal.when_visible(index)),
-            self._until_sorted,
-            self._send_chunk,
+            position=self._position,
+            skip_copies=self._skip_copies,
+            known=lambda: self._known,
+            pause=self._sleep,
+            until_visible=lambda index: self._wait(self._journal.when_visible(index)),
+            until_sorted=self._until_sorted,
+            send=self._send_chunk,
         )
         return sync.Sync(self.site, self._journal, self._parts.history, callbacks)
 

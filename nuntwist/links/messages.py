@@ -233,9 +233,9 @@ def _check_chunk(chunk: Chunk) -> None:
     # The receiver merges every per-key version vector with the chunk's, so the size of the chunk's
     # vector is counted once for each of them.
     size = sum(map(len, vectors)) + len(chunk.contexts) * len(chunk.vector)
-    if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MAX_ENTRIES:
+    if size + sum(1 + len(entry.cuts) + len(entry.renews or ()) for entry in entries) > MAX_ENTRIES:
         raise ValueError(f"a chunk may have at most {MAX_ENTRIES} entries")
-    _check_ids(*{replica_id for one in vectors for replica_id in one})
+    _check_ids(*{replica_id for vector in vectors for replica_id in vector})
     if len({row.key for row in chunk.rows}) < len(chunk.rows):
         raise ValueError("a chunk contains a key twice")
     for row in chunk.rows:

@@ -59,7 +59,7 @@ class Passes:
             Pass(_ranges(rights), lambda key: self.is_looked_up(key) and not self._is_ban(key)),
         )
         others = Pass(EVERYTHING, lambda key: not self.is_looked_up(key))
-        self.in_order = [*(one for one in ahead if one.ranges), others]
+        self.in_order = [*(early for early in ahead if early.ranges), others]
 
     def is_looked_up(self, key: bytes) -> bool:
         """Whether a condition of the rules can refer to a key."""

@@ -70,7 +70,7 @@ class Sites:
         # Enter this site's previous replica id into the version vector, but only up to the end of
         # this node's log. Any later writes under that id were lost in the failover or crash, and
         # must be accepted when other sites send them back.
-        for replica_id in [one for one in links.own.values() if one not in links.vector]:
+        for replica_id in [own_id for own_id in links.own.values() if own_id not in links.vector]:
             site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % self._began)
         self._sites[database] = site
         return site
@@ -99,4 +99,6 @@ class Sites:
         Its syncs must stop immediately. A dropped database is emptied to free its memory, so a sync
         that continued would report all of its keys to the other sites as removed.
         """
-        self._sites = {one: site for one, site in self._sites.items() if one.number != number}
+        self._sites = {
+            linked: site for linked, site in self._sites.items() if linked.number != number
+        }

@@ -106,12 +106,16 @@ class Links:
         """Start and stop links so that they match the stored configuration, and check timeouts."""
         cancel_timer(self._timer)
         leads = self.parts.journal.not_primary is None and not self._has_stopped
-        wanted = {one: None for one in self.catalogue.by_name.values() if one.links and leads}
+        wanted = {
+            database: None
+            for database in self.catalogue.by_name.values()
+            if database.links and leads
+        }
         for database, linked in tuple(self._linked.items()):
             if database not in wanted or not self.parts.sites.is_current(linked.site):
                 self._close(database)
-        dialers = (one for linked in self._linked.values() for one in linked.dialers.values())
-        for exchange in [*self._exchanges.values(), *(one.exchange for one in dialers)]:
+        dialers = (dialer for linked in self._linked.values() for dialer in linked.dialers.values())
+        for exchange in [*self._exchanges.values(), *(dialer.exchange for dialer in dialers)]:
             if exchange is not None:
                 exchange.check()
         if self.parts.journal.refusal is None:
@@ -146,7 +150,10 @@ class Links:
             linked.callers[name] = self._status(database, name, site.peer(name).user)
         self._store_lags(linked)
         now = self.parts.scheduler.seconds()
-        for status in (*linked.callers.values(), *(one.status for one in linked.dialers.values())):
+        for status in (
+            *linked.callers.values(),
+            *(dialer.status for dialer in linked.dialers.values()),
+        ):
             status.interrupted.review(now, status.is_connected)
         if links.due and links.due[0][0] <= self.clock.wall() * 1e3:
             self._work(database, site.expire_due(self.clock.wall()))
@@ -173,8 +180,8 @@ class Links:
     def _store_lags(self, linked: _Linked) -> None:
         """Store the time since which each link has lagged, so that the lag survives a failover."""
         site = linked.site
-        callers = (one for one in linked.callers.values() if one.user)
-        statuses = [*(one.status for one in linked.dialers.values()), *callers]
+        callers = (caller for caller in linked.callers.values() if caller.user)
+        statuses = [*(dialer.status for dialer in linked.dialers.values()), *callers]
         for status in statuses:
             status.on_lag = partial(self._store_lag, site, status)
             status.on_lag()
@@ -321,12 +328,12 @@ class Links:
         lineage_id = agreed_lineage_id(mine, theirs)
         site = site or self.parts.sites.join(database, lineage_id, mine.site)
         self.review()
-        user = session.principal.name or ""
+        user = session.identity.principal.name or ""
         callers = self._linked[database].callers
         check_room(callers, theirs.site)
         status = callers.setdefault(theirs.site, self._status(database, theirs.site, user))
         status.user = user
-        for older in [one for one in self._exchanges.values() if one.status is status]:
+        for older in [other for other in self._exchanges.values() if other.status is status]:
             older.end(LinkEnded(REPLACED, is_refusal=True))
 
         def send(text: str) -> None:
@@ -361,13 +368,17 @@ class Links:
         links = database.links
         linked = self._linked.get(database)
         if links is None or not links.lineage_id:
-            return LinksReport(name, None, None, 0, [])
+            return LinksReport(database=name, family=None, site=None, conflicts=0, links=[])
         reports = []
         journal = self.parts.journal
         if linked is not None:
-            dialled = (_describe(database, one.status, "out") for one in linked.dialers.values())
+            dialled = (
+                _describe(database, dialer.status, "out") for dialer in linked.dialers.values()
+            )
             callers = (
-                _describe(database, one, "in") for one in linked.callers.values() if one.user
+                _describe(database, caller, "in")
+                for caller in linked.callers.values()
+                if caller.user
             )
             reports = list(chain(dialled, callers))
         elif journal.not_primary is None and journal.refusal is not None:
@@ -378,19 +389,37 @@ class Links:
                 user = stored.partition(b" ")[0].decode()
                 now = self.clock.wall()
                 lag = round(max(0.0, now - links.lags.get(urls, now)), 3)
-                reports.append(LinkReport(urls, "out", user, False, None, lag, problem))
-        return LinksReport(name, links.lineage_id, links.site, len(links.conflicts), reports)
+                reports.append(
+                    LinkReport(
+                        name=urls,
+                        direction="out",
+                        user=user,
+                        connected=False,
+                        last_contact=None,
+                        lag=lag,
+                        problem=problem,
+                    )
+                )
+        return LinksReport(
+            database=name,
+            family=links.lineage_id,
+            site=links.site,
+            conflicts=len(links.conflicts),
+            links=reports,
+        )
 
     def reports(self) -> list[LinksReport]:
         """Describe the links of all linked databases."""
-        return [self.report(one) for one in self.catalogue.by_name.values() if one.links]
+        return [
+            self.report(database) for database in self.catalogue.by_name.values() if database.links
+        ]
 
 
 def _may_link(session: Session) -> bool:
     """Whether a session was explicitly granted the right to link. The token of a database does not
     include this right, because a link bypasses rules, validators and quotas."""
-    policy = session.policy
-    principal = session.principal
+    policy = session.identity.policy
+    principal = session.identity.principal
     if principal.is_visitor or principal.user is None or (policy.text is None and not policy.admin):
         return False
     return policy.ranges(Action.SYNC, b"*") == (SHARED, True)
@@ -407,4 +436,13 @@ def _describe(database: Database, status: LinkStatus, direction: str) -> LinkRep
     skew = round(status.clock_skew, 3) if connected and status.clock_skew is not None else None
     name = status.name
     user = status.user
-    return LinkReport(name, direction, user, connected, contact, lag, status.problem, skew)
+    return LinkReport(
+        name=name,
+        direction=direction,
+        user=user,
+        connected=connected,
+        last_contact=contact,
+        lag=lag,
+        problem=status.problem,
+        clock_skew=skew,
+    )

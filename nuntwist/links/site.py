@@ -110,10 +110,10 @@ def record_of(database: Database, key: bytes) -> Record:
         record = _decode_record(stored[1:])
         # To save space, a stored record omits the value that equals the key's own value.
         record.entries = [
-            structs.replace(one, value=entry[VALUE])
-            if one.kind is Kind.VALUE and one.value is None and entry is not None
-            else one
-            for one in record.entries
+            structs.replace(part, value=entry[VALUE])
+            if part.kind is Kind.VALUE and part.value is None and entry is not None
+            else part
+            for part in record.entries
         ]
         return record
     lifetime = database.lifetimes.of(entry)
@@ -130,7 +130,7 @@ def is_empty(database: Database) -> bool:
     """Whether a database has no keys that a link would replicate. Its keys must be sorted."""
     keys = database.order.scan(SHARED, _MAX_EPHEMERAL)
     lifetimes = (database.lifetimes.of(database.find(key)) for key in keys)
-    return len(keys) < _MAX_EPHEMERAL and all(one and one.owner for one in lifetimes)
+    return len(keys) < _MAX_EPHEMERAL and all(lifetime and lifetime.owner for lifetime in lifetimes)
 
 
 class Site:
@@ -376,8 +376,8 @@ class Site:
                 places[record.context_number] = len(chunk.contexts) if context else 0
                 size -= _ITEM_BYTES * (len(context) + len(chunk.vector)) if context else 0
             entries = [
-                structs.replace(one, value=None) if crdt.covers(known, one) else one
-                for one in record.entries
+                structs.replace(entry, value=None) if crdt.covers(known, entry) else entry
+                for entry in record.entries
             ]
             chunk.rows.append(Row(key, entries, places[record.context_number]))
             size -= len(key) + _size_of(entries)
@@ -399,10 +399,10 @@ class Site:
         """
         before = self.vector()
         after = before if finish is None else crdt.join(before, finish.vector)
-        theirs = [chunk.vector, *(crdt.join(chunk.vector, one) for one in chunk.contexts)]
+        theirs = [chunk.vector, *(crdt.join(chunk.vector, context) for context in chunk.contexts)]
         # Reject dots that this site has not issued yet. It would forward such an entry, and the
         # other sites would then refuse every chunk that contains the key.
-        if any(one.get(self.replica_id, 0) > self._last_write for one in (after, *theirs)):
+        if any(vector.get(self.replica_id, 0) > self._last_write for vector in (after, *theirs)):
             raise malformed("its version vector covers writes that this site has not made")
         known_by_context = {0: before}
         changes = []
@@ -414,7 +414,7 @@ class Site:
                 )
             known = known_by_context[held.context_number]
             kept = crdt.merged(held.entries, known, row.entries, theirs[row.context_number])
-            if any(one.kind is Kind.VALUE and one.value is None for one in kept):
+            if any(entry.kind is Kind.VALUE and entry.value is None for entry in kept):
                 raise malformed("a value is missing")
             if len(kept) > 1 and _size_of(kept) > MAX_CHUNK:
                 raise too_long(row.key)
@@ -539,13 +539,13 @@ def _next_version(old: LogEntry | None) -> int:
 def _has_new_sibling(held: Entries, kept: Entries) -> bool:
     """Whether a merge adds a sibling with a value that the key did not hold before."""
     siblings = crdt.ranked(kept)[1:] if len(kept) > 1 else ()
-    return any(all(sibling.value != one.value for one in held) for sibling in siblings)
+    return any(all(sibling.value != entry.value for entry in held) for sibling in siblings)
 
 
 def _size_of(entries: Entries) -> int:
     """Estimate the encoded size of entries in a chunk, in bytes."""
-    items = sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries)
-    return sum(len(one.value or b"") for one in entries) + _ITEM_BYTES * items
+    items = sum(1 + len(entry.cuts) + len(entry.renews or ()) for entry in entries)
+    return sum(len(entry.value or b"") for entry in entries) + _ITEM_BYTES * items
 
 
 def _offer_to_arbiters(
@@ -555,7 +555,9 @@ def _offer_to_arbiters(
     conflict keys of siblings that no longer exist. See :mod:`nuntwist.operations.writes.conflicts`
     for the format."""
     entry = database.find(key)
-    offers = {b"%b%b_%d" % (CONFLICT_PREFIX, key, _number_of(one)): one for one in siblings}
+    offers = {
+        b"%b%b_%d" % (CONFLICT_PREFIX, key, _number_of(sibling)): sibling for sibling in siblings
+    }
     if version_of(entry) != IN_RESOLUTION:
         for conflict in tuple(database.conflicts.get(key, ())):
             if conflict not in offers:

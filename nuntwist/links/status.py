@@ -99,7 +99,8 @@ class LinkStatus:
         """Record the start of a sync that includes all changes up to a log index."""
         self.sync_end = index
         self._unconfirmed_since = self._unconfirmed_since or self._unsent_since
-        self._unsent_since, self._sync_began_at = None, self._clock.wall()
+        self._unsent_since = None
+        self._sync_began_at = self._clock.wall()
 
     def sync_confirmed(self) -> None:
         """Record that the other site has logged the whole sync."""

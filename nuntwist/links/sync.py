@@ -147,8 +147,10 @@ class Sync:
                 await self._begin(level, Position(), self._journal.index)
 
     def _takes(self, level: int, key: bytes) -> bool:
-        one = self._passes[level]
-        return bool(one.takes(key)) and not (one.only_removed and self._site.has_value(key))
+        sync_pass = self._passes[level]
+        return bool(sync_pass.takes(key)) and not (
+            sync_pass.only_removed and self._site.has_value(key)
+        )
 
     async def _send_listed(self, level: int) -> None:
         """Send the next chunk of a pass that lists all its keys."""
@@ -219,17 +221,19 @@ class Sync:
 
     def _last_change(self, key: bytes) -> int:
         entries = map(self._site.database.find, (key, RECORD_PREFIX + key))
-        return max(0 if one is None else one[INDEX] for one in entries)
+        return max(0 if entry is None else entry[INDEX] for entry in entries)
 
     def _chunk_of(self, level: int, waiting: deque[Cursor]) -> Chunk:
         """Build a chunk from the keys at the front of the queue, and remove them from the queue."""
         first = [waiting.popleft() for _ in range(min(CHUNK_ROWS, len(waiting)))]
         # Filter and deduplicate again: a removed key may have been set while it was queued, and a
         # chunk must not contain a key twice.
-        taken = list(dict.fromkeys(one.key for one in first if self._takes(level, one.key)))
+        taken = list(
+            dict.fromkeys(change.key for change in first if self._takes(level, change.key))
+        )
         chunk = self._site.chunk(taken, self._callbacks.known(), CHUNK_BYTES)
         left = set(taken[len(chunk.rows) :])
-        waiting.extendleft(one for one in reversed(first) if one.key in left)
+        waiting.extendleft(change for change in reversed(first) if change.key in left)
         return chunk
 
     async def _send(self, level: int, chunk: Chunk, after: Cursor) -> None:

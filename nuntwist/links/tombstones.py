@@ -86,7 +86,9 @@ class TombstoneLimit:
         if stored is None or key not in self._site.links.valueless:
             return None
         entries = record_of(database, key).entries
-        is_tombstone = entries and all(one.kind is Kind.REMOVAL and not one.cuts for one in entries)
+        is_tombstone = entries and all(
+            entry.kind is Kind.REMOVAL and not entry.cuts for entry in entries
+        )
         return stored[INDEX] if is_tombstone else None
 
     def _forget(self, key: bytes) -> None:

@@ -94,7 +94,9 @@ class MonotonicClock:
     def _forget(self, call: DelayedCall) -> None:
         self._stale += 1
         if self._stale > SPARE + len(self._heap) // 2:
-            self._heap[:] = [one for one in self._heap if one[2].active() and one[0] == one[2].time]
+            self._heap[:] = [
+                timer for timer in self._heap if timer[2].active() and timer[0] == timer[2].time
+            ]
             heapify(self._heap)
             self._stale = 0
 

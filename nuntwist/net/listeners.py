@@ -282,7 +282,12 @@ class Listeners:
         below = endpoint.removeprefix(PROXIED)
         peer_ca = self._peer_ca if nodes else ""
         reactor = ListeningReactor(
-            self._reactor, self._policy, below != endpoint, spare, peer_ca, inherited
+            reactor=self._reactor,
+            policy=self._policy,
+            proxied=below != endpoint,
+            spare=spare,
+            peer_ca=peer_ca,
+            inherited=inherited,
         )
         if inherited is not None and below.startswith("systemd:"):
             # The socket is inherited, and only the parent process has systemd's environment

@@ -94,7 +94,7 @@ class Origins:
         self.local_only = local_only
         self._any = not allowed
         self._null = NULL in allowed
-        self._allowed = frozenset(full_origin(one) for one in allowed if one != NULL)
+        self._allowed = frozenset(full_origin(origin) for origin in allowed if origin != NULL)
         self._names = frozenset(filter(None, map(_host_name, set(allowed) - {NULL})))
 
     def admit_host(self, host: str | None, has_tls: bool = False) -> bool:
@@ -137,7 +137,8 @@ class Origins:
         if self.local_only or not self._any or origin is None:
             return self.admit(origin, host, has_tls)
         try:
-            page, asked = urlsplit(origin.lower()), urlsplit(f"//{(host or '').lower()}")
+            page = urlsplit(origin.lower())
+            asked = urlsplit(f"//{(host or '').lower()}")
         except ValueError:
             return False
         return page.hostname is not None and (

@@ -110,7 +110,7 @@ def error_text(reason: Failure) -> str:
         # OpenSSL gives a list of (library, function, reason); current versions leave the function
         # empty.
         errors = error.args[0] if error.args and isinstance(error.args[0], list) else []
-        return ", ".join(str(one[-1]) for one in errors) or "TLS failed"
+        return ", ".join(str(reason[-1]) for reason in errors) or "TLS failed"
     if isinstance(error, VerificationError):
         return "the certificate has another name"
     return reason.getErrorMessage()
@@ -201,7 +201,11 @@ def read_authorities(path: str) -> list[Certificate]:
     certificates = (
         x509.load_pem_x509_certificates(text) for text in texts if b"BEGIN CERT" in text
     )
-    found = [Certificate(X509.from_cryptography(one)) for some in certificates for one in some]
+    found = [
+        Certificate(X509.from_cryptography(certificate))
+        for batch in certificates
+        for certificate in batch
+    ]
     if not found:
         raise ValueError("there is no certificate in it")
     return found
@@ -345,8 +349,11 @@ class Certificates:
     def _check_authority(self) -> None:
         """Warn only if all CA certificates expire soon: during a rotation, an old one remains."""
         if self._peer_ca:
-            roots = [one.original.to_cryptography() for one in read_authorities(self._peer_ca)]
-            last = max(roots, key=lambda one: one.not_valid_after_utc)
+            roots = [
+                certificate.original.to_cryptography()
+                for certificate in read_authorities(self._peer_ca)
+            ]
+            last = max(roots, key=lambda certificate: certificate.not_valid_after_utc)
             self._authority_expiry = last.not_valid_after_utc.timestamp()
             whose = "the authority for nodes (NUN_PEER_CA)"
             self._check(last, whose, "add a new one to it on all nodes, and send SIGHUP")

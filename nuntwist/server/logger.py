@@ -230,7 +230,8 @@ class AuditFile:
             return
         self.writer.write(render_json(event))
         if self.writer.lost > self._told and self._clock.seconds() >= self._again:
-            self._told, self._again = self.writer.lost, self._clock.seconds() + AUDIT_AGAIN_SECONDS
+            self._told = self.writer.lost
+            self._again = self._clock.seconds() + AUDIT_AGAIN_SECONDS
             self._logger.error(
                 "the audit cannot be written to {path}: {why}; {lost} events are lost so far",
                 path=self._path,
@@ -289,11 +290,13 @@ class _FloodLimit:
         kind = str(event.get("log_format"))
         # The wall clock may be set back.
         if not self._began <= now < self._began + ALIKE_SECONDS:
-            counts, self._counts, self._began = self._counts, Counter(), now
-            for one, count in counts.items():
+            counts = self._counts
+            self._counts = Counter()
+            self._began = now
+            for counted_kind, count in counts.items():
                 if count > ALIKE_LINES:
                     text = 'left out {count} lines like "{kind}"'
-                    self._write(_warning(now, text, count=count - ALIKE_LINES, kind=one))
+                    self._write(_warning(now, text, count=count - ALIKE_LINES, kind=counted_kind))
         # Do not limit standard error: each line of a traceback there is a separate event.
         self._counts[kind] += event.get("log_namespace") != "stderr"
         if self._counts[kind] <= ALIKE_LINES:

@@ -209,7 +209,8 @@ class Node:
             pipeline, catalogue, self.expiry, address, self._reachable, self._has_primary
         )
         self.login_throttle = LoginThrottle(limits.failed_logins, clock)
-        self.sampler, self.refusals = Sampler(pipeline, clock), Refusals(catalogue, clock)
+        self.sampler = Sampler(pipeline, clock)
+        self.refusals = Refusals(catalogue, clock)
         batches.error_listeners.append(self.refusals.record)
         take_if_due = self.snapshots.take_if_due
         self.archives = Archives(
@@ -236,9 +237,16 @@ class Node:
         calls = self.plugin_calls
         self._listening = [
             Listening(
-                one, self.database(one.database), own, catalogue, journal, scheduler, info, calls
+                plugin,
+                self.database(plugin.database),
+                own,
+                catalogue,
+                journal,
+                scheduler,
+                info,
+                calls,
             )
-            for one in filter(IChangeListener.providedBy, self.plugins)
+            for plugin in filter(IChangeListener.providedBy, self.plugins)
         ]
 
     def database(self, name: str) -> LocalDatabase:
@@ -352,13 +360,13 @@ class Node:
 
     def start_listeners(self) -> None:
         """Start delivering changes to the plugins that are change listeners."""
-        for one in self._listening:
-            one.start()
+        for listener in self._listening:
+            listener.start()
 
     def stop(self) -> None:
         """Close the in-process sessions and the links, and cancel timers and background work."""
-        for one in self._listening:
-            one.stop()
+        for listener in self._listening:
+            listener.stop()
         self.local_requests.stop()
         self.provider_keys.stop()
         self.snapshots.stop_waiting()
@@ -392,4 +400,8 @@ class Node:
         """The addresses of the nodes that this primary reaches; None if it is not primary."""
         if self.info.role != "Primary":
             return None
-        return {one.address.encode() for one in self.replica_set.view().replicas if one.connected}
+        return {
+            replica.address.encode()
+            for replica in self.replica_set.view().replicas
+            if replica.connected
+        }

@@ -24,8 +24,8 @@ def find_plugins(names: Sequence[str]) -> list[Any]:
 
     :raise StartError: if one is not installed.
     """
-    found = [one for interface in INTERFACES if names for one in getPlugins(interface)]
-    installed = {str(getattr(one, "name", one)): one for one in found}
+    found = [plugin for interface in INTERFACES if names for plugin in getPlugins(interface)]
+    installed = {str(getattr(plugin, "name", plugin)): plugin for plugin in found}
     for name in names:
         if name not in installed:
             raise StartError(
@@ -46,13 +46,13 @@ def check_plugins(plugins: Sequence[Any]) -> None:
     names = set()
     for plugin in plugins:
         about = f"The plugin {getattr(plugin, 'name', type(plugin).__name__)}"
-        provided = [one for one in INTERFACES if one.providedBy(plugin)]
+        provided = [interface for interface in INTERFACES if interface.providedBy(plugin)]
         if not provided:
             raise StartError(
                 f"{about} is not an object that provides ICommandProvider, IWriteValidator or"
                 " IChangeListener."
             )
-        needed = {name for one in provided for name in one.names()}
+        needed = {name for interface in provided for name in interface.names()}
         if missing := sorted(name for name in needed if not hasattr(plugin, name)):
             raise StartError(f"{about} lacks these attributes: {', '.join(missing)}.")
         if not isinstance(plugin.name, str) or plugin.name in names:
@@ -68,9 +68,11 @@ def _check_functions(plugin: Any, about: str) -> None:
     functions = [plugin.validate] if IWriteValidator.providedBy(plugin) else []
     if ICommandProvider.providedBy(plugin):
         commands = plugin.commands
-        if not isinstance(commands, Sequence) or not all(type(one) is Command for one in commands):
+        if not isinstance(commands, Sequence) or not all(
+            type(command) is Command for command in commands
+        ):
             raise StartError(f"{about} needs a list of nuntwist.plugins.Command as its commands.")
-        functions += [one.run for one in commands]
+        functions += [command.run for command in commands]
     if any(map(inspect.iscoroutinefunction, functions)):
         raise StartError(f"{about} has a validator or a command that is async, but none may wait.")
 
@@ -81,7 +83,7 @@ def _check_keys(plugin: Any, about: str) -> None:
         raise StartError(f"{about} needs the name of a database, which does not begin with $.")
     patterns = plugin.patterns
     if not isinstance(patterns, list | tuple) or not all(
-        isinstance(one, str) and _PATTERN.fullmatch(one) for one in patterns
+        isinstance(pattern, str) and _PATTERN.fullmatch(pattern) for pattern in patterns
     ):
         raise StartError(
             f"{about} needs a list of patterns such as cards/*. A * may appear only at the end of"

@@ -164,16 +164,16 @@ class Replicas(ABC):
         options = peers.options
         clock = peers.clock
         self._manager = ConnectionManager(
-            Peer(peers.me, options.address, run),
-            options.key,
-            self.member,
-            peers.connections,
-            self._world.endpoint,
-            clock,
-            self._world.chance,
-            options.timing.beat,
-            2 * options.timing.suspicion,
-            LoginThrottle(self._node.limits.failed_logins, clock),
+            me=Peer(peers.me, options.address, run),
+            key=options.key,
+            handler=self.member,
+            connections=peers.connections,
+            endpoint_for=self._world.endpoint,
+            clock=clock,
+            chance=self._world.chance,
+            beat=options.timing.beat,
+            silence=2 * options.timing.suspicion,
+            secrets=LoginThrottle(self._node.limits.failed_logins, clock),
         )
         # A standalone node refuses peers: a replica set that lists it by mistake would replace its
         # data.
@@ -356,15 +356,15 @@ def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -
     has_workers = is_alone and config.workers > 1
     key = world.chance.randbytes(32) if has_workers else b"" if is_alone else world.key()
     return SetOptions(
-        address,
-        tuple(sorted(set(config.replicate_addresses) - {address})),
-        config.election_quorum,
-        config.fixed_primary or None,
-        Timing((WORKER_TIMEOUT_MS if has_workers else config.election_timeout_ms) / 1000.0),
-        key,
-        world.check_every,
-        is_alone,
-        tuple(one.name for one in node.plugins),
+        address=address,
+        others=tuple(sorted(set(config.replicate_addresses) - {address})),
+        quorum=config.election_quorum,
+        fixed=config.fixed_primary or None,
+        timing=Timing((WORKER_TIMEOUT_MS if has_workers else config.election_timeout_ms) / 1000.0),
+        key=key,
+        check_every=world.check_every,
+        is_alone=is_alone,
+        plugins=tuple(plugin.name for plugin in node.plugins),
         is_reader=config.role == "reader",
         has_workers=has_workers,
     )

@@ -313,7 +313,7 @@ class NodeService(Service):
 
     def _join_set(self) -> None:
         # A new epoch must be higher than every epoch in the log and in the snapshots.
-        known = [self._oplog.last.epoch, *(one.epoch for one in self._storage.held.values())]
+        known = [self._oplog.last.epoch, *(header.epoch for header in self._storage.held.values())]
         try:
             self._identity.raise_epoch(Epoch(max(known).number, 0))
             world = self._world()
@@ -431,7 +431,8 @@ class NodeService(Service):
             # Worker processes connect to a private port, so that the public TCP port of a
             # standalone node still refuses other nodes.
             factory: Any = Factory()
-            factory.noisy, factory.buildProtocol = False, lambda _: accept()
+            factory.noisy = False
+            factory.buildProtocol = lambda _: accept()
             port = self._reactor.listenTCP(0, factory, interface="127.0.0.1")
             self._closing.callback(port.stopListening)
             theirs = reader_config(config, f"127.0.0.1:{port.getHost().port}")
@@ -440,7 +441,7 @@ class NodeService(Service):
         self._workers = Workers(
             config.workers - 1,
             Plan(theirs, node.info.address, self._replicas.worker_key),
-            [share_port(one) for one in self._shared_ports],
+            [share_port(port) for port in self._shared_ports],
             partial(run_relayed, node),
             partial(summarize, node),
             self._monitoring.families,

@@ -100,7 +100,7 @@ class Recovery:
         self._finish_snapshot()
         reached = self._reached
         if reached > self._oplog.last:
-            is_linked = any(one.links for one in self._catalogue.by_id.values())
+            is_linked = any(database.links for database in self._catalogue.by_id.values())
             if is_linked or reached.index > self._catalogue.admin.saved_index:
                 # The snapshots were taken at different indexes, and the log between them is
                 # missing. Use no epoch, so that neither another replica nor a linked site can take

@@ -229,7 +229,7 @@ class PageConnection(FrameConnection):
         self._number += 1
         request = {"jsonrpc": "2.0", "id": self._number, "method": method, "params": params}
         self.send(json.dumps(request))
-        answers = [one for one in self.messages() if one.get("id") == self._number]
+        answers = [message for message in self.messages() if message.get("id") == self._number]
         if not answers:
             return None
         (answer,) = answers
@@ -238,15 +238,17 @@ class PageConnection(FrameConnection):
     def messages(self) -> list[Any]:
         """Return all messages since the last call, and add the notifications to ``told``."""
         messages = [json.loads(text) for text in self.received()]
-        self.told += [one for one in messages if "id" not in one]
+        self.told += [message for message in messages if "id" not in message]
         return messages
 
     def changes(self) -> list[Any]:
         """Return the changed keys of all ``changes`` notifications since the last call."""
         self.messages()
         told, self.told = self.told, []
-        changes = [one["params"]["changes"] for one in told if one["method"] == "changes"]
-        return [change for some in changes for change in some]
+        changes = [
+            message["params"]["changes"] for message in told if message["method"] == "changes"
+        ]
+        return [change for batch in changes for change in batch]
 
 
 def split_frames(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
@@ -381,7 +383,9 @@ class MemoryNode:
         """Return the pending delayed calls, except those of connection timeouts."""
         calls = self.clock.getDelayedCalls()
         return [
-            one for one in calls if not isinstance(getattr(one.function, "__self__", None), Timeout)
+            call
+            for call in calls
+            if not isinstance(getattr(call.function, "__self__", None), Timeout)
         ]
 
     def database(self, name: str) -> LocalDatabase:
@@ -423,7 +427,7 @@ class MemoryNode:
         connection = Connection(self, self.site)
         connection.deliver(
             b"%b %b HTTP/1.1\r\nHost: localhost:3013\r\nContent-Length: %d\r\n%b\r\n%b"
-            % (method, path, len(body), b"".join(b"%b\r\n" % one for one in headers), body)
+            % (method, path, len(body), b"".join(b"%b\r\n" % header for header in headers), body)
         )
         head, _, answer = connection.taken().partition(b"\r\n\r\n")
         connection.close()

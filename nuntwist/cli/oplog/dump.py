@@ -210,5 +210,6 @@ def _escaped(text: bytes) -> str:
     if decoded.isprintable():
         return decoded
     return "".join(
-        one if one.isprintable() else one.encode("unicode_escape").decode() for one in decoded
+        letter if letter.isprintable() else letter.encode("unicode_escape").decode()
+        for letter in decoded
     )

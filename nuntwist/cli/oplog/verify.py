@@ -49,8 +49,8 @@ def stat(as_json: bool) -> int:
         snapshots = [] if state_file.NAME in files.names() else list(snapshot_reports(files))
     damaged = [snapshot for snapshot in snapshots if snapshot.damage]
     whole = [report for report in reports if report.entry_count]
-    size = sum(one.file_size for one in reports)
-    count = sum(one.entry_count for one in reports)
+    size = sum(report.file_size for report in reports)
+    count = sum(report.entry_count for report in reports)
     if as_json:
         total: dict[str, Any] = {
             "first": whole[0].first if whole else None,

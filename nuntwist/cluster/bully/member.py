@@ -210,7 +210,8 @@ class Member:
         if (election.number, election.primary) == (peers.number, peers.primary):
             return
         peers.set_in_sync_with(None)
-        peers.number, peers.primary = election.number, election.primary
+        peers.number = election.number
+        peers.primary = election.primary
         self._end_role()
         if peers.primary == peers.me:
             self.primary.begin()

@@ -86,7 +86,9 @@ class ClusterStatus(SetStatus):
             # Until the set has a second member, also list the configured addresses.
             known = {replica.address for replica in found}
             found += [
-                ReplicaView(address, "StartingUp", False, False, False)
+                ReplicaView(
+                    address=address, role="StartingUp", is_self=False, connected=False, member=False
+                )
                 for address in peers.options.others
                 if address not in known and not self.discovery.connector.is_alias(address)
             ]
@@ -139,7 +141,9 @@ class ClusterStatus(SetStatus):
     def _awaited(self) -> dict[int, LogSender]:
         """Return the replication streams, except those to readers: no write waits for a reader."""
         readers = self.voter.peers.readers
-        return {node: one for node, one in self.primary.streams.items() if node not in readers}
+        return {
+            node: stream for node, stream in self.primary.streams.items() if node not in readers
+        }
 
     def pending(self) -> Sequence[str]:
         oplog = self.voter.oplog

@@ -53,7 +53,9 @@ def whole_state(catalogue: Catalogue, journal: Journal, number: int) -> tuple[Sy
     """
     databases = [database for _, database in sorted(catalogue.by_id.items())]
     ends = tuple((database.number, database.last_index) for database in databases)
-    begin = SyncBegin(number, journal.oplog.last, journal.stamps.last, ends)
+    begin = SyncBegin(
+        number=number, position=journal.oplog.last, stamp=journal.stamps.last, databases=ends
+    )
     return begin, Backup(catalogue, journal, databases, for_member=True)
 
 
@@ -181,7 +183,7 @@ class SyncSender:
             )
             for node in tuple(self._transfers):
                 self._expired(node)
-        return min((one.backup.index for one in self._transfers.values()), default=None)
+        return min((transfer.backup.index for transfer in self._transfers.values()), default=None)
 
     def _expired(self, node: int) -> None:
         complete = self._transfers[node].complete

@@ -129,7 +129,9 @@ class StagedState(StateLoader):
             # A complete file is flushed and closed by a thread.
             with suppress(OSError):
                 self._file.close()
-        return chain.from_iterable(one.free() for one in tuple(self.catalogue.by_id.values()))
+        return chain.from_iterable(
+            database.free() for database in tuple(self.catalogue.by_id.values())
+        )
 
 
 def _first_line(text: bytes) -> bytes:

@@ -103,7 +103,7 @@ class StateSwap:
         journal = self._journal
         journal.reset(staged.begin.position.index, journal.committed)
         left = [*gone, *(content for _, content in pairs)]
-        self._scheduler.work(chain.from_iterable(one.free() for one in left))
+        self._scheduler.work(chain.from_iterable(database.free() for database in left))
         self._orders.sort_all(catalogue)
         return pairs
 

@@ -230,8 +230,8 @@ class ConnectionManager:
     def _fire_if_stopped(self) -> None:
         if not self._open:
             stopped, self._stopped = self._stopped, []
-            for one in stopped:
-                one.callback(None)
+            for waiter in stopped:
+                waiter.callback(None)
 
     # -- connections that other nodes make ---------------------------------------------------
 
@@ -357,7 +357,8 @@ class ConnectionManager:
     def _settled(self, address: _Address, connection: PeerProtocol, why: str | None) -> None:
         address.refusal = connection.refusal
         if connection.peer is not None:
-            address.node, address.established_at = connection.peer.node, self.clock.seconds()
+            address.node = connection.peer.node
+            address.established_at = self.clock.seconds()
             address.why_not_connected = "the connection was closed"
             self._reached(address)
         else:
@@ -365,11 +366,9 @@ class ConnectionManager:
             self._failed(address, why or "")
 
     def _lost(self, address: _Address, connection: PeerProtocol) -> None:
-        address.connection, established_at, address.established_at = (
-            None,
-            address.established_at,
-            None,
-        )
+        address.connection = None
+        established_at = address.established_at
+        address.established_at = None
         if established_at is not None:
             if self.clock.seconds() - established_at < LASTING_SECONDS:
                 self._delay(address)

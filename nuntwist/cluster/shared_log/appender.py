@@ -164,7 +164,8 @@ class Appender:
             return False
         self._rest = rest[PIECE:] if end is None else None
         self._is_begun = end is None
-        self._size, self.appended_at = self._size - len(piece), self._clock.seconds()
+        self._size = self._size - len(piece)
+        self.appended_at = self._clock.seconds()
         if self._size <= MAX_WAITING // 2:
             self._journal.congestion = None
         follower.advance(entry, data)
@@ -189,5 +190,6 @@ class Appender:
         self._confirming, self._asking = self._asking, []
         self._batch_reach = self.reach
         self._is_heartbeat_due = False
-        self._rest, self._began_at = memoryview(b"".join(parts)), self._clock.seconds()
+        self._rest = memoryview(b"".join(parts))
+        self._began_at = self._clock.seconds()
         return self._rest

@@ -104,7 +104,9 @@ class Checkpoints:
     def is_due(self) -> bool:
         """Whether the main log has grown by more than the size of the last checkpoint, and by more
         than a minimum. So checkpoints at most double the bytes that the engine writes."""
-        newest = self._newest or Checkpoint(0, 0, START, 0, 0, 0)
+        newest = self._newest or Checkpoint(
+            first=0, last=0, position=START, needed=0, total=0, size=0
+        )
         return self._follower.total - newest.total > max(self._least, newest.size)
 
     async def _read_newest(self) -> tuple[int, int]:
@@ -141,7 +143,15 @@ class Checkpoints:
         begin, backup = whole_state(self._parts.replica.catalogue, self._journal, epoch)
         needed = follower.number - (0 if follower.head.is_last else follower.head.piece + 1)
         history = self._history(begin.position.index)
-        new = Checkpoint(after + 1, 0, begin.position, needed, follower.total, 0, history)
+        new = Checkpoint(
+            first=after + 1,
+            last=0,
+            position=begin.position,
+            needed=needed,
+            total=follower.total,
+            size=0,
+            history=history,
+        )
         part = Part(follower.head.set_id, epoch, begin, before, b"")
         try:
             await self._journal.when_committed(begin.position.index)
@@ -161,7 +171,7 @@ class Checkpoints:
 
     def _history(self, end: int) -> tuple[Span, ...]:
         """Extend the newest checkpoint's list of epochs up to an index, using the local log."""
-        spans = {one.epoch: one for one in (self._newest.history if self._newest else ())}
+        spans = {span.epoch: span for span in (self._newest.history if self._newest else ())}
         begins = self._journal.oplog.latest_epochs(EPOCHS)
         for (epoch, first), (_, following) in pairwise([*begins, (NO_EPOCH, end + 1)]):
             # The local log may begin in the middle of an epoch, so keep the earlier start.
@@ -233,7 +243,9 @@ class Checkpoints:
 
         try:
             if newest is None:
-                staged = installer.stage(SyncBegin(0, START, 0, ((ADMIN_ID, 0),)))
+                staged = installer.stage(
+                    SyncBegin(number=0, position=START, stamp=0, databases=((ADMIN_ID, 0),))
+                )
                 empty = Catalogue()
                 staged.feed(Backup(empty, self._journal, [empty.admin], for_member=True).read())
             for number in range(newest.first, newest.last + 1) if newest else ():

@@ -180,7 +180,8 @@ class Follower:
         is_there = number == self.number and decode(data, Entry) is not None
         if is_there and checksum_of(data) != self._checksum:
             raise Contradiction(f"its entry {number} has changed since this node read it")
-        self._is_in_doubt, self.known = False, result.last
+        self._is_in_doubt = False
+        self.known = result.last
         return is_there
 
     def _shortfall(self, last: int) -> EngineUnavailable:
@@ -223,11 +224,9 @@ class Follower:
                 high = middle - 1
             else:
                 low = self.number = found[0]
-                self.head, self._checksum, self._size = (
-                    found[1],
-                    checksum_of(found[2]),
-                    len(found[2]),
-                )
+                self.head = found[1]
+                self._checksum = checksum_of(found[2])
+                self._size = len(found[2])
         epoch = replica.journal.oplog.epoch_at(self.end.index)
         if self.end.index and epoch not in (None, self.end.epoch):
             raise Contradiction(f"its epoch at index {self.end.index} differs from this node's")

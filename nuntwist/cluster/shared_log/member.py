@@ -469,7 +469,9 @@ class SharedLogMember:
         since = self._clock.seconds() - SILENT_TIMEOUTS * self._election_timeout
         connections = self.peers.connections.values()
         heard = {
-            node_address(one.peer.address) for one in connections if one.peer and one.heard >= since
+            node_address(connection.peer.address)
+            for connection in connections
+            if connection.peer and connection.heard >= since
         }
         return heard - {node_address(self._me.address)}
 

@@ -85,7 +85,8 @@ class Takeover:
         # Cap the gap: a longer one means that this process was paused, not that the primary was
         # unreachable.
         self._unreachable_for += min(now - self._heard_at, self._patience)
-        self._heard_at, self._jitter = now, self._chance.random() / 4
+        self._heard_at = now
+        self._jitter = self._chance.random() / 4
 
     def heard_over_connection(self, at: float) -> None:
         """Record the time at which data last arrived on the connection to the primary."""

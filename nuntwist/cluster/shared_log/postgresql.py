@@ -133,7 +133,8 @@ def parse_url(url: str) -> dict[str, Any]:
         # If a password has an unencoded special character, libpq parses part of it as the host,
         # database, port or user. Reject such a URL, because error messages show these fields.
         shown = "{host}{dbname}".format_map({"host": "", "dbname": ""} | given)
-        ports, user = given.get("port", ""), given.get("user", "")
+        ports = given.get("port", "")
+        user = given.get("user", "")
         if "@" not in shown and "?" not in user and re.fullmatch(r"[\d,]*", ports):
             defaults = {"connect_timeout": CONNECT_SECONDS, "application_name": "nuntwist"}
             return defaults | given | {"target_session_attrs": "primary"}

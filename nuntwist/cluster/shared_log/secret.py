@@ -54,7 +54,7 @@ class SetSecret:
             salt = b"nuntwist set %016x" % set_id
             hashes = [derive(secret, salt, self._log_n) for secret in self._secrets]
             self._set_id = set_id
-            self._verifiers = [one[:VERIFIER_BYTES] for one in hashes]
+            self._verifiers = [digest[:VERIFIER_BYTES] for digest in hashes]
         return self._verifiers
 
     def verifier(self, set_id: int) -> bytes:

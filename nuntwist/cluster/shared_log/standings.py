@@ -37,7 +37,14 @@ class Standings(dict[int, Standing]):
         super().__init__()
         self._peers = peers
         self._journal = journal
-        self.own = Standing(0, 0, False, peers.options.is_reader, 0, peers.options.plugins)
+        self.own = Standing(
+            number=0,
+            index=0,
+            may_lead=False,
+            is_reader=peers.options.is_reader,
+            resigned=0,
+            plugins=peers.options.plugins,
+        )
         self.lags: dict[int, int] = {}
         self._sent_at = peers.clock.seconds()
 
@@ -72,6 +79,13 @@ class Standings(dict[int, Standing]):
         has_changed = (epoch, may_lead, resigned) != (own.number, own.may_lead, own.resigned)
         if force or has_changed or now >= self._sent_at + peers.options.timing.election_timeout:
             index = self._journal.committed
-            self.own = Standing(epoch, index, may_lead, own.is_reader, resigned, own.plugins)
+            self.own = Standing(
+                number=epoch,
+                index=index,
+                may_lead=may_lead,
+                is_reader=own.is_reader,
+                resigned=resigned,
+                plugins=own.plugins,
+            )
             self._sent_at = now
             peers.send_to_all(self.own)

@@ -33,7 +33,7 @@ class SharedLogStatus(SetStatus):
         set_id = self.member.identity.hard_state.shared
         role = _role(member.is_reader, is_following=member.peers.primary is not None)
         mine = self._own_view("Primary" if self._is_primary() else role, not member.is_reader)
-        others = [self._other(*one) for one in member.standings.items()]
+        others = [self._other(*item) for item in member.standings.items()]
         trouble = member.trouble() or self._engine_trouble()
         return self._view(set_id, bool(set_id), trouble, [mine, *others])
 

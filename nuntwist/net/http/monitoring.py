@@ -179,9 +179,11 @@ class Monitoring(Resource):
         yield _refusals(counters.refusals)
         for name, text, value in self._gauges(view):
             yield GaugeMetricFamily(f"nuntwist_{name}", text, value)
-        others = {in_short(one.address): one for one in view.replicas if not one.is_self}
-        lags = {name: one.lag for name, one in others.items() if one.lag is not None}
-        connected = {name: float(one.connected) for name, one in others.items()}
+        others = {
+            in_short(replica.address): replica for replica in view.replicas if not replica.is_self
+        }
+        lags = {name: replica.lag for name, replica in others.items() if replica.lag is not None}
+        connected = {name: float(replica.connected) for name, replica in others.items()}
         lacks = "On the primary: log entries that a replica does not have yet."
         reached = "1 while this node is connected to a replica."
         yield _labelled(GaugeMetricFamily, "replica_lag_operations", lacks, "replica", lags)
@@ -206,7 +208,9 @@ class Monitoring(Resource):
         yield "output_pending_bytes", "Bytes that wait for slow clients.", pipeline.delivery.pending
         yield "input_unfinished_bytes", "Bytes of commands that are not complete.", unfinished
 
-        databases = [one for one in catalogue.by_name.values() if one is not catalogue.admin]
+        databases = [
+            database for database in catalogue.by_name.values() if database is not catalogue.admin
+        ]
         keys = sum(len(shard) for database in databases for shard in database.shards)
         yield "databases", "Databases, without $admin.", len(databases)
         yield "keys", "Keys of all databases, those of the node itself included.", keys
@@ -284,12 +288,14 @@ def merged_metrics(by_worker: Mapping[int, Iterable[Metric]]) -> bytes:
                 family.name, Metric(family.name, family.documentation, family.type)
             )
             label = {"worker": str(number)}
-            kept.samples += [one._replace(labels=one.labels | label) for one in family.samples]
+            kept.samples += [
+                sample._replace(labels=sample.labels | label) for sample in family.samples
+            ]
     return generate_latest(merged)
 
 
 def _role(view: SetView) -> str | None:
-    return next((one.role for one in view.replicas if one.is_self), None)
+    return next((replica.role for replica in view.replicas if replica.is_self), None)
 
 
 def _refusals(counts: Mapping[tuple[str, str, str, str], int]) -> Metric:
@@ -302,7 +308,7 @@ def _refusals(counts: Mapping[tuple[str, str, str, str], int]) -> Metric:
 
 
 def _of_links(reports: Sequence[LinksReport]) -> Iterator[Metric]:
-    conflicts = {one.database: one.conflicts for one in reports}
+    conflicts = {report.database: report.conflicts for report in reports}
     text = "Keys with unresolved concurrent writes from linked sites."
     yield _labelled(GaugeMetricFamily, "link_conflicts", text, "database", conflicts)
     for name, field, text in (

@@ -99,7 +99,7 @@ def _type_in_address(field: structs.FieldInfo) -> Any:
     if field.name == "where":
         return str
     if get_origin(field.type) is Union:
-        return next(one for one in get_args(field.type) if one is not NoneType)
+        return next(member for member in get_args(field.type) if member is not NoneType)
     # Omit the cursor's maximum length, because the limit on request headers is lower.
     return str if field.type is Raw or field.name == "after" else field.type
 
@@ -109,7 +109,7 @@ def _operation(name: str, method: Method) -> dict[str, Any]:
     result = {
         "type": "object",
         "required": _required(method.gives),
-        "properties": {one.strip("[]"): _RESULTS.get(one.strip("[]"), {}) for one in fields},
+        "properties": {field.strip("[]"): _RESULTS.get(field.strip("[]"), {}) for field in fields},
     }
     body = _parameters(method.params, _required(method.takes))
     for unused in method.unused:

@@ -92,7 +92,9 @@ _EXTENSIONS: Final = {
     "video/quicktime": "mov",
     "video/webm": "webm",
 }
-TYPES: Final = {f".{one}": kind for kind, names in _EXTENSIONS.items() for one in names.split()}
+TYPES: Final = {
+    f".{extension}": kind for kind, names in _EXTENSIONS.items() for extension in names.split()
+}
 """The content type of each file name extension. The table of ``mimetypes`` is not used, because it
 differs between versions of Python."""
 _ONE_RANGE: Final = re.compile(rb"bytes=([0-9]{0,18})-([0-9]{0,18})")

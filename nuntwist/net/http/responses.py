@@ -104,7 +104,7 @@ def _negotiate(request: Request, body: bytes) -> bool:
     if len(body) <= MAX_PLAIN:
         return False
     varies = request.responseHeaders.getRawHeaders(b"vary", [])
-    if not any(_VARY in one for one in varies):
+    if not any(_VARY in header for header in varies):
         request.setHeader(b"vary", b", ".join([*varies, _VARY]))
     return accepts_gzip(request.requestHeaders.getRawHeaders(b"accept-encoding", []))
 
@@ -143,4 +143,4 @@ def tags_in(request: Request, header: bytes) -> list[bytes]:
     The weak prefix ``W/`` is ignored, because some proxies add it.
     """
     text = b",".join(request.requestHeaders.getRawHeaders(header, []))
-    return [one.strip().removeprefix(b"W/").strip(b'"') for one in text.split(b",") if one.strip()]
+    return [tag.strip().removeprefix(b"W/").strip(b'"') for tag in text.split(b",") if tag.strip()]

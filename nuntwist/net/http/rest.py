@@ -52,7 +52,7 @@ _ROUTES: Final = {
 }
 _WRITES: Final = {b"PUT": "set", b"PATCH": "merge", b"DELETE": "remove"}
 _BOOLEANS: Final = {"": True, "true": True, "1": True, "false": False, "0": False}
-_QUERY: Final = {one.encode_name: one.type for one in structs.fields(QueryParams)}
+_QUERY: Final = {field.encode_name: field.type for field in structs.fields(QueryParams)}
 _LOGIN: Final = ("token", "user")
 _raw = json.Decoder(Raw).decode
 
@@ -208,7 +208,7 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
 
 
 def _watch(request: Request) -> methods.WatchParams:
-    patterns = [_text(one) for one in (request.args or {}).get(b"watch", ())]
+    patterns = [_text(pattern) for pattern in (request.args or {}).get(b"watch", ())]
     if not 0 < len(patterns) <= methods.MAX_PATTERNS:
         raise Problem.of(
             ErrorKind.INVALID, "say what to watch, with up to 1,000 patterns: ?watch=cards/*"

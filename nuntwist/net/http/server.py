@@ -180,7 +180,9 @@ class HttpConnection(HTTPChannel):
 
     def _hand_over(self) -> None:
         """Let a WebSocket protocol take over the connection, from its first byte on."""
-        data, self._input, transport = self._input, b"", self.transport
+        data = self._input
+        self._input = b""
+        transport = self.transport
         if data and not self.is_closing:
             self._policy.forget(self)
             self.transport.resumeProducing()
@@ -253,7 +255,7 @@ class HttpConnection(HTTPChannel):
         """Keep the head for the next ``write``, so that a short answer takes one system call."""
         lines = [b"%b %b %b" % (version, code, reason)]
         lines += [
-            name + b": " + one for name, values in headers.getAllRawHeaders() for one in values
+            name + b": " + value for name, values in headers.getAllRawHeaders() for value in values
         ]
         self._head = b"\r\n".join(lines) + b"\r\n\r\n"
 

@@ -33,7 +33,9 @@ class FreshSessions:
 
     def _read(self) -> None:
         if self._next and not self._is_reading:
-            sessions, self._next, self._is_reading = self._next, {}, True
+            sessions = self._next
+            self._next = {}
+            self._is_reading = True
             done = self._pipeline.batches.concerns.when_fresh()
             # Without a primary, release the sessions anyway: any secondary serves reads then.
             done.addErrback(lambda reason: reason.trap(CommandError))

@@ -66,9 +66,9 @@ def summarize(node: Node, asked: int = 0) -> LogSummary:
     )
 
 
-def _differ(one: object, other: object) -> bool:
+def _differ(first: object, other: object) -> bool:
     """Whether two ids or epochs are both known, and are not equal."""
-    return bool(one and other and one != other)
+    return bool(first and other and first != other)
 
 
 @dataclass(eq=False)

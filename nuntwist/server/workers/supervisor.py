@@ -204,7 +204,8 @@ class WorkerProcess(ProcessProtocol):
     def _log_line(self, line: str) -> None:
         try:
             event = json.loads(line)
-            level, logger = LogLevel.levelWithName(event["level"]), Logger(event["logger"])
+            level = LogLevel.levelWithName(event["level"])
+            logger = Logger(event["logger"])
             text = f"{event['message']} {event.get('traceback', '')}".rstrip()
         except (ValueError, KeyError, TypeError):
             # Python itself has written this line, or a plugin has printed it.
@@ -335,10 +336,15 @@ class Workers:
         ]
 
         def merge(answers: list[tuple[bool, Any]]) -> bytes:
-            found = {one: got for one, (has, got) in zip(serving, answers, strict=True) if has}
+            found = {
+                process: got for process, (has, got) in zip(serving, answers, strict=True) if has
+            }
             theirs = {
-                one.number: [*found.get(one, ()), *worker_metrics(one in found, one.restarts)]
-                for one in self._processes
+                process.number: [
+                    *found.get(process, ()),
+                    *worker_metrics(process in found, process.restarts),
+                ]
+                for process in self._processes
             }
             return merged_metrics({0: self._own_metrics(), **theirs})
 

@@ -112,7 +112,9 @@ def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
 def printable(text: bytes, longest: int = SHOWN) -> bytes:
     """Shorten untrusted text and replace unprintable characters, so that it is one UTF-8 line."""
     letters = text[: 2 * longest].decode("utf-8", "replace")
-    return shorten("".join(one if one.isprintable() else "?" for one in letters).encode(), longest)
+    return shorten(
+        "".join(letter if letter.isprintable() else "?" for letter in letters).encode(), longest
+    )
 
 
 def is_local(key: bytes) -> bool:

@@ -155,7 +155,7 @@ class Conversion:
         first = memoryview(tree)[0]
         if first == _NULL:
             return None
-        deeper = [one for one in matching if len(one.literals) > len(path)]
+        deeper = [pattern for pattern in matching if len(pattern.literals) > len(path)]
         is_key = len(deeper) < len(matching)
         rest: Raw | None = tree
         if deeper and first in (_OBJECT, _ARRAY):
@@ -184,8 +184,8 @@ class Conversion:
                 return tree
             children = fields.items()
         by_name: dict[str, list[Template]] = {}
-        for one in deeper:
-            by_name.setdefault((one.literals[len(path)] or b"").decode(), []).append(one)
+        for pattern in deeper:
+            by_name.setdefault((pattern.literals[len(path)] or b"").decode(), []).append(pattern)
         for_any = by_name.pop("", [])
         rest: dict[str, Raw] = {}
         is_whole = True
@@ -241,7 +241,7 @@ class Conversion:
         self.priorities += fields.pop(_PRIORITY, None) is not None
         if _is_wrapper(fields):
             return self._plain(fields[_VALUE])
-        return Raw(json.encode({name: self._plain(one) for name, one in fields.items()}))
+        return Raw(json.encode({name: self._plain(child) for name, child in fields.items()}))
 
 
 def _shown(text: str) -> str:

@@ -28,7 +28,8 @@ FORMAT: Final = 2
 MAX_BLOCK: Final = 1 << 27
 """A block that claims to be longer than this is damaged."""
 
-BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
+BLOCK_ENTRIES = 1_000
+BLOCK_BYTES = 256 << 10
 """A block is closed at this many entries or bytes; one large value may exceed the byte limit."""
 
 _SHARED_STAMPS: Final = 1 << 16
@@ -132,7 +133,9 @@ class Writer:
             "made": head.made,
             "index": head.index,
             "release": head.release,
-            "databases": [[one.name.decode(), one.strategy.decode()] for one in head.databases],
+            "databases": [
+                [database.name.decode(), database.strategy.decode()] for database in head.databases
+            ],
         }
         if head.source is not None:
             # Older releases ignore an unknown field, so the format keeps its number.
@@ -292,7 +295,9 @@ class Reader:
                 DatabaseHead(name.encode(), strategy.encode())
                 for name, strategy in fields["databases"]
             )
-            made, index, release = fields["made"], int(fields["index"]), fields["release"]
+            made = fields["made"]
+            index = int(fields["index"])
+            release = fields["release"]
             source = _source(fields["source"], len(databases)) if "source" in fields else None
         except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
             raise self._damaged("its header cannot be read") from None

@@ -224,7 +224,7 @@ class Restore:
         missing = sorted(self._names.difference(names))
         if missing:
             raise CommandError(b"the backup has no database " + shorten(missing[0]))
-        wanted = [one for one in head.databases if self._is_wanted(one.name)]
+        wanted = [database for database in head.databases if self._is_wanted(database.name)]
         self._databases = len(wanted)
         for database in wanted:
             if database.strategy not in STRATEGIES:

@@ -70,9 +70,9 @@ def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
     :raise NoToken: if there was none.
     """
     found = name == ADMIN_NAME
-    for one in entries:
-        found = found or one[KEY] == TOKEN_KEY
-        yield one
+    for stored in entries:
+        found = found or stored[KEY] == TOKEN_KEY
+        yield stored
     if not found:
         raise NoToken(
             f"The database {name.decode()} has no token: give one with --token, or --merge the"

@@ -53,7 +53,11 @@ class LogContents:
     @property
     def file_names(self) -> frozenset[str]:
         """The names of the segment files, except those that are being removed."""
-        needed = (one.name for one in self._segments if one.last > self._dropping or one.handle)
+        needed = (
+            segment.name
+            for segment in self._segments
+            if segment.last > self._dropping or segment.handle
+        )
         return frozenset(needed)
 
     def epoch_at(self, index: int) -> Epoch | None:

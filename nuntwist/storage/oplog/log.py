@@ -177,7 +177,7 @@ class FileOplog(LogContents):
         self._flushing_up_to = min(self._flushing_up_to, self._last)
         del self._epochs[self._epochs_up_to(self._last) :]
         self._epoch = self._epochs[-1][0] if self._epochs else NO_EPOCH
-        filled = [one for one in self._segments if one.last >= one.first]
+        filled = [segment for segment in self._segments if segment.last >= segment.first]
         # The thread that deletes old segments may have just removed the file.
         with suppress(FileNotFoundError):
             self.last_stamp = filled[-1].last_stamp() if filled else 0
@@ -205,9 +205,9 @@ class FileOplog(LogContents):
         self._epochs = []
         self._epoch = NO_EPOCH
         self._add_epoch(position.epoch, position.index)
-        for one in old:
-            self._close_segment(one)
-            self._files.remove(one.name)
+        for old_segment in old:
+            self._close_segment(old_segment)
+            self._files.remove(old_segment.name)
         self._rotated_after = 0
         self._cleaned = 0
         if CLEANED in self._files.names():
@@ -242,9 +242,9 @@ class FileOplog(LogContents):
         """
         self._check_open()
         check_consecutive(records, self.last)
-        for one in records:
-            self._add_epoch(one.epoch, one.entries[0][INDEX])
-        data = b"".join([one.data for one in records])
+        for appended in records:
+            self._add_epoch(appended.epoch, appended.entries[0][INDEX])
+        data = b"".join([appended.data for appended in records])
         self._put(data, records[0].entries[0][INDEX], records[-1].entries[-1])
 
     def _check_open(self) -> None:
@@ -435,7 +435,9 @@ class FileOplog(LogContents):
             self._fail(reason.value)
 
     def _write_waiting(self) -> None:
-        waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        waiting = self._waiting
+        self._waiting = []
+        self._waiting_bytes = 0
         for data, first, last in waiting:
             self._write(data, first, last)
         if waiting:

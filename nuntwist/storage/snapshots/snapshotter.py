@@ -373,13 +373,13 @@ class Snapshotter:
         until = self._journal.index
         # As in recovery, the log up to the snapshot of $admin has nothing that a snapshot lacks.
         covered = self._catalogue.admin.saved_index
-        rooms = {one: room for one in databases if (room := self._room(one))}
-        since = {one.number: max(covered, one.saved_index) for one in rooms}
+        rooms = {database: room for database in databases if (room := self._room(database))}
+        since = {database.number: max(covered, database.saved_index) for database in rooms}
         changed: dict[int, ChangedKeys] = {}
         if not since or max(since.values()) > until:
             return changed
         # Writing new bases is cheaper than reading a log that is long in comparison.
-        full = sum(one.saved_size.base_bytes for one in rooms) * self._limits.deltas
+        full = sum(database.saved_size.base_bytes for database in rooms) * self._limits.deltas
         if (until - min(since.values())) * ENTRY_BYTES <= full:
             await self._committed(until)
             if oplog.durable < until:

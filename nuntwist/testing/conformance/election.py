@@ -269,10 +269,10 @@ class ElectionConformance(One):
     ) -> None:
         """The other secondary still hears from the primary, so it refuses its vote."""
         before = primary, _ = three.primary, max(three.won)
-        one = next(me for me in three.ids if me != primary)
-        three.isolate(one)
+        node_id = next(me for me in three.ids if me != primary)
+        three.isolate(node_id)
         if reaches_the_other:
-            three.cut = {(one, primary), (primary, one)}
+            three.cut = {(node_id, primary), (primary, node_id)}
         three.run(20.0)
         three.cut.clear()
         three.run(5.0)
@@ -358,18 +358,18 @@ class ElectionConformance(One):
         room = Room(self.make_kind(), 3, self.named, seed)
         chance = random.Random(seed)
         for _ in range(60):
-            one, other = chance.sample(room.ids, 2)
+            node_id, other = chance.sample(room.ids, 2)
             what = chance.choice(("cut", "heal", "restart", "step down", "isolate", "heal"))
             if what == "cut":
-                room.cut.add((one, other))
+                room.cut.add((node_id, other))
             elif what == "isolate":
-                room.isolate(one)
+                room.isolate(node_id)
             elif what == "heal":
                 room.cut.clear()
             elif what == "restart":
-                room.restart(one)
+                room.restart(node_id)
             else:
-                room.nodes[one].election.step_down()
+                room.nodes[node_id].election.step_down()
             room.run(chance.uniform(0.0, 1.5))
         room.cut.clear()
         room.run(20.0)

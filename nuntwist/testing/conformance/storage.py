@@ -206,7 +206,7 @@ class StorageConformance:
         expected = {0: admin, 7: head, 9: replace(header(9), databases=())}
         assert dict(storage.held) == expected
         assert dict(self.again(storage).held) == expected
-        assert {number: one for number, (one, _) in load(storage).items()} == expected
+        assert {number: header for number, (header, _) in load(storage).items()} == expected
 
     def test_one_that_is_given_up_leaves_the_last_and_the_next_works(self) -> None:
         storage = self.opened()

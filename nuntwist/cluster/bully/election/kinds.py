@@ -50,7 +50,7 @@ class BullyElection:
             *voter.epoch,
             survives=options.quorum == "none",
             at_once=options.size <= 1 and set(members) == {voter.peers.me},
-            may_be_primary=lambda one: may_be_primary(voter.peers.address_of(one)),
+            may_be_primary=lambda node: may_be_primary(voter.peers.address_of(node)),
         )
         self.number = 0
         self.primary: int | None = None
@@ -124,7 +124,8 @@ class BullyElection:
         machine = self.machine
         now = self._peers.clock.seconds()
         machine.appended(voter.last)
-        machine.reluctant, machine.can_write = voter.reluctant, voter.can_write
+        machine.reluctant = voter.reluctant
+        machine.can_write = voter.can_write
         machine.learners = set(voter.peers.learners)
         if voter.incomplete != machine.incomplete:
             machine.set_incomplete(voter.incomplete, now)
@@ -167,7 +168,8 @@ class BullyElection:
         if is_role:
             self.primary = None
             if effect.after in _ROLES:
-                self.number, self.primary = effect.number, effect.primary
+                self.number = effect.number
+                self.primary = effect.primary
             voter.updated()
         return self._is_started
 
@@ -184,7 +186,7 @@ class BullyElection:
     def _answer(self, until: float, is_primary: bool) -> None:
         """Answer the calls of :meth:`confirm` that were made up to the time ``until``."""
         answered = [done for asked, done in self._confirming if asked <= until]
-        self._confirming = [one for one in self._confirming if one[0] > until]
+        self._confirming = [waiter for waiter in self._confirming if waiter[0] > until]
         if answered and self._confirming:
             self.machine.send_heartbeat(self._peers.clock.seconds())
             self._run()

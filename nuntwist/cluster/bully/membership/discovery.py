@@ -290,7 +290,8 @@ class Discovery:
         # A failover may truncate the latest list of members, so that an earlier list is valid
         # again. A node that is missing from that list has not been removed.
         is_later = self._replica.members_index > self._seen_index
-        self._seen_members, self._seen_index = self._replica.members, self._replica.members_index
+        self._seen_members = self._replica.members
+        self._seen_index = self._replica.members_index
         told = decode_members(self._seen_members)
         was_member = peers.is_member
         peers.is_logged = told.set_id == peers.set_id

@@ -69,7 +69,11 @@ class BullyPeers(Peers):
     @property
     def learners(self) -> dict[int, str]:
         """The addresses of the nodes that this primary is about to add, by id."""
-        return {node: self.address_of(node) for node, one in self.progress.items() if one.learns}
+        return {
+            node: self.address_of(node)
+            for node, progress in self.progress.items()
+            if progress.learns
+        }
 
     def expected(self) -> Set[int]:
         return (self.members | self.readers) - {self.me}

@@ -74,7 +74,11 @@ class Primary:
     @property
     def streams(self) -> dict[int, LogSender]:
         """The stream to each secondary, by id."""
-        return {node: one.stream for node, one in self._peers.progress.items() if one.stream}
+        return {
+            node: progress.stream
+            for node, progress in self._peers.progress.items()
+            if progress.stream
+        }
 
     # -- the epoch ---------------------------------------------------------------------------
 
@@ -165,7 +169,7 @@ class Primary:
             and peers.hellos[node].can_write
             and not peers.progress[node].incomplete
         ]
-        return min(able, key=lambda one: (one[1], -one[0]), default=None)
+        return min(able, key=lambda candidate: (candidate[1], -candidate[0]), default=None)
 
     # -- the streams -------------------------------------------------------------------------
 

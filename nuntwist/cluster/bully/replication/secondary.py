@@ -76,7 +76,8 @@ class Secondary:
             self._pause(0.0)
 
     def _pause(self, seconds: float) -> None:
-        self.stream, self._follow_at = None, self._peers.clock.seconds() + seconds
+        self.stream = None
+        self._follow_at = self._peers.clock.seconds() + seconds
         self._peers.set_in_sync_with(None)
 
     def update(self) -> None:

@@ -149,7 +149,8 @@ class LogSender:
         while self._in_flight and self._in_flight[0][0] <= self.appended:
             _, size, sent = self._in_flight.popleft()
             self._bytes -= size
-            self.answered, self.took = sent, self._clock.seconds() - sent
+            self.answered = sent
+            self.took = self._clock.seconds() - sent
             self._adapt(size)
         self.flow()
 

@@ -91,13 +91,13 @@ class DiskStorage:
             self.snapshots = {number: self._manifest(number) for number in sorted(numbers)}
         except OSError as error:
             raise _cannot_read(error) from None
-        self.held = {number: one.header for number, one in self.snapshots.items()}
+        self.held = {number: snapshot.header for number, snapshot in self.snapshots.items()}
 
     def _manifest(self, number: int) -> Snapshot:
         name = manifest_name(number)
         with self.files.open_read(name) as file:
             found = decode(file.read(), name)
-        if [one.header.database_id for one in found] != [number]:
+        if [snapshot.header.database_id for snapshot in found] != [number]:
             raise CorruptData(name, 0, "it belongs to another database")
         return found[0]
 
@@ -162,7 +162,7 @@ class DiskStorage:
         return self.changing.run(self.in_thread, missing)
 
     def _needed(self) -> set[str]:
-        return {name for one in self.snapshots.values() for name in one.files}
+        return {name for snapshot in self.snapshots.values() for name in snapshot.files}
 
     # -- writing -------------------------------------------------------------------------------
 

@@ -209,9 +209,9 @@ class Prefix:
         pages = self._client.get_paginator("list_objects_v2")
         with self._errors("", "read"):
             keys = [
-                one["Key"].removeprefix(self._root)
+                item["Key"].removeprefix(self._root)
                 for page in pages.paginate(Bucket=self._bucket, Prefix=self._root + "database-")
-                for one in page.get("Contents", ())
+                for item in page.get("Contents", ())
             ]
         return {name for name in keys if WRITTEN.fullmatch(name)}
 
@@ -241,7 +241,9 @@ class Prefix:
         """Delete objects. Missing objects are ignored."""
         with self._errors("", "changed"):
             for start in range(0, len(names), DELETED_AT_ONCE):
-                keys = [{"Key": self._root + one} for one in names[start : start + DELETED_AT_ONCE]]
+                keys = [
+                    {"Key": self._root + name} for name in names[start : start + DELETED_AT_ONCE]
+                ]
                 answer = self._client.delete_objects(
                     Bucket=self._bucket, Delete={"Objects": keys, "Quiet": True}
                 )
@@ -314,24 +316,30 @@ class BucketCopy:
 
         def download(part: Part) -> None:
             uri = source.uri(part.name)
-            one = source.get(part.name)
-            if one is None:
+            fetched = source.get(part.name)
+            if fetched is None:
                 raise CorruptData(uri, 0, "the manifest names it, but there is no such object")
             reader = Reader(uri)
-            for _ in reader.blocks(one[0]):
+            for _ in reader.blocks(fetched[0]):
                 pass
             reader.finish(part.checksum)
-            replace_durably(self.files, part.name, one[0])
+            replace_durably(self.files, part.name, fetched[0])
 
-        def write_manifest(one: Snapshot) -> None:
-            replace_durably(self.files, manifest_name(one.header.database_id), encode([one]))
+        def write_manifest(snapshot: Snapshot) -> None:
+            replace_durably(
+                self.files, manifest_name(snapshot.header.database_id), encode([snapshot])
+            )
 
-        self._in_threads(download, [part for one in snapshots for part in one.parts if part])
+        self._in_threads(
+            download, [part for snapshot in snapshots for part in snapshot.parts if part]
+        )
         if source is self.target:
             self._save_known({_hash(found[0])})
         # Write the manifest of $admin last, because it marks the data directory as complete.
-        admin = [one for one in snapshots if one.header.database_id == ADMIN_ID]
-        self._in_threads(write_manifest, [one for one in snapshots if one not in admin])
+        admin = [snapshot for snapshot in snapshots if snapshot.header.database_id == ADMIN_ID]
+        self._in_threads(
+            write_manifest, [snapshot for snapshot in snapshots if snapshot not in admin]
+        )
         self._in_threads(write_manifest, admin)
         self._logger.info(
             "got the snapshots of {count} databases from {place}",
@@ -403,8 +411,8 @@ class BucketCopy:
 
     def _store(self, target: Prefix, snapshots: Collection[Snapshot]) -> None:
         there = self._read(target) if self._there is None else self._there
-        parts = {part.name for one in snapshots for part in one.parts if part}
-        data = encode(sorted(snapshots, key=lambda one: one.header.database_id))
+        parts = {part.name for snapshot in snapshots for part in snapshot.parts if part}
+        data = encode(sorted(snapshots, key=lambda snapshot: snapshot.header.database_id))
         if _hash(data) == self._stored and parts <= there:
             return
 
@@ -420,7 +428,8 @@ class BucketCopy:
         self._there = None
         condition = {"IfNoneMatch": "*"} if self._tag is None else {"IfMatch": self._tag}
         self._tag = target.put(MANIFEST, BytesIO(data), **condition)
-        self._there, self._stored = there, _hash(data)
+        self._there = there
+        self._stored = _hash(data)
         self._is_owner = True
         self._listed = set(parts)
         self._save_known({self._stored})
@@ -432,7 +441,9 @@ class BucketCopy:
 
     def _save_known(self, known: set[str]) -> None:
         self._known = known
-        replace_durably(self.files, KNOWN, "".join(f"{one}\n" for one in sorted(known)).encode())
+        replace_durably(
+            self.files, KNOWN, "".join(f"{digest}\n" for digest in sorted(known)).encode()
+        )
 
     def _in_threads(self, function: Callable[[_T], None], arguments: Iterable[_T]) -> None:
         """Call a function for each argument, in a thread pool. A failure cancels the pending
@@ -443,8 +454,8 @@ class BucketCopy:
 
     def close(self) -> None:
         """Close the connections."""
-        for one in filter(None, {self.source, self.target}):
-            one.close()
+        for bucket in filter(None, {self.source, self.target}):
+            bucket.close()
 
 
 def _without(snapshots: list[Snapshot], names: Collection[str]) -> list[Snapshot]:
