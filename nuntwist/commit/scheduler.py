@@ -153,25 +153,27 @@ class Scheduler:
 
     def meter(self, session: Session) -> None:
         """Start charging a network session for the processor time that it uses."""
-        session.address = address_of(session.peer)
+        session.identity.set_address(address_of(session.identity.peer))
         self.assign_account(session)
 
     def assign_account(self, session: Session) -> None:
         """Choose the account that is charged for a session's CPU time; call this when its login
         changes."""
-        principal = session.principal
-        database = session.database
-        if not session.address or session.closed:
+        principal = session.identity.principal
+        database = session.identity.database
+        if not session.identity.address or session.closed:
             return
         if principal.admin or (database is not None and not principal.is_visitor):
-            session.account = None
+            session.identity.charge_to(None)
         elif database is None:
-            session.account = self.accounts.of(session.address)
+            session.identity.charge_to(self.accounts.of(session.identity.address))
         else:
-            session.account = self.accounts.of(session.address, (database.number, principal.user))
+            session.identity.charge_to(
+                self.accounts.of(session.identity.address, (database.number, principal.user))
+            )
         # Charge a successful login to the new account, not to the one that its address shares.
         if self._payer is not None and self._payer.user is NOT_LOGGED_IN and database is not None:
-            self._payer = session.account
+            self._payer = session.identity.account
 
     def is_heavy(self, account: Account | None) -> bool:
         """Whether an account has recently used so much CPU time that it must yield to others."""
@@ -281,7 +283,7 @@ class Scheduler:
         """Queue a task that runs a session's waiting requests, unless it has one already."""
         if not session.queued:
             session.queued = True
-            self.submit(session.account, partial(self._resume_session, session))
+            self.submit(session.identity.account, partial(self._resume_session, session))
 
     def in_turn(self, session: Session, wait: Deferred[T]) -> Deferred[T]:
         """Run the later callbacks of a Deferred as a task of a session. Otherwise all calls that
@@ -289,7 +291,7 @@ class Scheduler:
 
         def queue(result: T) -> Deferred[T]:
             turn: Deferred[T] = Deferred()
-            self.submit(session.account, partial(turn.callback, result))
+            self.submit(session.identity.account, partial(turn.callback, result))
             return turn
 
         return wait.addCallback(queue)
@@ -304,7 +306,7 @@ class Scheduler:
 
     def _resume_session(self, session: Session) -> None:
         session.queued = False
-        if session.account is None:
+        if session.identity.account is None:
             self.trusted_at = self.seconds()
         try:
             self._resume(session)

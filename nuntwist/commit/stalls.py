@@ -201,7 +201,7 @@ def _has_writes(session: Session) -> bool:
 
 def _is_watch_pending(session: Session) -> bool:
     """Whether a session of the JSON dialect may have a watch request that is not answered yet."""
-    if not session.speaks_json or not session.watch_count:
+    if not session.speaks_json or not session.watches.count:
         return False
     is_running = session.waiting and session.forwards is None
     return is_running or any(one.is_watch for one in _reads(session))

@@ -22,6 +22,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import Encoding
 from nuntwist.protocol.framing import Chunk
 from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
+from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.session import Inputs, Session
 
 LINE_BYTES: Final = 50
@@ -59,7 +60,7 @@ class RateLimiter:
             if not self.is_waiting and self._seconds_left() > MIN_WAIT:
                 self.is_waiting = True
                 session.connection.pause_reading()
-                self._policy.report("slowed", session.peer)
+                self._policy.report("slowed", session.identity.peer)
                 self._wait(pipeline, session)
             pipeline.receive(session, chunk)
 
@@ -103,7 +104,7 @@ class ClientConnection:
     def _open_session(
         self, pipeline: Pipeline, encoding: Encoding, peer: str, *, may_be_admin: bool
     ) -> Session:
-        session = self.session = Session(self, encoding, peer, may_be_admin=may_be_admin)
+        session = self.session = Session(self, encoding, Identity(peer, may_be_admin=may_be_admin))
         session.write = self.transport.write
         if isinstance(self.transport, FastTransport):
             self.transport.attach_sender(session)
@@ -142,7 +143,7 @@ class ClientConnection:
         exceed the limit.
         """
         if self.session is not None and not self.session.paused:
-            if self.session.account is not None:
+            if self.session.identity.account is not None:
                 # Count what is already in the transport's buffer towards the memory limit. The
                 # session counts only the output that is produced while it is paused.
                 self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
@@ -193,7 +194,7 @@ class ClientConnection:
 
     def pause_reading(self) -> None:
         session = self.session
-        if session is not None and session.account is not None and session.backlog:
+        if session is not None and session.identity.account is not None and session.backlog:
             size = LINE_BYTES * sum([len(lines) for lines, _, _ in session.backlog])
             self._waiting_size = max(self._waiting_size, size)
             self._policy.input_memory.set_size(self, self._partial_size + self._waiting_size)

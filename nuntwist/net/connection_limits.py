@@ -213,7 +213,7 @@ class BufferMemory:
 def _peer_of(connection: Any) -> str:
     """Return the client's address. Prefer the session's, as the transport's may be a proxy's."""
     session = getattr(connection, "session", None)
-    return peer_name(connection.transport) if session is None else session.peer
+    return peer_name(connection.transport) if session is None else session.identity.peer
 
 
 def _holder(connection: Any) -> Holder:

@@ -137,7 +137,9 @@ class TcpProtocol(ClientConnection, Protocol):
         elif data.startswith(HTTP_REQUESTS):
             self._close(NOT_HTTP)
         elif data.startswith(TLS_RECORD):
-            self._policy.report("failed_handshakes", f"{self.session.peer} (TCP)", TLS_SPOKEN)
+            self._policy.report(
+                "failed_handshakes", f"{self.session.identity.peer} (TCP)", TLS_SPOKEN
+            )
             self._close(NO_TLS)
         else:
             self._is_client = True
@@ -155,7 +157,9 @@ class TcpProtocol(ClientConnection, Protocol):
         :return: False if peer connections are no longer accepted; it is then treated as a client.
         """
         if self.factory.certified and not has_certificate(self.transport):
-            self._policy.report("nodes_refused", f"{self.session.peer} (TCP)", CERTIFICATE_MISSING)
+            self._policy.report(
+                "nodes_refused", f"{self.session.identity.peer} (TCP)", CERTIFICATE_MISSING
+            )
             self.write(NO_CERTIFICATE)
             self.end()
             return True
@@ -210,7 +214,7 @@ class TcpProtocol(ClientConnection, Protocol):
             self._policy.commands.start(self)
             return None
         self._close(COMMAND_TOO_SLOW % self._policy.commands.limit)
-        return self.session.peer
+        return self.session.identity.peer
 
     def _refuse_excess(self) -> None:
         self._policy.connections.refuse(getattr(self.transport.getPeer(), "host", None))

@@ -219,9 +219,11 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if self._is_feeding:
             self._pending = data
             self.transport.pauseProducing()
-        elif session.account is None:
+        elif session.identity.account is None:
             self._take(data)
-        elif not self.factory.pipeline.scheduler.run_now(session.account, self._take, data):
+        elif not self.factory.pipeline.scheduler.run_now(
+            session.identity.account, self._take, data
+        ):
             self._keep(data)
         if self._pending or self.inside_message or self._has_partial:
             self._track_message()
@@ -272,7 +274,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         assert self.session is not None
         if self.session.closed:
             # The session is closed, but the client's reply to the close frame must still be read.
-            self.factory.pipeline.scheduler.submit(self.session.account, self._feed_more)
+            self.factory.pipeline.scheduler.submit(self.session.identity.account, self._feed_more)
         else:
             # The pipeline calls resume_reading when the scheduler runs this session again.
             self.factory.pipeline.scheduler.enqueue(self.session)
@@ -357,7 +359,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if self._is_feeding or self._is_busy():
             self._policy.commands.start(self)
             return None
-        peer = self.session.peer
+        peer = self.session.identity.peer
         self.sendCloseFrame(POLICY_VIOLATION, MESSAGE_TOO_SLOW % self._policy.commands.limit)
         return peer
 
@@ -373,7 +375,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             if self._json is not None:
                 self._policy.pongs.start(self)
         elif not has_unread_input(self.transport):
-            self._policy.report("idle_closed", self.session.peer)
+            self._policy.report("idle_closed", self.session.identity.peer)
             self.sendCloseFrame(GOING_AWAY, SILENT)
             return
         self._policy.pings.start(self)

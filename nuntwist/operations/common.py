@@ -25,9 +25,9 @@ def selected(session: Session) -> Database:
 
     :raise CommandError: if there is none.
     """
-    if session.database is None:
+    if session.identity.database is None:
         raise CommandError(NO_DATABASE)
-    return session.database
+    return session.identity.database
 
 
 def named(catalogue: Catalogue, name: bytes) -> Database:
@@ -67,13 +67,13 @@ def shown(text: bytes, longest: int = MAX_SHOWN) -> str:
 
 def standing_of(session: Session) -> Standing:
     """Return how a session has logged in."""
-    if session.admin:
+    if session.identity.admin:
         return "admin"
-    if session.database is None:
+    if session.identity.database is None:
         return "nobody"
-    if session.principal.is_visitor:
+    if session.identity.principal.is_visitor:
         return "visitor"
-    return "token" if session.principal.user is None else "user"
+    return "token" if session.identity.principal.user is None else "user"
 
 
 def depends_on_all(session: Session, database: Database) -> None:

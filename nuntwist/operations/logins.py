@@ -92,9 +92,9 @@ class Logins:
     def use_db(self, session: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
         """Select a database with its token or as one of its users; an admin can also use the admin
         password."""
-        is_there = session.admin and name in self.catalogue.by_name
+        is_there = session.identity.admin and name in self.catalogue.by_name
         if self.journal.staleness is Staleness.STARTING and not is_there:
-            if session.encoding is FRAMES and not session.admin:
+            if session.encoding is FRAMES and not session.identity.admin:
                 # NunDB's browser clients retry a login only after reconnecting, so close the
                 # connection.
                 session.ending = True
@@ -112,7 +112,7 @@ class Logins:
         admin. Also name the session, for its ephemeral keys and retried writes."""
         user = given.user
         token = given.token
-        if session.admin and not self._is_password(token):
+        if session.identity.admin and not self._is_password(token):
             # A session never loses admin status, so this login would give the user admin rights.
             raise CommandError(ADMINS_CONNECTION, ErrorKind.FORBIDDEN)
         if not user and token.startswith(b"ey") and token.count(b".") == 2:
@@ -120,10 +120,12 @@ class Logins:
 
         def logged_in(new_token: str | None) -> LoggedIn:
             database = selected(session)
-            principal = session.principal
+            principal = session.identity.principal
             self.presence.name(session, given.session)
-            rights = b"rules" if principal.is_visitor else session.policy.text
-            saved = self.idempotency.find(database, session.idempotency_name(session.name))
+            rights = b"rules" if principal.is_visitor else session.identity.policy.text
+            saved = self.idempotency.find(
+                database, session.identity.idempotency_name(session.identity.name)
+            )
             return LoggedIn(
                 resumed=saved is not None,
                 time=int(self.access.clock.wall() * 1000.0),
@@ -154,9 +156,9 @@ class Logins:
 
         def remember(result: Any) -> Any:
             if result is None or (isinstance(result, Authenticated) and result.was_right):
-                self.throttle.passed(session.peer, sent)
+                self.throttle.passed(session.identity.peer, sent)
             else:
-                self.throttle.forget(session.peer, sent)
+                self.throttle.forget(session.identity.peer, sent)
             return result
 
         def attempt(_: None) -> Deferred[Any]:
@@ -166,7 +168,7 @@ class Logins:
                 self.batches.commit()
             return maybeDeferred(login, session, *sent[1:]).addBoth(remember)
 
-        wait = self.throttle.wait(session.peer, sent)
+        wait = self.throttle.wait(session.identity.peer, sent)
         if wait == 0.0:
             return attempt(None)
         self.counters.delayed_logins += 1
@@ -205,7 +207,7 @@ class Logins:
             self.access.make_admin(session)
         else:
             self._count_failure(session)
-        return Authenticated(right_user and right_password, session.admin)
+        return Authenticated(right_user and right_password, session.identity.admin)
 
     def _accepts_password(self, session: Session, given: bytes) -> bool:
         """Whether a text is the admin password, and the session may use it. A session that may not
@@ -213,14 +215,14 @@ class Logins:
         if not self._is_password(given):
             return False
         now = self.scheduler.seconds()
-        if not session.may_be_admin and now >= self._password_logged_at + TELL_SECONDS:
+        if not session.identity.may_be_admin and now >= self._password_logged_at + TELL_SECONDS:
             self._password_logged_at = now
             _logger.warn(
                 "refused the admin's login from {peer}: {reason}",
-                peer=session.peer,
+                peer=session.identity.peer,
                 reason=LOCAL_ADMIN_ONLY.decode(),
             )
-        return session.may_be_admin
+        return session.identity.may_be_admin
 
     def _is_password(self, given: bytes) -> bool:
         """Whether a text is the admin password. Some clients send spaces around it; these are
@@ -234,7 +236,7 @@ class Logins:
         # $admin has no users. Its token is the password, which may contain spaces.
         is_admins = database is self.catalogue.admin
         password = second + b" " + third if third else second
-        if (is_admins or session.admin) and self._accepts_password(session, password):
+        if (is_admins or session.identity.admin) and self._accepts_password(session, password):
             self.access.select(session, database, Principal())
             return succeed(None)
         if is_admins:
@@ -249,8 +251,8 @@ class Logins:
         checked = self.secrets.verify(
             token,
             self.secrets.hash_of_no_token if stored is None else stored,
-            address_of(session.peer),
-            self.throttle.failures(session.peer),
+            address_of(session.identity.peer),
+            self.throttle.failures(session.identity.peer),
         )
 
         def select(right: bool) -> None:
@@ -354,26 +356,30 @@ class Logins:
     def _refusal(self, session: Session, database: Database, cause: str) -> CommandError:
         """Return the error for an invalid token. Only the admin and the log learn the cause."""
         if cause:
-            self._cause_log.tell(database.name, session.peer, cause, self.scheduler.seconds())
+            self._cause_log.tell(
+                database.name, session.identity.peer, cause, self.scheduler.seconds()
+            )
         return CommandError(structs.replace(INVALID_TOKEN, cause=cause.encode()))
 
     def _wrong_claims(
         self, session: Session, database: Database, why: CommandError
     ) -> CommandError:
         """Return the error for a token with a valid signature, whose client may learn the cause."""
-        self._cause_log.tell(database.name, session.peer, why.error.text, self.scheduler.seconds())
+        self._cause_log.tell(
+            database.name, session.identity.peer, why.error.text, self.scheduler.seconds()
+        )
         return CommandError(why.message, ErrorKind.UNAUTHORIZED)
 
     def _count_failure(self, session: Session) -> None:
         self.counters.failed_logins += 1
-        _logger.info("wrong credentials from {peer}", peer=session.peer)
-        if self.throttle.failed(session.peer):
+        _logger.info("wrong credentials from {peer}", peer=session.identity.peer)
+        if self.throttle.failed(session.identity.peer):
             _logger.warn(
                 "{count} logins in a row failed from the address of {peer}: further ones are"
                 " delayed, longer with each failure; if these are your own clients, give them the"
                 " right token",
                 count=self.limits.failed_logins,
-                peer=session.peer,
+                peer=session.identity.peer,
             )
 
     def _unchecked(self, reason: Failure) -> Failure:

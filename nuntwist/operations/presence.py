@@ -94,13 +94,12 @@ class Presence:
         :param secret: the secret session name from the login; empty for none.
         """
         name = session_name(secret)
-        if self._connected.get(session.owner) is session:
-            del self._connected[session.owner]
-        session.name = name
-        session.owner = name + b"@" + self._address
+        if self._connected.get(session.identity.owner) is session:
+            del self._connected[session.identity.owner]
+        session.identity.set_name(name, self._address)
         if name:
-            before = self._connected.get(session.owner)
-            self._connected[session.owner] = session
+            before = self._connected.get(session.identity.owner)
+            self._connected[session.identity.owner] = session
             if before is not None:
                 # Drop the old connection's queued writes; the client resends them on the new one.
                 before.backlog.clear()
@@ -109,14 +108,14 @@ class Presence:
     def _left(self, session: Session) -> None:
         """Start a disconnected owner's grace period; after a clean close, remove its keys at
         once."""
-        if self._connected.get(session.owner) is not session:
+        if self._connected.get(session.identity.owner) is not session:
             return
-        del self._connected[session.owner]
+        del self._connected[session.identity.owner]
         for database in tuple(self._catalogue.by_id.values()):
-            if session.owner in database.lifetimes.by_owner:
-                self._last_alive[session.owner] = self._pipeline.scheduler.seconds()
+            if session.identity.owner in database.lifetimes.by_owner:
+                self._last_alive[session.identity.owner] = self._pipeline.scheduler.seconds()
                 if session.has_left:
-                    self._end(database, session.owner)
+                    self._end(database, session.identity.owner)
 
     def _sweep(self) -> None:
         def again(outcome: object) -> object:
@@ -186,8 +185,8 @@ class Presence:
         """Ask the primary to remove the ephemeral keys of an owner."""
         local = LocalSession(self._pipeline, "this node")
         # Skip ``select``, so that this session is not counted in ``$connections``.
-        local.session.principal = Principal(admin=True)
-        local.session.database = database
+        local.session.identity.authenticate(Principal(admin=True))
+        local.session.identity.select(database)
         local.send(Call("end_owner", (owner, self._pipeline.journal.index), "end-session"))
         self._pipeline.connections.finish(local.session)
 

@@ -77,7 +77,7 @@ class Reads:
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
         """List key names in sorted order. A long result is returned as a ``Listing``, in slices."""
         database = selected(session)
-        policy = session.policy
+        policy = session.identity.policy
         now = self.clock.wall()
         if (unsorted := self.orders.when_sorted(database, session)) is not None:
             return unsorted.addCallback(lambda _: self.keys(session, pattern))
@@ -105,7 +105,7 @@ class Reads:
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self.query(session, query))
         session.needed = self.journal.index
-        position = position_of(self.journal, session.read_scope, self.journal.index)
+        position = position_of(self.journal, session.watches.read_scope, self.journal.index)
         if query.count:
             return Counted(selection.count(), position)
         limit = min(query.limit, MAX_IN_WINDOW if query.shallow else MAX_LISTED)
@@ -137,7 +137,7 @@ def check_length(limits: Limits, pattern: bytes) -> None:
 def check_pattern(limits: Limits, session: Session, pattern: bytes) -> None:
     """Raise CommandError if a pattern is too long, or the session may not list it."""
     check_length(limits, pattern)
-    session.policy.check(Action.LIST, pattern)
+    session.identity.policy.check(Action.LIST, pattern)
 
 
 def check_query(limits: Limits, session: Session, query: Query) -> None:
@@ -165,8 +165,8 @@ def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
     If not, the session must not resume from that index: it would learn the names of keys that were
     removed while it could not see them.
     """
-    principal = session.principal
-    policy = session.policy
+    principal = session.identity.principal
+    policy = session.identity.policy
     if principal.admin or principal.rights is not None:
         # An admin may see everything. With a signed token, the resume position has a checksum of
         # the token's permission list, so it is valid only with the same rights.
@@ -183,7 +183,7 @@ def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
 def ban_keys(session: Session) -> list[bytes] | None:
     """Return the keys and patterns that must not have been written since the position from which a
     session resumes, because it may have been banned meanwhile. None if it must not resume."""
-    policy = session.policy
+    policy = session.identity.policy
     try:
         return policy.ban_keys() if isinstance(policy, VisitorPolicy) else []
     except CommandError:

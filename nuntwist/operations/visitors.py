@@ -65,7 +65,7 @@ class Visitors:
         secret = user_ids.anonymous_secret(token) or self.random(16).hex().encode()
         valid = [user_ids.anonymous_token(secret, key) for key in user_ids.proof_keys(database)]
         if not any(hmac.compare_digest(token, expected) for expected in valid):
-            address = database.number, address_of(session.peer)
+            address = database.number, address_of(session.identity.peer)
             if lack := self.buckets.spend({("anonymous", address): (rules.anonymous, 1)}):
                 why = f"an address may have {rules.anonymous.text} new anonymous users"
                 kind = ErrorKind.RATE_LIMITED

@@ -131,7 +131,7 @@ class Watches:
         self, session: Session, wanted: list[bytes], position: str
     ) -> Deferred[Watching]:
         database = selected(session)
-        scope = session.read_scope
+        scope = session.watches.read_scope
         journal = self.journal
         patterns = Patterns(wanted, scope)
         until = journal.index
@@ -178,7 +178,7 @@ class Watches:
         if not is_complete:
             raise CommandError(INTERRUPTED)
         index = session.needed = self.journal.index
-        position = position_of(self.journal, session.read_scope, index)
+        position = position_of(self.journal, session.watches.read_scope, index)
         return Watching(position, is_reset, window, _node_fields(session, patterns))
 
     def _subscribe(self, session: Session, patterns: list[bytes]) -> None:
@@ -187,7 +187,11 @@ class Watches:
         :raise CommandError: if there are too many watches.
         """
         database = selected(session)
-        new = [pattern for pattern in patterns if pattern not in session.watching.get(database, ())]
+        new = [
+            pattern
+            for pattern in patterns
+            if pattern not in session.watches.watching.get(database, ())
+        ]
         try:
             for pattern in new:
                 self.subscriptions.subscribe(session, database, pattern)
@@ -225,7 +229,7 @@ class Watches:
     def unwatch_all(self, session: Session) -> Deferred[Any] | None:
         """Cancel all subscriptions of a session to its database; in slices if there are many."""
         database = selected(session)
-        if len(session.watching.get(database, ())) > AT_ONCE:
+        if len(session.watches.watching.get(database, ())) > AT_ONCE:
             return self.scheduler.work(self.subscriptions.unsubscribe_in_steps(session, database))
         self.subscriptions.unsubscribe_all(session, database)
         return None
@@ -243,12 +247,14 @@ def _node_fields(session: Session, patterns: list[bytes]) -> tuple[dict[str, Any
             continue
         found, _ = rules.reached_by(pattern[:-1])
         # A visitor may list all of these templates, but a permission list may allow only some.
-        if not session.principal.is_visitor:
-            shown, _ = session.policy.shown_ranges(pattern)
+        if not session.identity.principal.is_visitor:
+            shown, _ = session.identity.policy.shown_ranges(pattern)
             found = [rule for rule in found if intersection(shown, ranges_of([rule]))]
         reached.update(dict.fromkeys(found))
     return tuple(
-        rule.describe_fields(session.principal) for rule in reached if rule and rule.node_fields
+        rule.describe_fields(session.identity.principal)
+        for rule in reached
+        if rule and rule.node_fields
     )
 
 

@@ -77,7 +77,9 @@ class Arbitration:
     @property
     def databases(self) -> frozenset[int]:
         """The ids of the databases that have an arbiter connected to this node."""
-        return frozenset(c.database.number for c in self._outboxes if c.database is not None)
+        return frozenset(
+            c.identity.database.number for c in self._outboxes if c.identity.database is not None
+        )
 
     def has_arbiter(self, database: Database) -> bool:
         """Whether a database has an arbiter, on any node."""
@@ -94,7 +96,7 @@ class Arbitration:
 
     def review(self, session: Session, database: Database) -> None:
         """After a session's principal has changed, check whether it may still be an arbiter."""
-        if not session.policy.allows_any(Action.ARBITRATE):
+        if not session.identity.policy.allows_any(Action.ARBITRATE):
             self.drop(session, database)
         elif session in database.arbiters:
             self.rights_changed(database)
@@ -122,7 +124,7 @@ class Arbitration:
     def _offer(self, session: Session, again: bool) -> None:
         """Queue all open conflicts; without ``again`` only those that were not sent."""
         outbox = self._outboxes[session]
-        database = session.database
+        database = session.identity.database
         if again:
             outbox.sent.clear()
             outbox.size = 0
@@ -145,7 +147,7 @@ class Arbitration:
     def _take(self, session: Session) -> list[LogEntry]:
         """Dequeue and return as many conflicts as an arbiter's flow-control limit allows."""
         outbox = self._outboxes[session]
-        database = session.database
+        database = session.identity.database
         taken = list[LogEntry]()
         assert database is not None
         for _ in range(min(len(outbox.waiting), AT_ONCE)):
@@ -155,7 +157,7 @@ class Arbitration:
                 entry is not None
                 and _is_open(entry)
                 and conflict not in outbox.sent
-                and session.policy.allows(Action.ARBITRATE, _key_of(conflict))
+                and session.identity.policy.allows(Action.ARBITRATE, _key_of(conflict))
             ):
                 size = len(entry[VALUE] or b"")
                 is_full = len(outbox.sent) >= self._most or outbox.size + size > self._bytes

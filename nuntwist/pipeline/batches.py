@@ -11,7 +11,6 @@ answers are still held are answered with errors (:mod:`nuntwist.commit.stalls`).
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -76,7 +75,7 @@ class Batches:
         """Add the result of a call, or its error, to a session's output."""
         journal = self._journal
         must_wait = bool(session.parked)
-        if session.watch_count and session.speaks_json and not must_wait:
+        if session.watches.count and session.speaks_json and not must_wait:
             # While commits are stalled no changes are sent, so an answer must not wait for them.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             has_written = is_done and self._operations[call.operation].writes
@@ -113,10 +112,10 @@ class Batches:
     def cut_off(self, session: Session) -> None:
         """End all watches of a session of the JSON dialect, and notify it that this node is cut off
         from the primary."""
-        for database in tuple(session.watching):
+        for database in tuple(session.watches.watching):
             self._subscriptions.unsubscribe_all(session, database)
         # A catch-up in progress compares the scope by identity, so a copy cancels it.
-        session.read_scope = dataclasses.replace(session.read_scope)
+        session.watches.renew_scope()
         self.send_notice(session, CutOff())
 
     def notify(self, database: Database, entry: LogEntry) -> None:

@@ -75,7 +75,7 @@ class Dispatcher:
             return Call(INVALID, id=b"null", error=self._too_long)
         if not session.speaks_json:
             return classic.parse(item, self.registry.commands)
-        commands = {} if session.principal.is_visitor else self.registry.commands
+        commands = {} if session.identity.principal.is_visitor else self.registry.commands
         return jsonrpc.parse(item, self.registry.methods, commands)
 
     def outcome(self, session: Session, call: Call) -> Any:
@@ -91,7 +91,7 @@ class Dispatcher:
         elif outcome is None and operation.writes and refusal is not None:
             outcome = journal.log.forwarder.refusal(operation, refusal)
         elif outcome is None:
-            run = self._run_for_visitor if session.principal.is_visitor else _run
+            run = self._run_for_visitor if session.identity.principal.is_visitor else _run
             before = journal.index
             try:
                 if call.numbering is None:
@@ -110,10 +110,10 @@ class Dispatcher:
 
     def _run_for_visitor(self, session: Session, operation: Operation, call: Call) -> Any:
         """Run a call of a visitor, and count it in the metrics if the rules refuse it."""
-        database = session.database
+        database = session.identity.database
         assert database is not None
         if operation.needs is not Needs.NOTHING:
-            policy = session.policy
+            policy = session.identity.policy
             if not isinstance(policy, VisitorPolicy) or policy.rules is NO_RULES:
                 return RULES_CHANGED
             # A rule may have read any key, so the answer depends on the database's last write.
@@ -129,7 +129,7 @@ def _run(session: Session, operation: Operation, call: Call) -> Any:
         return call.error
     try:
         if operation.right is not None:
-            session.policy.check(operation.right, call.arguments[0])
+            session.identity.policy.check(operation.right, call.arguments[0])
         return operation.run(session, *call.arguments)
     except CommandError as error:
         return error.error
@@ -138,7 +138,7 @@ def _run(session: Session, operation: Operation, call: Call) -> Any:
 def _needs_current_state(session: Session, operation: Operation) -> bool:
     """Whether an operation depends on this node's keys or permissions, and so must wait until the
     node has caught up. Logins check that themselves, and the primary decides an admin's writes."""
-    if operation.needs & Needs.ADMIN or (session.admin and operation.writes):
+    if operation.needs & Needs.ADMIN or (session.identity.admin and operation.writes):
         return False
     return operation.needs is not Needs.NOTHING
 
@@ -147,18 +147,18 @@ def unmet_need(session: Session, operation: Operation, call: Call) -> Error | No
     """Return an error if the session is not logged in as the call requires; else None."""
     # A bitwise operator on an IntFlag takes a microsecond, so plain ints are used.
     needs = int(operation.needs)
-    if not session.principal.admin:
+    if not session.identity.principal.admin:
         if call.as_admin or (needs & _ADMIN and not needs & _DATABASE):
             return NOT_ADMIN
         if needs & _ADMIN:
             # Operations that need both ADMIN and DATABASE access the "$$" keys of the selected
             # database. A write to such a key reports a missing database first, like any other
             # write.
-            lacks_database = session.database is None and call.operation == "write_secure"
+            lacks_database = session.identity.database is None and call.operation == "write_secure"
             return NO_DATABASE if lacks_database else SECURE_KEY
-        if needs & _ADMIN_OR_DATABASE and session.database is None:
+        if needs & _ADMIN_OR_DATABASE and session.identity.database is None:
             return NO_DATABASE
-    return NO_DATABASE if needs & _DATABASE and session.database is None else None
+    return NO_DATABASE if needs & _DATABASE and session.identity.database is None else None
 
 
 def error_of(reason: Failure) -> Error:

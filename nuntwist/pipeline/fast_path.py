@@ -68,7 +68,7 @@ def fast_database(pipeline: Core, session: Session) -> Database | None:
     The fast paths are off in ``$admin``, in a database with rules, validators or links, for a
     session with its own read or write concern, and until the node has caught up after its start.
     """
-    database = session.database
+    database = session.identity.database
     validated = pipeline.validated
     if database is None or database.number == ADMIN_ID or session.has_concern:
         return None
@@ -87,7 +87,9 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     database = fast_database(pipeline, session)
     if database is None:
         return at
-    if (session.principal.user or database.permissions) and session.policy.text is not None:
+    if (
+        session.identity.principal.user or database.permissions
+    ) and session.identity.policy.text is not None:
         return at
     # A client that does not pipeline sends single lines. They skip the loop, whose overhead would
     # exceed their cost.

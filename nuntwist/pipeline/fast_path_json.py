@@ -76,7 +76,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     database.last_index = session.needed = journal.index
     pipeline.counters.sets += len(numbers)
     must_wait = False
-    if session.watch_count:
+    if session.watches.count:
         written = [Write("json", "set", entry[KEY]) for entry in journal.batch[-len(numbers) - 2 :]]
         must_wait = pipeline.changes.before_answer(session, written, not journal.is_stalled)
     encoding.answered += numbers
@@ -97,7 +97,7 @@ def _sets(
     journal = pipeline.journal
     stamps = pipeline.journal.stamps
     expiring = database.lifetimes.by_key
-    policy = session.policy
+    policy = session.identity.policy
     shards = database.shards
     longest = pipeline.limits.key
     numbers: list[int] = []
@@ -139,7 +139,7 @@ def _sets(
         shown = b"%d-%x" % (index, stamp)
         if once:
             # Leave retries, and a session's first write with ``once``, to the general path.
-            kept = kept or pipeline.idempotency.find(database, session.name)
+            kept = kept or pipeline.idempotency.find(database, session.identity.name)
             if kept is None or params.again or once < kept.lowest or once in kept.answers:
                 break
             if not kept.follows(once, params.answered):
@@ -166,5 +166,5 @@ def _sets(
     if grown or created:
         database.usage.grow(created, grown)
     if kept is not None and has_added:
-        pipeline.idempotency.keep(database, session.name, kept)
+        pipeline.idempotency.keep(database, session.identity.name, kept)
     return numbers, versions

@@ -159,15 +159,17 @@ class IdempotencyTable:
 
         :param run: does the write.
         """
-        database = session.database
+        database = session.identity.database
         once = numbering.once
         answered = numbering.answered
-        name = session.name if numbering.session is None else numbering.session
+        name = session.identity.name if numbering.session is None else numbering.session
         if database is None or not name:
             return NO_DATABASE if database is None else _UNNAMED
-        name = session.idempotency_name(name)
+        name = session.identity.idempotency_name(name)
         place = database.number, name
-        may_write = session.policy.allows_any(Action.WRITE, Action.INCREMENT, Action.REMOVE)
+        may_write = session.identity.policy.allows_any(
+            Action.WRITE, Action.INCREMENT, Action.REMOVE
+        )
         kept = self.find(database, name) or SavedAnswers(1 if may_write else once, {})
         if (unlogged := self._unlogged.get(place)) is not None:
             kept.lowest = max(kept.lowest, unlogged.lowest)
@@ -198,13 +200,13 @@ class IdempotencyTable:
             return result
         lowest = max(answered, once - UNANSWERED) + 1
         encoded = encode_results([result])
-        if session.principal.is_visitor and database.last_index == before:
+        if session.identity.principal.is_visitor and database.last_index == before:
             unlogged = self._unlogged[place] = unlogged or SavedAnswers(kept.lowest, {})
             unlogged.add(once, lowest, encoded)
             unlogged.trim(VISITOR_BYTES)
         else:
             kept.add(once, lowest, encoded)
-            if session.principal.is_visitor:
+            if session.identity.principal.is_visitor:
                 kept.trim(VISITOR_BYTES)
             self.keep(database, name, kept)
             self._unlogged.pop(place, None)

@@ -69,7 +69,7 @@ class LongAnswers:
                 return
             # A full sync may have replaced the contents, and with them the order of keys.
             yield from listing.database.order.build()
-            if session.database is not listing.database:
+            if session.identity.database is not listing.database:
                 answer.append(NO_DATABASE)
                 return
             self._begin(session, listing)

@@ -114,7 +114,7 @@ class Pipeline:
             return
         (lines, plain) = chunk
         scheduler = self.scheduler
-        account = session.account
+        account = session.identity.account
         if account is None:
             scheduler.trusted_at = scheduler.seconds()
         elif not (is_admitted or account is scheduler.running):
@@ -168,7 +168,10 @@ class Pipeline:
                 elif not session.stalled:
                     session.connection.resume_reading()
                 return
-            is_other = session.account is not None and session.account is not self.scheduler.running
+            is_other = (
+                session.identity.account is not None
+                and session.identity.account is not self.scheduler.running
+            )
             if is_other or self.scheduler.turn_is_over():
                 self.scheduler.enqueue(session)
                 return
@@ -190,7 +193,7 @@ class Pipeline:
         :return: whether all were run.
         """
         session.room = self.limits.output_high_water
-        account = session.account
+        account = session.identity.account
         while True:
             stop = at + self.limits.slice_commands
             if stop > len(lines):
@@ -206,7 +209,9 @@ class Pipeline:
             if at == len(lines) or session.closed:
                 return True
             # After a login the session may have another CPU account, which must queue anew.
-            is_other = session.account is not account and session.account is not None
+            is_other = (
+                session.identity.account is not account and session.identity.account is not None
+            )
             if session.waiting or session.room < 0 or is_other or self.scheduler.turn_is_over():
                 session.backlog.appendleft((lines, at, plain))
                 self._postpone(session)

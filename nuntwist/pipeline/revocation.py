@@ -53,9 +53,11 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.state_machine import Feed
 from nuntwist.protocol.calls.results import RightsChanged, TokenExpired, TokenExpiring
 from nuntwist.protocol.classic.encoding import MARKED
+from nuntwist.sessions.identity import SignedToken
 from nuntwist.sessions.lifecycle import Connections
-from nuntwist.sessions.session import ReadScope, Session, SignedToken
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, all_watchers
+from nuntwist.sessions.watch_set import ReadScope
 
 CHECK_SECONDS: Final = 60.0
 _OF_RULES: Final = (RULES_KEY, HAD_RULES_KEY)
@@ -88,10 +90,10 @@ class Access:
         :raise CommandError: if a session that is logged in tries to change its user or its
             database, and is or would become a visitor. The session is then closed.
         """
-        before = session.principal
-        if session.database is not None and (before.is_visitor or principal.is_visitor):
+        before = session.identity.principal
+        if session.identity.database is not None and (before.is_visitor or principal.is_visitor):
             is_same = before.user == principal.user and before.is_visitor == principal.is_visitor
-            if not is_same or session.database is not database:
+            if not is_same or session.identity.database is not database:
                 session.has_left = True
                 self._connections.revoke(session)
                 raise CommandError(OTHER_USER)
@@ -101,9 +103,11 @@ class Access:
         database.selected_at = self.clock.wall()
         if session.closed:
             return
-        was_signed = database in session.tokens
-        self._connections.select(session, database, structs.replace(principal, admin=session.admin))
-        session.drop_token(database)
+        was_signed = database in session.identity.tokens
+        self._connections.select(
+            session, database, structs.replace(principal, admin=session.identity.admin)
+        )
+        session.identity.drop_token(database)
         if principal.expires is not None:
             self._set_token(session, database, principal.expires)
         if session.speaks_json:
@@ -121,12 +125,12 @@ class Access:
 
     def make_admin(self, session: Session) -> None:
         """Give a session admin rights, after it has presented the admin's credentials."""
-        session.principal = structs.replace(session.principal, admin=True)
+        session.identity.authenticate(structs.replace(session.identity.principal, admin=True))
         self._connections.assign_account(session)
-        for database, principal in session.watched_as.items():
-            session.watched_as[database] = structs.replace(principal, admin=True)
-        if session.database is not None:
-            self._arbitration.review(session, session.database)
+        for database, principal in session.watches.watched_as.items():
+            session.watches.watch_as(database, structs.replace(principal, admin=True))
+        if session.identity.database is not None:
+            self._arbitration.review(session, session.identity.database)
             self._update_read_scope(session)
 
     # -- changed rights ----------------------------------------------------------------------
@@ -135,22 +139,22 @@ class Access:
         """Recompute which keys a session of the JSON dialect may be sent, and end all its watches
         if that has changed. With more rights the client's view would lack keys; with fewer it would
         keep keys that it may no longer read."""
-        before = session.read_scope
-        database = session.database
+        before = session.watches.read_scope
+        database = session.identity.database
         if not session.speaks_json or database is None:
             return
-        policy = session.policy
+        policy = session.identity.policy
         rights = b"*" if policy.text is None else policy.text
         fingerprint = b"%d %d %b" % (database.number, policy.admin, rights)
         if fingerprint == before.fingerprint:
-            if database in session.watching:
-                session.watched_as[database] = session.principal
+            if database in session.watches.watching:
+                session.watches.watch_as(database, session.identity.principal)
             return
-        for watched, patterns in tuple(session.watching.items()):
+        for watched, patterns in tuple(session.watches.watching.items()):
             self._counters.watches_taken += len(patterns)
             self._batches.send_notice(session, RightsChanged(sorted(patterns)))
             self._subscriptions.unsubscribe_all(session, watched)
-        session.read_scope = ReadScope(before.notify, fingerprint, policy)
+        session.watches.set_scope(ReadScope(before.notify, fingerprint, policy))
 
     def _apply_change(self, database: Database, entry: LogEntry) -> None:
         """End the sessions and subscriptions that a change of users, permissions or rules
@@ -172,7 +176,7 @@ class Access:
         other roles. Until they do, the dispatcher refuses their calls."""
         rules = rules_of(database)
         for session in all_watchers(database) | database.selected:
-            principal = session.watched_as.get(database, session.principal)
+            principal = session.watches.watched_as.get(database, session.identity.principal)
             # In a database with rules, a signed token without a permission list makes a visitor, so
             # a session that used one before there were rules must log in again.
             is_signed = principal.expires is not None and principal.rights is None
@@ -194,13 +198,17 @@ class Access:
             signed = [
                 c for c in database.selected if database in c.tokens or c.principal.is_visitor
             ]
-            for user in {session.principal.user for session in database.selected.keys() - signed}:
+            for user in {
+                session.identity.principal.user for session in database.selected.keys() - signed
+            }:
                 if user is not None and database.user_token(user) is None:
                     self._sign_out(database, user)
             self._rules_changed(database)
             for session in tuple(database.selected):
                 self._update_read_scope(session)
-            for user in {session.watched_as[database].user for session in all_watchers(database)}:
+            for user in {
+                session.watches.watched_as[database].user for session in all_watchers(database)
+            }:
                 self._end_watches(database, user)
         self._arbitration.send_again()
 
@@ -209,8 +217,8 @@ class Access:
 
         :param before: the database as it was before the full sync.
         """
-        users = {session.principal.user for session in database.selected}
-        users |= {session.watched_as[database].user for session in all_watchers(database)}
+        users = {session.identity.principal.user for session in database.selected}
+        users |= {session.watches.watched_as[database].user for session in all_watchers(database)}
         for user in (*users, SIGNED):
             key = SIGNED_OUT_PREFIX + (user or b"")
             value = database.value(key)
@@ -220,23 +228,25 @@ class Access:
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user's permissions no longer allow. The user None stands for
         the database token."""
-        listed = [client for client in database.selected if not client.principal.is_visitor]
-        for session in [client for client in listed if client.principal.user == user]:
-            before = session.read_scope
-            watches = session.watch_count
+        listed = [
+            client for client in database.selected if not client.identity.principal.is_visitor
+        ]
+        for session in [client for client in listed if client.identity.principal.user == user]:
+            before = session.watches.read_scope
+            watches = session.watches.count
             self._update_read_scope(session)
-            if session.read_scope is not before and not watches:
+            if session.watches.read_scope is not before and not watches:
                 # Notify it even without watches: one that was refused earlier may be allowed now.
                 self._batches.send_notice(session, RightsChanged([]))
         for session in tuple(database.arbiters):
-            if session.principal.user == user:
+            if session.identity.principal.user == user:
                 self._recheck_arbiter(database, session)
         policy = policy_of(Principal(user), database.permissions)
         refused = [key for key in database.watchers if not policy.allows(Action.READ, key)]
         for key in refused:
             for session in [c for group in database.watchers[key].values() for c in group]:
                 # The user's permissions do not apply to an admin, or to a token with its own list.
-                watcher = session.watched_as[database]
+                watcher = session.watches.watched_as[database]
                 is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
                 if is_affected and not session.speaks_json:
                     self._end_watch(database, session, key)
@@ -246,11 +256,11 @@ class Access:
         user or permission list does not allow."""
         if session in database.arbiters:
             self._recheck_arbiter(database, session)
-        watched = session.watching.get(database, set())
+        watched = session.watches.watching.get(database, set())
         if watched:
-            session.watched_as[database] = session.principal
+            session.watches.watch_as(database, session.identity.principal)
         for key in tuple(watched):
-            if not session.policy.allows(Action.READ, key):
+            if not session.identity.policy.allows(Action.READ, key):
                 self._end_watch(database, session, key)
 
     def _end_watch(self, database: Database, session: Session, key: bytes) -> None:
@@ -259,36 +269,37 @@ class Access:
         self._batches.send_notice(session, RightsChanged([key]))
 
     def _recheck_arbiter(self, database: Database, session: Session) -> None:
-        if not session.policy.allows_any(Action.ARBITRATE):
+        if not session.identity.policy.allows_any(Action.ARBITRATE):
             self._arbitration.drop(session, database)
             self._logger.warn(
                 "the permissions of the arbiter at {peer} were changed: it gets no more conflicts;"
                 " give it the permission a again, or connect another arbiter",
-                peer=session.peer,
+                peer=session.identity.peer,
             )
 
     def _sign_out(self, database: Database, user: bytes | None) -> None:
         """Close the sessions of a user, or all with a signed token if ``user`` is SIGNED. Admins
         are exempt."""
         for session in tuple(database.selected):
-            if not session.admin and _is_signed_out(
-                session, database, session.principal.user, user
+            if not session.identity.admin and _is_signed_out(
+                session, database, session.identity.principal.user, user
             ):
                 self._counters.signed_out += 1
                 self._connections.revoke(session)
         for session in all_watchers(database):
             # This session has since selected another database, so it loses only these watches.
-            if not session.admin and _is_signed_out(
-                session, database, session.watched_as[database].user, user
+            if not session.identity.admin and _is_signed_out(
+                session, database, session.watches.watched_as[database].user, user
             ):
-                for key in tuple(session.watching[database]):
+                for key in tuple(session.watches.watching[database]):
                     self._end_watch(database, session, key)
 
     # -- signed tokens -----------------------------------------------------------------------
 
     def _set_token(self, session: Session, database: Database, expires: float) -> None:
         """Schedule the expiry of a session's signed token, and the warning before it."""
-        signed = session.tokens[database] = SignedToken(expires)
+        signed = SignedToken(expires)
+        session.identity.add_token(database, signed)
         if session.encoding is not MARKED:
             left = expires - self.clock.wall()
             signed.warn_at = expires - min(self._limits.token_warning, left / 2.0)
@@ -304,7 +315,7 @@ class Access:
         now = self.clock.wall()
         if self._catalogue.by_id.get(database.number) is not database:
             # The database was dropped, and this session had neither selected nor watched it.
-            session.drop_token(database)
+            session.identity.drop_token(database)
             return
         if signed.expires <= now:
             self._expire(session, database)
@@ -320,12 +331,12 @@ class Access:
         self._subscriptions.unsubscribe_all(session, database)
         if session.encoding is not MARKED:
             self._batches.send_notice(session, TokenExpired(database.name))
-        session.drop_token(database)
-        if session.database is database:
+        session.identity.drop_token(database)
+        if session.identity.database is database:
             self._connections.deselect(session)
 
 
 def _is_signed_out(
     session: Session, database: Database, has: bytes | None, user: bytes | None
 ) -> bool:
-    return database in session.tokens if user == SIGNED else has == user
+    return database in session.identity.tokens if user == SIGNED else has == user

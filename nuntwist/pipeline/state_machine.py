@@ -194,7 +194,7 @@ class StateMachine:
                     # behind it.
                     session.revoked = True
                     session.connection.abort("no primary")
-                elif session.watch_count or session.name:
+                elif session.watches.count or session.identity.name:
                     self._batches.cut_off(session)
 
     def _remove(self, gone: Database | None, replaced: bool) -> None:

@@ -12,6 +12,8 @@ The life of a session::
 In reading order:
 
 - ``session``        the state of one session
+- ``identity``       who its client is, and the selected database
+- ``watch_set``      what it watches
 - ``lifecycle``      connects, closes and disconnects sessions, and selects their databases
 - ``subscriptions``  registers watches, turns a log entry into events, and limits watch memory
 - ``output``         sends answers and events once the log entries they depend on are visible

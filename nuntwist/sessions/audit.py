@@ -76,7 +76,7 @@ class Audit:
             who, database = _identity(session) if call.operation in _LOGINS else before
             self._logger.info(
                 "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
-                peer=session.peer,
+                peer=session.identity.peer,
                 who=who,
                 database=database,
                 command=word,
@@ -101,7 +101,7 @@ class Audit:
             # This value is a permission list, which is not secret, so it is logged like
             # set-permissions.
             texts[-1] = _text(words[-1], MAX_LIST)
-        if command.word == "use-db" and len(texts) == 3 and not session.admin:
+        if command.word == "use-db" and len(texts) == 3 and not session.identity.admin:
             database = self._catalogue.by_name.get(words[0])
             user = words[1]
             if database is not None and (user == SIGNED or database.user_token(user) is not None):
@@ -157,9 +157,9 @@ def _said(outcome: object) -> str:
 
 def _identity(session: Session) -> tuple[str, str]:
     """Return the texts that the audit log shows for the user and the database of a session."""
-    if session.database is None:
-        return "admin" if session.admin else "nobody", "-"
-    principal = session.principal
+    if session.identity.database is None:
+        return "admin" if session.identity.admin else "nobody", "-"
+    principal = session.identity.principal
     if principal.user is None:
         who = "visitor" if principal.is_visitor else "token"
     else:
@@ -168,4 +168,4 @@ def _identity(session: Session) -> tuple[str, str]:
         who = (
             f"{'user' if principal.expires is None else 'signed'} {_text(principal.user, MAX_LIST)}"
         )
-    return "admin" if session.admin else who, _text(session.database.name)
+    return "admin" if session.identity.admin else who, _text(session.identity.database.name)

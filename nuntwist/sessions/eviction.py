@@ -28,10 +28,10 @@ class Holder(NamedTuple):
 
 def holder_of(session: Session) -> Holder:
     """Return the owner to whom the memory of a session is attributed."""
-    principal = session.principal
-    has_token = session.database is not None and not principal.is_visitor
+    principal = session.identity.principal
+    has_token = session.identity.database is not None and not principal.is_visitor
     rank = ADMIN if principal.admin else TOKEN if has_token else VISITOR
-    return Holder(rank, session.address, principal.user)
+    return Holder(rank, session.identity.address, principal.user)
 
 
 def victims(

@@ -28,8 +28,9 @@ from nuntwist.base.metrics import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import DROPPED, FULL_SYNC, REPLACED, SIGNED_OUT, ReadScope, Session
+from nuntwist.sessions.session import DROPPED, FULL_SYNC, REPLACED, SIGNED_OUT, Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
+from nuntwist.sessions.watch_set import ReadScope
 
 MANY_WATCHERS: Final = 100
 """With more watchers than this, ``$connections`` sends at most one event per ``COUNT_SECONDS``."""
@@ -108,16 +109,16 @@ class Connections:
         everyone = watching | database.selected
         for session in everyone:
             self.subscriptions.unsubscribe_all(session, database)
-            session.drop_token(database)
+            session.identity.drop_token(database)
         for session in database.selected:
-            session.forget_database()
+            session.identity.forget_database()
             self.assign_account(session)
             for listener in self.left_listeners:
                 listener(session, database)
         database.selected.clear()
         for session in self.own:
-            if session.database is database:
-                session.forget_database()
+            if session.identity.database is database:
+                session.identity.forget_database()
         close_reason = REPLACED if replaced else DROPPED
         for session in everyone if replaced else watching:
             session.ending = True
@@ -148,7 +149,7 @@ class Connections:
     def revoke(self, session: Session) -> None:
         """Close a session that may no longer be connected, and drop its queued commands."""
         session.backlog.clear()
-        for database in tuple(session.watching):
+        for database in tuple(session.watches.watching):
             self.subscriptions.unsubscribe_all(session, database)
         session.revoked = True
         if session.paused:
@@ -184,8 +185,8 @@ class Connections:
         else:
             self.counters.connections -= 1
         session.backlog.clear()
-        many = session.watch_count > AT_ONCE
-        for database in tuple(session.watching):
+        many = session.watches.count > AT_ONCE
+        for database in tuple(session.watches.watching):
             if many:
                 # Unsubscribe in slices. Events for the closed session are dropped meanwhile.
                 self.work(self.subscriptions.unsubscribe_in_steps(session, database))
@@ -193,8 +194,8 @@ class Connections:
                 self.subscriptions.unsubscribe_all(session, database)
         self.commit()
         self.deselect(session)
-        for database in tuple(session.tokens):
-            session.drop_token(database)
+        for database in tuple(session.identity.tokens):
+            session.identity.drop_token(database)
         self.commit()
         for listener in self.closed_listeners:
             listener(session)
@@ -204,26 +205,26 @@ class Connections:
 
     def select(self, session: Session, database: Database, principal: Principal) -> None:
         """Select a database for the commands of a session."""
-        if session.database is not database:
+        if session.identity.database is not database:
             self.deselect(session)
-            session.database = database
+            session.identity.select(database)
             database.selected[session] = None
             self._count(database)
-        session.principal = principal
+        session.identity.authenticate(principal)
         self.assign_account(session)
 
     def deselect(self, session: Session) -> None:
         """Leave the selected database, if there is one."""
-        database = session.database
-        session.forget_database()
+        database = session.identity.database
+        session.identity.forget_database()
         if database is None or session not in database.selected:
             return
         self.assign_account(session)
         for listener in self.left_listeners:
             listener(session, database)
         del database.selected[session]
-        if database not in session.watching:
-            session.drop_token(database)
+        if database not in session.watches.watching:
+            session.identity.drop_token(database)
         self._count(database)
 
     def _count(self, database: Database) -> None:

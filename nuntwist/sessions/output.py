@@ -138,7 +138,9 @@ class Delivery:
             except MemoryError:
                 # The other sessions of the batch must still get their answers.
                 out.clear()
-                self._logger.failure("closed {peer}: no memory for its answers", peer=session.peer)
+                self._logger.failure(
+                    "closed {peer}: no memory for its answers", peer=session.identity.peer
+                )
                 session.connection.abort("out of memory")
                 continue
             out.clear()
@@ -324,7 +326,7 @@ class Delivery:
         self._logger.warn(
             "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
             " reads too slowly for the keys it watches",
-            peer=session.peer,
+            peer=session.identity.peer,
             unsent=session.unsent,
             limit=limit,
             of_all=of_all,

@@ -13,21 +13,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
-from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.database.database import SERVER_PREFIXES
-from nuntwist.sessions.accounts import Account
+from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.watch_set import ReadScope, WatchSet
 
 if TYPE_CHECKING:
-    from twisted.internet.interfaces import IDelayedCall
-
-    from nuntwist.database.database import Database
     from nuntwist.errors import Error
     from nuntwist.protocol.calls.call import Call
     from nuntwist.protocol.calls.requests import Concern
     from nuntwist.protocol.calls.results import Notice
     from nuntwist.protocol.jsonrpc.encoding import Notify
-    from nuntwist.sessions.topics import WindowTopic
 
 Input: TypeAlias = "bytes | Call"
 """One request: the raw line or message of a client, or an already parsed call."""
@@ -36,7 +30,6 @@ Inputs: TypeAlias = "list[bytes] | tuple[Call, ...]"
 calls, because forwarded writes that the primary did not run return to the backlog already parsed.
 The type of the container distinguishes the two, so the fast paths need only one check for a
 list."""
-NOBODY: Final = Principal()
 
 
 class Event(bytes):
@@ -166,76 +159,24 @@ class ForwardedCommands:
     alone: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class ReadScope:
-    """Which keys a session of the JSON dialect may be sent, and how notifications are framed for
-    it. Watchers with equal scopes share the same encoded messages.
-
-    :ivar notify: encodes a notification for the transport.
-    :ivar fingerprint: identifies the database and the policy, so that scopes can be compared.
-    """
-
-    notify: Notify
-    fingerprint: bytes = b""
-    policy: Policy = field(default=NO_RIGHTS, compare=False)
-
-    def shows(self, key: bytes, is_named: bool) -> bool:
-        """Whether :meth:`Policy.shows` allows a key. The server's internal keys are never shown."""
-        return self.policy.shows(key, is_named) and not key.startswith(SERVER_PREFIXES)
-
-
-_NO_SCOPE: Final = ReadScope(lambda method, position, fields: b"")
-
-
-@dataclass(slots=True)
-class SignedToken:
-    """The expiry of the signed token with which a session has access to a database.
-
-    :ivar expires: in seconds since 1970.
-    :ivar warn_at: when to send ``token-expiring``, in seconds since 1970; None if no warning is
-        due.
-    """
-
-    expires: float
-    warn_at: float | None = None
-    timer: IDelayedCall | None = None
-
-
 @dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
 class Session:
     """The state of one session.
 
     :param connection: its transport.
     :param encoding: how answers and events are encoded for that transport.
-    :param peer: the address of the client, for the server log.
+    :param identity: who the client is.
 
+    :ivar watches: its subscriptions.
     :ivar write: gives bytes to the transport, which sends or buffers them.
     :ivar send: writes directly to the socket and returns the number of bytes accepted; the caller
         passes the rest to ``write``. An OSError means that none were accepted.
-    :ivar address: the client's IP address as per-address limits count it; empty for an in-process
-        session.
-    :ivar account: is charged for its CPU time; None for a client with a token, and for the admin.
-    :ivar may_be_admin: False if the node has no credentials and the client may be behind a proxy.
-    :ivar database: the selected database.
-    :ivar principal: its identity in that database.
-    :ivar name: its public name, a hash of the secret session name in its login; empty if none.
-    :ivar owner: its name plus the address of its node; stored as the owner of its ephemeral keys.
     :ivar speaks_json: whether it uses the JSON dialect, as REST and plugins also do. False for the
         classic dialect.
-    :ivar read_scope: the keys that it may be sent; unused in the classic dialect. It is replaced
-        only while nothing is watched.
     :ivar has_left: whether it was closed cleanly, so that its ephemeral keys need not wait for a
         reconnect.
-    :ivar watching: the watched keys, by database.
-    :ivar windows: its live queries, by the name under which they are watched.
-    :ivar watched_as: the identity with whose rights it watches keys, by database.
-    :ivar watched_bytes: the memory of its subscriptions, without the shared results of live
-        queries.
-    :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the changes of
-        its watches were sent to it, or queued for it.
     :ivar parked: encoded answers to writes, delayed until it was sent the changes that they caused.
     :ivar parked_needed: the index of the last log entry on which those answers depend.
-    :ivar tokens: its signed tokens, by database.
     :ivar out: the encoded answers and events of the current batch.
     :ivar needed: the log index that must be visible before ``out`` is sent.
     :ivar held: output of earlier batches that waits until its log entries are visible.
@@ -268,27 +209,12 @@ class Session:
 
     connection: Connection
     encoding: Encoding
-    peer: str
+    identity: Identity
+    watches: WatchSet = field(default_factory=WatchSet, init=False)
     write: Callable[[bytes], None] = field(init=False)
     send: Callable[[bytes], int] = takes_nothing
-    address: str = ""
-    account: Account | None = None
-    may_be_admin: bool = True
-    database: Database | None = None
-    principal: Principal = NOBODY
-    _visitor_policy: VisitorPolicy | None = field(default=None, init=False)
-    name: bytes = b""
-    owner: bytes = b""
     speaks_json: bool = False
-    read_scope: ReadScope = _NO_SCOPE
     has_left: bool = False
-    watching: dict[Database, set[bytes]] = field(default_factory=dict)
-    windows: dict[bytes, WindowTopic] = field(default_factory=dict)
-    watched_as: dict[Database, Principal] = field(default_factory=dict)
-    tokens: dict[Database, SignedToken] = field(default_factory=dict)
-    watch_count: int = 0
-    watched_bytes: int = 0
-    known: int = 0
     parked: list[bytes] = field(default_factory=list)
     parked_needed: int = 0
     out: list[bytes] = field(default_factory=list)
@@ -324,52 +250,13 @@ class Session:
         :param notify: encodes a notification for its transport.
         """
         self.speaks_json = True
-        self.read_scope = ReadScope(notify)
+        self.watches.set_scope(ReadScope(notify))
 
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
         self.connection = GONE
         self.write = GONE.write
         self.send = takes_nothing
-
-    @property
-    def admin(self) -> bool:
-        """Whether the session has logged in with the admin's credentials."""
-        return self.principal.admin
-
-    def idempotency_name(self, name: bytes) -> bytes:
-        """Return the name under which the answers of a session of this user are saved for retries.
-        For a visitor it includes the user id, so that one user cannot reach those of another."""
-        user = self.principal.user
-        return b"%b/%b" % (user, name) if user and self.principal.is_visitor else name
-
-    @property
-    def policy(self) -> Policy:
-        """The session's current permissions on the keys of the selected database."""
-        if self.database is None:
-            return ADMIN if self.principal.admin else NO_RIGHTS
-        if self.principal.rules:  # is_visitor, inlined because the fast paths come through here
-            policy = self._visitor_policy
-            if (
-                policy is None
-                or policy.principal is not self.principal
-                or not policy.is_current_for(self.database)
-            ):
-                policy = self._visitor_policy = VisitorPolicy(self.database, self.principal)
-            return policy
-        return policy_of(self.principal, self.database.permissions)
-
-    def forget_database(self) -> None:
-        """Deselect the database and reset the principal; an admin stays an admin."""
-        self.database = None
-        self.principal = Principal(admin=self.admin)
-        self._visitor_policy = None
-
-    def drop_token(self, database: Database) -> None:
-        """Forget the session's signed token for a database, if any, and cancel its expiry timer."""
-        signed = self.tokens.pop(database, None)
-        if signed is not None and signed.timer is not None:
-            signed.timer.cancel()
 
     def set_concerns(self, concern: Concern | None, linearizable: bool) -> None:
         """Set the write concern and the read concern of this session."""

@@ -18,7 +18,6 @@ Above the limit, sessions are closed (:mod:`nuntwist.sessions.eviction`).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from twisted.logger import Logger
@@ -39,8 +38,9 @@ from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import ReadScope, Session
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
+from nuntwist.sessions.watch_set import ReadScope
 
 AT_ONCE: Final = 1_000
 """How many subscriptions are removed in one step; removing 100,000 takes 200 ms."""
@@ -142,7 +142,7 @@ class Subscriptions:
                         session: None
                         for session in sessions
                         if session not in notified
-                        and policy_of(session.watched_as[database], lists).shows(key, False)
+                        and policy_of(session.watches.watched_as[database], lists).shows(key, False)
                     }
                 if len(found) > 1:
                     notified.update(sessions)
@@ -155,8 +155,8 @@ class Subscriptions:
     def changed_for(self, session: Session) -> list[KeyTopic]:
         """Return the watched keys and patterns with changes that a session has not been sent."""
         topics = self.tracker.key_topics
-        known = session.known
-        if len(topics) <= session.watch_count:
+        known = session.watches.known
+        if len(topics) <= session.watches.count:
             return [
                 topic
                 for topic in topics.values()
@@ -164,10 +164,10 @@ class Subscriptions:
             ]
         return [
             topic
-            for database, names in session.watching.items()
+            for database, names in session.watches.watching.items()
             # Sorted, because the iteration order of a Python set differs between processes.
             for name in sorted(names)
-            if (topic := topics.get(id(database.watchers[name][session.read_scope])))
+            if (topic := topics.get(id(database.watchers[name][session.watches.read_scope])))
             and topic.last > known
         ]
 
@@ -176,22 +176,22 @@ class Subscriptions:
 
         :raise CommandError: if the session has reached its limit of watches.
         """
-        if key in session.watching.get(database, ()):
+        if key in session.watches.watching.get(database, ()):
             return
-        most = self._most_of_visitor_session if session.principal.is_visitor else self._most
-        if session.watch_count >= most:
+        most = (
+            self._most_of_visitor_session if session.identity.principal.is_visitor else self._most
+        )
+        if session.watches.count >= most:
             raise CommandError(b"too many watches: the limit is %d" % most, ErrorKind.TOO_LARGE)
-        session.watching.setdefault(database, set()).add(key)
-        session.watched_as[database] = session.principal
+        self.watchers += not session.watches.count
+        session.watches.add(database, key, session.identity.principal)
         if key not in database.watchers:
             database.watchers[key] = {}
             if key.endswith(b"*"):
                 lengths = database.pattern_lengths
                 lengths[len(key)] = lengths.get(len(key), 0) + 1
-        group = session.read_scope if session.speaks_json else session.encoding
+        group = session.watches.read_scope if session.speaks_json else session.encoding
         database.watchers[key].setdefault(group, {})[session] = None
-        self.watchers += not session.watch_count
-        session.watch_count += 1
         self.count += 1
         self.charge(session, EACH + len(key))
 
@@ -200,7 +200,7 @@ class Subscriptions:
 
         :param name: the name of the subscription, which has just been allowed.
         """
-        policy = session.policy
+        policy = session.identity.policy
         if not isinstance(policy, VisitorPolicy) or (session, name) in self._guards:
             return
         looked_up: dict[Lookup, bool] = {}
@@ -228,12 +228,11 @@ class Subscriptions:
 
         :return: their names.
         """
-        names = sorted(name for names in session.watching.values() for name in names)
+        names = sorted(name for names in session.watches.watching.values() for name in names)
         self._counters.watches_taken += len(names)
-        for database in tuple(session.watching):
+        for database in tuple(session.watches.watching):
             self.unsubscribe_all(session, database)
-        # A catch-up in progress compares the scope by identity, so a copy cancels it.
-        session.read_scope = replace(session.read_scope)
+        session.watches.renew_scope()
         return names
 
     def open_window(self, session: Session, database: Database, selection: Selection) -> None:
@@ -242,13 +241,16 @@ class Subscriptions:
         :raise CommandError: if the session or its user has reached the limit of live queries.
         """
         name = selection.query.name
-        scope = session.read_scope
-        if name not in session.windows and len(session.windows) >= self._most_windows:
+        scope = session.watches.read_scope
+        if (
+            name not in session.watches.windows
+            and len(session.watches.windows) >= self._most_windows
+        ):
             text = b"too many live queries: the limit is %d" % self._most_windows
             raise CommandError(text, ErrorKind.TOO_LARGE)
-        visitor = _visitor(database, session.principal)
+        visitor = _visitor(database, session.identity.principal)
         count = self._visitor_windows.get(visitor, 0) if visitor else 0
-        if name not in session.windows and count >= self._most_of_visitor:
+        if name not in session.watches.windows and count >= self._most_of_visitor:
             text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
             raise CommandError(text, ErrorKind.TOO_LARGE)
         self.subscribe(session, database, name)
@@ -259,8 +261,8 @@ class Subscriptions:
             self._windows[database, name, scope] = topic
             group.topics[topic] = None
             self.total += topic.window.growth()
-        if name not in session.windows:
-            session.windows[name] = topic
+        if name not in session.watches.windows:
+            session.watches.attach_window(name, topic)
             if visitor is not None:
                 self._visitor_windows[visitor] = count + 1
 
@@ -288,25 +290,20 @@ class Subscriptions:
 
     def unsubscribe(self, session: Session, database: Database, key: bytes) -> None:
         """End a subscription, if there is one."""
-        keys = session.watching.get(database)
+        keys = session.watches.watching.get(database)
         if keys is None or key not in keys:
             return
-        keys.remove(key)
-        session.watch_count -= 1
-        self.count -= 1
-        self.watchers -= not session.watch_count
         self.charge(session, -EACH - len(key))
-        if session.watched_as[database].is_visitor:
+        if session.watches.watched_as[database].is_visitor:
             self._release_visitor(session, database, key)
-        if not keys:
-            del session.watching[database]
-            del session.watched_as[database]
-            if session.database is not database:
-                session.drop_token(database)
+        session.watches.remove(database, key)
+        self.count -= 1
+        self.watchers -= not session.watches.count
+        if not keys and session.identity.database is not database:
+            session.identity.drop_token(database)
         watchers = database.watchers[key]
-        group = session.read_scope if session.speaks_json else session.encoding
+        group = session.watches.read_scope if session.speaks_json else session.encoding
         del watchers[group][session]
-        session.windows.pop(key, None)
         if not watchers[group]:
             del watchers[group]
             if (topic := self._windows.pop((database, key, group), None)) is not None:
@@ -324,20 +321,20 @@ class Subscriptions:
             place = database, lookup.wanted
             if self._shared_guards[place].remove(session, lookup, outcome):
                 self.suspect_guards.pop(self._shared_guards.pop(place), None)
-        visitor = _visitor(database, session.watched_as[database])
-        if visitor is not None and name in session.windows:
+        visitor = _visitor(database, session.watches.watched_as[database])
+        if visitor is not None and name in session.watches.windows:
             self._visitor_windows[visitor] -= 1
             if not self._visitor_windows[visitor]:
                 del self._visitor_windows[visitor]
 
     def unsubscribe_all(self, session: Session, database: Database) -> None:
         """End all subscriptions of a session to one database."""
-        for key in tuple(session.watching.get(database, ())):
+        for key in tuple(session.watches.watching.get(database, ())):
             self.unsubscribe(session, database, key)
 
     def unsubscribe_in_steps(self, session: Session, database: Database) -> Iterator[None]:
         """End all subscriptions of a session to one database, ``AT_ONCE`` in each step."""
-        for count, key in enumerate(tuple(session.watching.get(database, ())), 1):
+        for count, key in enumerate(tuple(session.watches.watching.get(database, ())), 1):
             self.unsubscribe(session, database, key)
             if count % AT_ONCE == 0:
                 yield None
@@ -345,8 +342,8 @@ class Subscriptions:
     def charge(self, session: Session, size: int) -> None:
         """Add ``size`` bytes, which may be negative, to the watch memory of a session."""
         self.total += size
-        session.watched_bytes += size
-        if session.watched_bytes:
+        session.watches.charge(size)
+        if session.watches.size:
             self._holders[session] = None
         else:
             self._holders.pop(session, None)
@@ -376,20 +373,20 @@ class Subscriptions:
                     "closed {peer}, because its order was evicted to make room for another; see"
                     " which live queries visitors make, or spread them over more nodes. The metric"
                     " connections_closed counts further ones",
-                    peer=session.peer,
+                    peer=session.identity.peer,
                 )
             self._abort(session)
 
     def _close(self, session: Session, size: int) -> None:
         # Visitors can trigger this at will, so log only the first time for them.
-        if session.account is None or not self._has_logged_limit:
+        if session.identity.account is None or not self._has_logged_limit:
             self._has_logged_limit = True
             _logger.warn(
                 "closed {peer}: its {count} watches take {size} bytes, and all together may take"
                 " {limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS. The metric"
                 " connections_closed counts further ones",
-                peer=session.peer,
-                count=session.watch_count,
+                peer=session.identity.peer,
+                count=session.watches.count,
                 size=size,
                 limit=self._limit,
             )
@@ -399,7 +396,7 @@ class Subscriptions:
         self._counters.watches_closed += 1
         session.revoked = True
         session.backlog.clear()
-        for database in tuple(session.watching):
+        for database in tuple(session.watches.watching):
             self.unsubscribe_all(session, database)
         session.connection.abort("watches")
 
@@ -418,7 +415,7 @@ def watchers_of_order(order: Order) -> list[Session]:
 
 def _held_by(session: Session) -> int:
     """Return the bytes of a session's subscriptions, with its share of live query results."""
-    windows = session.windows.values()
-    return session.watched_bytes + sum(
+    windows = session.watches.windows.values()
+    return session.watches.size + sum(
         [topic.window.size // len(topic.sessions) for topic in windows]
     )

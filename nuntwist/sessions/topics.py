@@ -2,7 +2,7 @@
 their number. :mod:`nuntwist.watches.send_changes` sends it later.
 
 A *topic* is a key, a pattern or a live query, together with the sessions that watch it with the
-same rights. Each recorded change gets a *sequence number*, and ``Session.known`` is the number up
+same rights. Each recorded change gets a *sequence number*, and ``WatchSet.known`` is the number up
 to which a session was sent its changes. So a topic can compute, for any session, the changes that
 it is missing, with repeated changes of a key merged::
 

@@ -30,9 +30,10 @@ from nuntwist.database.database import Database
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.window import UNKNOWN
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import ReadScope, Session
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.topics import KeyTopic
+from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.notifications import BEHIND, Notifications
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
@@ -66,7 +67,7 @@ class _Behind:
 
     :ivar scope: the read permissions with which the keys were selected.
     :ivar since: the sequence number up to which the session had the changes of its live queries
-        when it fell behind. While it is behind, ``Session.known`` covers only keys and patterns.
+        when it fell behind. While it is behind, ``WatchSet.known`` covers only keys and patterns.
     :ivar collected: for each live query, the sequence number up to which changes were collected.
     :ivar keys: the keys to send, each with whether its last change was an expiry.
     :ivar windows: the changes of live queries as JSON, which are sent after the keys.
@@ -101,7 +102,9 @@ class _Behind:
 
     def is_for(self, session: Session) -> bool:
         """Whether this state is still valid: the session has the same database and read scope."""
-        is_same = session.database is self.database and session.read_scope is self.scope
+        is_same = (
+            session.identity.database is self.database and session.watches.read_scope is self.scope
+        )
         return is_same and not session.revoked
 
     def entry(self, key: bytes) -> bytes:
@@ -160,7 +163,7 @@ class CatchUp:
         :param topic: a watched key or pattern whose recorded changes are about to be discarded, and
             so must be copied now.
         """
-        if session.database is None or session.revoked:
+        if session.identity.database is None or session.revoked:
             return
         behind, is_new = self._state_of(session)
         if is_new:
@@ -217,9 +220,9 @@ class CatchUp:
         behind = self.sessions.get(session)
         if behind is not None and behind.is_for(session):
             return behind, False
-        assert session.database is not None
+        assert session.identity.database is not None
         behind = self.sessions[session] = _Behind(
-            session.database, session.read_scope, session.known
+            session.identity.database, session.watches.read_scope, session.watches.known
         )
         return behind, True
 
@@ -227,13 +230,13 @@ class CatchUp:
 
     def _collect_all_keys(self, session: Session, behind: _Behind) -> None:
         tracker = self._subscriptions.tracker
-        if session.known < tracker.sequence:
+        if session.watches.known < tracker.sequence:
             self._collect_keys(session, behind, self._subscriptions.changed_for(session))
-            session.known = tracker.sequence
+            session.watches.advance(tracker.sequence)
 
     def _collect_keys(self, session: Session, behind: _Behind, topics: list[KeyTopic]) -> None:
         for topic in topics:
-            entries = reversed(list(topic.since(session.known)))
+            entries = reversed(list(topic.since(session.watches.known)))
             self._add(session, behind, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
         if len(behind.keys) > MAX_KEYS:
             why = "changed keys wait for it; the client reads too slowly for the keys it watches"
@@ -255,7 +258,7 @@ class CatchUp:
         deadline = now + scheduler.turn_seconds * min(1 + behind.setbacks, MAX_STEP)
         has_room = size <= MAX_UNSENT_QUERY_BYTES
         is_setback = False
-        for name, topic in session.windows.items():
+        for name, topic in session.watches.windows.items():
             known = behind.collected.get(name, behind.since)
             is_stale = topic.match()
             if not is_stale and topic.last <= known:
@@ -295,14 +298,14 @@ class CatchUp:
     def _close(self, session: Session, why: str) -> None:
         if not session.revoked:
             self._counters.watchers_closed += 1
-            _logger.warn("closed {peer}: {why}", peer=session.peer, why=why)
+            _logger.warn("closed {peer}: {why}", peer=session.identity.peer, why=why)
             session.revoked = True
             session.connection.abort("output limit")
 
     # -- sending -------------------------------------------------------------------------------
 
     def _later(self, session: Session, behind: _Behind) -> None:
-        self._scheduler.submit(session.account, partial(self._run, session, behind))
+        self._scheduler.submit(session.identity.account, partial(self._run, session, behind))
 
     def _run(self, session: Session, behind: _Behind) -> None:
         """Run the next step of a catch-up, or wait until the session can take more output."""

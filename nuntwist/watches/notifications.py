@@ -17,9 +17,10 @@ from nuntwist.database.json_values import encode_key
 from nuntwist.protocol.calls.requests import Published
 from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import ReadScope, Session
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.sessions.topics import WindowTopic
+from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.resume import position_of
 
 BEHIND: Final = 64 << 10
@@ -74,7 +75,7 @@ class Notifications:
             scheduler.charge(None, spent)
             return
         for session in sessions:
-            scheduler.charge(session.account, spent / len(sessions))
+            scheduler.charge(session.identity.account, spent / len(sessions))
 
     def publish(self, database: Database, entry: LogEntry) -> None:
         """Send a published message to the watchers of its key, but not to its sender. It is dropped
@@ -93,7 +94,7 @@ class Notifications:
                 if isinstance(scope, ReadScope) and scope.shows(key, is_named):
                     scopes.setdefault(scope, {}).update(sessions)
         for scope, sessions in scopes.items():
-            others = [c for c in sessions if not name or c.name != name]
+            others = [c for c in sessions if not name or c.identity.name != name]
             ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
             self._counters.messages_dropped += len(others) - len(ready)
             self.write(ready, scope.notify(b"message", b"", fields))

@@ -165,7 +165,7 @@ class OrderCache:
         """
         if (unsorted := self.when_sorted(database, session)) is not None:
             return unsorted
-        policy = session.policy
+        policy = session.identity.policy
         shown = EVERYTHING
         if isinstance(policy, VisitorPolicy):
             policy.check_query(query)
@@ -277,11 +277,11 @@ class OrderCache:
         if (now := self._scheduler.seconds()) >= self._period_ends:
             self._work = (Counter(), Counter())
             self._period_ends = now + IDLE_SECONDS
-        payers: list[object] = [] if session.admin else [address_of(session.peer)]
+        payers: list[object] = [] if session.identity.admin else [address_of(session.identity.peer)]
         # All clients with the database token are one principal, so they are limited only by
         # address.
-        if payers and session.principal.user is not None:
-            payers.append((database.number, session.principal.user))
+        if payers and session.identity.principal.user is not None:
+            payers.append((database.number, session.identity.principal.user))
         (small, large) = self._work
         spent = 0
 
@@ -411,7 +411,7 @@ class OrderCache:
 
 
 def _address(session: Session) -> str | None:
-    return None if session.admin else address_of(session.peer)
+    return None if session.identity.admin else address_of(session.identity.peer)
 
 
 def _to_take_back(candidates: Collection[_Cached], session: Session) -> _Cached | None:
@@ -419,7 +419,7 @@ def _to_take_back(candidates: Collection[_Cached], session: Session) -> _Cached 
     has the most, the one with the fewest watchers at other addresses. If the session is a visitor,
     that address must have at least two more than its own."""
     held = Counter([cached.address for cached in candidates])
-    least = held[_address(session)] + 2 if session.principal.is_visitor else 0
+    least = held[_address(session)] + 2 if session.identity.principal.is_visitor else 0
     found = [
         cached
         for cached in _of_other_visitors(candidates, session)
@@ -437,7 +437,7 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
     held = Counter[str | None]()
     for cached in candidates:
         held[cached.address] += 0 if cached.is_unused else cached.order.size
-    least = 2 * (held[_address(session)] + size) if session.principal.is_visitor else 0
+    least = 2 * (held[_address(session)] + size) if session.identity.principal.is_visitor else 0
     found = [cached for cached in _of_other_visitors(candidates, session) if cached.order.size]
     found.sort(key=lambda cached: (_watchers_elsewhere(cached) > 0, -cached.order.size))
     left = {}
@@ -451,7 +451,7 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
 
 def _of_other_visitors(candidates: Collection[_Cached], session: Session) -> list[_Cached]:
     """Return the indexes that visitors watch, and that a session does not."""
-    own = {topic.group.order for topic in session.windows.values()}
+    own = {topic.group.order for topic in session.watches.windows.values()}
     watched = [cached for cached in candidates if cached.is_of_visitors and not cached.is_unused]
     return [cached for cached in watched if cached.order not in own]
 

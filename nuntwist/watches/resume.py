@@ -38,7 +38,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.database.database import CONNECTIONS_KEY, Database
 from nuntwist.database.ranges import Ranges, union
 from nuntwist.errors import CorruptData
-from nuntwist.sessions.session import ReadScope
+from nuntwist.sessions.watch_set import ReadScope
 
 MAX_READ: Final = 100_000
 """The most log entries that a resuming client may have missed; beyond that it gets the full

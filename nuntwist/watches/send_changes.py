@@ -141,7 +141,7 @@ class ChangeSender:
     def update(self, session: Session) -> None:
         """Send a session its missing changes now, or else queue the changed keys for catch-up."""
         self.notifications.review()
-        if session.known == self._tracker.sequence:
+        if session.watches.known == self._tracker.sequence:
             return
         message = None
         if not (session in self.catch_up.sessions or session.paused or session.unsent > BEHIND):
@@ -149,7 +149,7 @@ class ChangeSender:
         if message is None:
             self.catch_up.collect(session)
             return
-        session.known = message.sequence
+        session.watches.advance(message.sequence)
         if message.text:
             self.notifications.write((session,), message.text)
 
@@ -168,7 +168,9 @@ class ChangeSender:
         return self.catch_up.must_wait(session, written, self._is_own_turn(session))
 
     def _is_own_turn(self, session: Session) -> bool:
-        return session.account is None or session.account is self._scheduler.running
+        return (
+            session.identity.account is None or session.identity.account is self._scheduler.running
+        )
 
     # -- passes ------------------------------------------------------------------------------
 
@@ -266,7 +268,7 @@ class ChangeSender:
         alike = dict[object, _Message]()
         floor = topic.floor
         for session in sessions:
-            known = session.known
+            known = session.watches.known
             if known >= sequence or session not in watching:
                 continue
             message = None
@@ -274,8 +276,8 @@ class ChangeSender:
             if not (session.paused or session.unsent > BEHIND or session in behind):
                 if is_only_source:
                     signature = known if known > floor else floor
-                elif session.watch_count <= FEW_WINDOWS:
-                    signature = known, *chain(*session.watching.values())
+                elif session.watches.count <= FEW_WINDOWS:
+                    signature = known, *chain(*session.watches.watching.values())
                 if (message := alike.get(signature)) is not None:
                     message.sessions.append(session)
                     continue
@@ -301,7 +303,7 @@ class ChangeSender:
         delivery = self._delivery
         text, sequence, sessions = message
         for session in sessions:
-            session.known = sequence
+            session.watches.advance(sequence)
         if text and journal.visible == journal.index:
             sessions = delivery.send_event(sessions, text)
         if text and sessions:
@@ -322,15 +324,15 @@ class ChangeSender:
         """
         tracker = self._tracker
         scheduler = self._scheduler
-        known = session.known
-        looked_at = min(session.watch_count, len(tracker.key_topics))
+        known = session.watches.known
+        looked_at = min(session.watches.count, len(tracker.key_topics))
         if looked_at > FEW_TOPICS and not is_own_turn:
             return None
-        windows: Collection[WindowTopic] = session.windows.values()
+        windows: Collection[WindowTopic] = session.watches.windows.values()
         if len(windows) > FEW_WINDOWS:
             if (scheduled := tracker.scheduled_windows(FEW_WINDOWS)) is None:
                 return None
-            windows = [other for other in scheduled if session in other.sessions]
+            windows = [window for window in scheduled if session in window.sessions]
         topics: list[Topic] = [*self._subscriptions.changed_for(session)] if looked_at else []
         for window in windows:
             if window.match():
@@ -352,13 +354,13 @@ class ChangeSender:
             began = scheduler.seconds()
             messages[missing] = self._compose(session, missing)
             self._spend(spent := scheduler.seconds() - began)
-            scheduler.charge(session.account, spent)
+            scheduler.charge(session.identity.account, spent)
         return messages.get(missing)
 
     def _may_work_for(self, session: Session) -> bool:
         scheduler = self._scheduler
         has_time = self._private_until <= scheduler.seconds() + PRIVATE_BURST / PRIVATE_FRACTION
-        return has_time and not scheduler.is_heavy(session.account)
+        return has_time and not scheduler.is_heavy(session.identity.account)
 
     def _spend(self, seconds: float) -> None:
         now = self._scheduler.seconds()
@@ -389,5 +391,5 @@ class ChangeSender:
         text = b""
         if changed or windows:
             entries = map(encode_entry, changed.values())
-            text = self.notifications.changes(session.read_scope, entries, windows)
+            text = self.notifications.changes(session.watches.read_scope, entries, windows)
         return _Message(text, self._tracker.sequence, [])

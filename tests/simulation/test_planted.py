@@ -49,7 +49,8 @@ from nuntwist.pipeline.idempotency import SavedAnswers
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Operation
-from nuntwist.sessions.session import ReadScope, Session
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.storage.files import Files, MemoryFiles
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery

@@ -35,6 +35,7 @@ from nuntwist.pipeline.idempotency import IdempotencyTable, SavedAnswers, encode
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.session import GONE, Session
 
 Answer = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
@@ -132,7 +133,7 @@ class Executor:
                 self._wait(session, outcome, message, answer)
                 return
             results.append(outcome)
-            if session.principal.is_visitor and isinstance(outcome, Error):
+            if session.identity.principal.is_visitor and isinstance(outcome, Error):
                 # Refused writes of visitors (untrusted clients, subject to the database's rules)
                 # are not rate-limited, so store only a short error in the log.
                 wait = outcome.retry_after_ms
@@ -196,14 +197,16 @@ class Executor:
         principal = identity.principal
         name = identity.name
         owner = identity.owner
-        session = Session(GONE, LINES, sender, principal=principal, name=name, owner=owner)
+        session = Session(
+            GONE, LINES, Identity(sender, principal=principal, name=name, owner=owner)
+        )
         now = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
         # The session gets no database if that was dropped, or if the client's signed token expired
         # while the call was waiting.
         if database is not None and (principal.expires is None or now < principal.expires):
-            session.database = self._catalogue.by_id.get(database)
-        if session.database is None:
-            session.principal = Principal(admin=principal.admin)
+            session.identity.select(self._catalogue.by_id.get(database))
+        if session.identity.database is None:
+            session.identity.authenticate(Principal(admin=principal.admin))
         return session
 
 

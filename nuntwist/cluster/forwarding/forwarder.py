@@ -308,7 +308,8 @@ class Forwarder(WriteForwarder):
         heavy = {
             session: None
             for session in self._queue
-            if scheduler.is_heavy(session.account) or scheduler.has_heavy_address(session.account)
+            if scheduler.is_heavy(session.identity.account)
+            or scheduler.has_heavy_address(session.identity.account)
         }
         while len(self._queue) > len(heavy) and len(self._requests) < OPEN_REQUESTS:
             self._open(self._first(queued for queued in self._queue if queued not in heavy), False)
@@ -368,8 +369,10 @@ class Forwarder(WriteForwarder):
                 return
             request.outcome = outcome
             for entry, spent in zip(request.entries, outcome.microseconds, strict=False):
-                if entry.session.account is not None:
-                    self._pipeline.scheduler.charge_forwarded(entry.session.account, spent / 1e6)
+                if entry.session.identity.account is not None:
+                    self._pipeline.scheduler.charge_forwarded(
+                        entry.session.identity.account, spent / 1e6
+                    )
             if outcome.pause and not self._is_pausing:
                 self._is_pausing = True
                 self._clock.callLater(outcome.pause / 1e6, self._end_pause)
@@ -545,5 +548,5 @@ def _wants_majority(session: Session) -> bool:
 
 
 def _used_time(session: Session) -> tuple[float, float]:
-    assert session.account is not None
-    return session.account.address.level, session.account.level
+    assert session.identity.account is not None
+    return session.identity.account.address.level, session.identity.account.level

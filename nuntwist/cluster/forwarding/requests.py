@@ -161,5 +161,7 @@ def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -
 
 def identity_of(session: Session) -> ClientIdentity:
     """Return the identity of a client of this node."""
-    number = None if session.database is None else session.database.number
-    return ClientIdentity(number, session.principal, session.name, session.owner)
+    number = None if session.identity.database is None else session.identity.database.number
+    return ClientIdentity(
+        number, session.identity.principal, session.identity.name, session.identity.owner
+    )

@@ -18,6 +18,7 @@ from nuntwist.net.http.server import admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, first_messages
 from nuntwist.protocol.framing import TOO_LONG, parts_of, split_commands
+from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.session import Session
 
 
@@ -36,7 +37,7 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         self._size = 0
         self._done = self._is_running = False
-        self._session = Session(self, MARKED, peer, may_be_admin=admits_admin(request))
+        self._session = Session(self, MARKED, Identity(peer, may_be_admin=admits_admin(request)))
         channel.session = self._session
         self._channel = channel
         self._held = 0

@@ -135,7 +135,7 @@ class HttpExchange(LocalSession):
         scheduler = self.pipeline.scheduler
         began = scheduler.seconds()
         if (sent := encoded(self.request, body)) is not body:
-            scheduler.charge(self.session.account, scheduler.seconds() - began)
+            scheduler.charge(self.session.identity.account, scheduler.seconds() - began)
         respond(self.request, 200, sent)
 
     def finished(self, result: object) -> None:

@@ -87,9 +87,9 @@ class Databases:
         if reclaim not in (b"", b"true", b"false"):
             raise CommandError(b"snapshot takes true or false, then names: " + shorten(reclaim))
         if not names:
-            if session.database is None:
+            if session.identity.database is None:
                 raise CommandError(b"No database selected")
-            return self.snapshots.take_for_client([session.database], reclaim == b"true")
+            return self.snapshots.take_for_client([session.identity.database], reclaim == b"true")
         return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
 
     @operation(Needs.ADMIN, waits=True, reads=False)

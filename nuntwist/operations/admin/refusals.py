@@ -64,12 +64,12 @@ class Refusals:
         """Record an error that is sent to a client, if it is a refusal."""
         is_login = call.operation in ("login", "use_db")
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
-        if not is_refusal or (error.retry and not error.cause) or session.admin:
+        if not is_refusal or (error.retry and not error.cause) or session.identity.admin:
             return
-        principal = session.principal
+        principal = session.identity.principal
         details = error.details or {}
         request, key = _asked(session, call, error)
-        database = None if session.database is None else session.database.name
+        database = None if session.identity.database is None else session.identity.database.name
         user = principal.user
         standing = standing_of(session)
         reason = error.message
@@ -84,7 +84,7 @@ class Refusals:
         template = details.get("template")
         action = details.get("action")
         refusal = Refusal(
-            address=address_of(session.peer),
+            address=address_of(session.identity.peer),
             database=None if database is None else shown(database),
             standing=standing,
             user=None if user is None else shown(user),
@@ -145,7 +145,7 @@ def _asked(session: Session, call: Call, error: Error) -> tuple[str, bytes | Non
 
 def _refused_pattern(session: Session, patterns: Sequence[bytes]) -> bytes:
     """Find the pattern for which a watch was refused; the first one if each is allowed."""
-    policy = session.policy
+    policy = session.identity.policy
     for pattern in patterns:
         try:
             policy.check(Action.LIST, pattern)

@@ -68,31 +68,39 @@ def _matches(session: Session, wanted: SessionFilter) -> bool:
     if wanted.backlog and not session.unsent:
         return False
     text = wanted.match
-    database = session.database
+    database = session.identity.database
     return (
         not text
-        or text in session.peer
-        or text in (session.principal.name or "")
+        or text in session.identity.peer
+        or text in (session.identity.principal.name or "")
         or (database is not None and text in database.name.decode())
     )
 
 
 def _report(session: Session, number: int, since: float, is_self: bool) -> SessionReport:
     names: list[str] = []
-    for name in session.watching.get(session.database, ()) if session.database else ():
+    for name in (
+        session.watches.watching.get(session.identity.database, ())
+        if session.identity.database
+        else ()
+    ):
         if len(names) == NAMED_WATCHES:
             break
-        topic = session.windows.get(name)
+        topic = session.watches.windows.get(name)
         names.append(shown(name if topic is None else topic.window.pattern))
     return SessionReport(
         id=number,
-        address=session.peer,
+        address=session.identity.peer,
         since=since,
         dialect="json" if session.speaks_json else "classic",
-        database=None if session.database is None else shown(session.database.name),
+        database=None
+        if session.identity.database is None
+        else shown(session.identity.database.name),
         standing=standing_of(session),
-        user=None if session.principal.user is None else shown(session.principal.user),
-        watches=session.watch_count,
+        user=None
+        if session.identity.principal.user is None
+        else shown(session.identity.principal.user),
+        watches=session.watches.count,
         watching=sorted(names),
         backlog=session.unsent,
         is_self=is_self,

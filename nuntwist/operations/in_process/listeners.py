@@ -150,7 +150,7 @@ class Listening:
             return
         inbox = _Inbox()
         local = self.open_session(inbox.add)
-        local.session.peer = f"the watch of {self.listener.name}"
+        local.session.identity.set_peer(f"the watch of {self.listener.name}")
         local.select(database)
         params = WatchParams(list(self.listener.patterns), self._position)
         try:

@@ -21,7 +21,9 @@ from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Notice
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.protocol.jsonrpc.encoding import Notify, notification_of
-from nuntwist.sessions.session import ReadScope, Session
+from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.watch_set import ReadScope
 
 _ANSWER: Final = b"\xff"
 """A placeholder for an answer in the session's output. Valid UTF-8 never contains this byte."""
@@ -53,7 +55,7 @@ class LocalSession:
     ) -> None:
         self.pipeline = pipeline
         self.notify = notify
-        self.session = Session(self, self, peer, may_be_admin=may_be_admin)
+        self.session = Session(self, self, Identity(peer, may_be_admin=may_be_admin))
         self.session.use_json(notify)
         self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive
         self._unsent: deque[tuple[Call, Any]] = deque()
@@ -131,16 +133,18 @@ class NodeSession(LocalSession):
         self, pipeline: Pipeline, heard: Callable[[bytes | None], None] | None = None
     ) -> None:
         super().__init__(pipeline, "this node", _changes_only)
-        self.session.principal = Principal(admin=True)
+        self.session.identity.authenticate(Principal(admin=True))
         self._heard = heard or (lambda message: None)
         self.unanswered: deque[Deferred[Any]] = deque()
         self._reports: deque[tuple[Callable[[Any], None], Any]] = deque()
 
     def select(self, database: Database) -> None:
         """Use a database for the calls that have not run yet."""
-        if self.session.database is not database:
-            self.session.database = database
-            self.session.read_scope = ReadScope(self.notify, b"%d" % database.number, UNRESTRICTED)
+        if self.session.identity.database is not database:
+            self.session.identity.select(database)
+            self.session.watches.set_scope(
+                ReadScope(self.notify, b"%d" % database.number, UNRESTRICTED)
+            )
 
     def ask(self, call: Call) -> Deferred[Any]:
         """Make a call, after all earlier ones.

@@ -48,7 +48,7 @@ class _Context:
     applied atomically after the command returns."""
 
     def __init__(self, reads: Reads, session: Session, policy: Policy, may_write: bool) -> None:
-        self.principal = session.principal
+        self.principal = session.identity.principal
         self.database = selected(session).name.decode()
         self.writes: dict[str, Write] = {}
         self._reads = reads
@@ -77,7 +77,7 @@ class _Context:
     def require(self, action: str, key: str) -> None:
         if action not in _RIGHTS:
             raise ValueError(f"the action must be one of {', '.join(_RIGHTS)}")
-        policy = self._session.policy
+        policy = self._session.identity.policy
         name = key_of(key)
         policy.check(_RIGHTS[action], name)
         exists = selected(self._session).value(name) is not None

@@ -55,7 +55,7 @@ class Conflicts:
         """Make this session an arbiter, and return the first open conflicts. Further conflicts are
         sent as these are resolved."""
         database = selected(session)
-        if not session.policy.allows_any(Action.ARBITRATE):
+        if not session.identity.policy.allows_any(Action.ARBITRATE):
             raise CommandError(DENIED)
         if session not in database.arbiters and self.arbitration.count >= self.limits.arbiters:
             text = b"too many arbiters: a node takes %d" % self.limits.arbiters
@@ -73,7 +73,7 @@ class Conflicts:
         """Apply an arbiter's decision. Deciding a key's last open conflict unlocks the key."""
         database = named(self.catalogue, name)
         author = Author.of(session)
-        if not session.admin and database is not session.database:
+        if not session.identity.admin and database is not session.identity.database:
             raise CommandError(NO_DATABASE)
         # Check the right first, so that the error does not reveal which conflicts exist.
         author.policy.check(Action.ARBITRATE, key)

@@ -31,7 +31,12 @@ class Author(Struct, frozen=True, gc=False):
     @classmethod
     def of(cls, session: Session) -> Author:
         """Return the author of a session's writes."""
-        return cls(session.principal, session.policy, session.name, session.owner)
+        return cls(
+            session.identity.principal,
+            session.identity.policy,
+            session.identity.name,
+            session.identity.owner,
+        )
 
     def rules_in(self, database: Database) -> Rules | None:
         """Return the rules of the database that this author writes to; None if it has none."""

@@ -81,16 +81,19 @@ class Writes:
         """
         database = selected(session)
         ranges = matched_by(pattern)
-        if isinstance(policy := session.policy, VisitorPolicy):
+        if isinstance(policy := session.identity.policy, VisitorPolicy):
             return self._remove_for_visitor(session, policy, pattern)
         # Require the right for the whole pattern. A check per key would reveal which keys exist.
-        if pattern[:1] == b"$" or session.policy.ranges(Action.REMOVE, pattern) != (ranges, True):
+        if pattern[:1] == b"$" or session.identity.policy.ranges(Action.REMOVE, pattern) != (
+            ranges,
+            True,
+        ):
             raise CommandError(DENIED)
         if self.orders.when_sorted(database) is not None:
             # Refuse instead of waiting: the session's next write could otherwise overtake this one.
             raise CommandError(SORTING)
         keys = database.order.scan(ranges, MAX_WRITES + 1)
-        may_list = session.policy.ranges(Action.LIST, pattern) == (ranges, True)
+        may_list = session.identity.policy.ranges(Action.LIST, pattern) == (ranges, True)
         return self._remove(Author.of(session), database, keys, MAX_WRITES, may_list)
 
     def _remove_for_visitor(
@@ -104,7 +107,9 @@ class Writes:
         limit = self.writer.limits.line
         spend_refused_keys(policy, first, buckets, dry_run=True)
         try:
-            most = count_removable(database, session.principal, policy.rules, first, now, limit)
+            most = count_removable(
+                database, session.identity.principal, policy.rules, first, now, limit
+            )
             # The rules are met for all these keys, and the rates are charged for the whole pattern.
             author = structs.replace(Author.of(session), policy=UNRESTRICTED)
             result = self._remove(author, database, keys, most, may_list=True)
@@ -189,8 +194,10 @@ class Writes:
                     database.number, rules, author.principal, error.error, size
                 )
             raise
-        user = session.principal.name or "" if session.principal.is_visitor else ""
-        message = Published(session.name.decode(), Raw(to_json(text)), user)
+        user = (
+            session.identity.principal.name or "" if session.identity.principal.is_visitor else ""
+        )
+        message = Published(session.identity.name.decode(), Raw(to_json(text)), user)
         self.state.decide(PUBLISH, database.number, key, json.encode(message))
 
     def _checked_message(

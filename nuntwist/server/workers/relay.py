@@ -31,7 +31,7 @@ def relay_operations(registry: Registry, channel: Channel) -> None:
     concerns, because the operation uses the state and the log of that process."""
 
     def relay(name: str, local: Session, *arguments: object) -> Deferred[Any]:
-        database = None if local.database is None else local.database.name
+        database = None if local.identity.database is None else local.identity.database.name
         concerns = local.concern, local.linearizable
         return channel.call("operation", name, database, arguments, *concerns)
 
@@ -72,8 +72,8 @@ def run_relayed(
     """
     local = _RelayedSession(node.pipeline, "a worker")
     local.outcome = Deferred()
-    local.session.principal = Principal(admin=True)
-    local.session.database = node.catalogue.by_name.get(database or b"")
+    local.session.identity.authenticate(Principal(admin=True))
+    local.session.identity.select(node.catalogue.by_name.get(database or b""))
     local.session.set_concerns(concern, linearizable)
     local.send(Call(name, arguments, "relayed"))
     node.pipeline.connections.finish(local.session)

@@ -14,6 +14,7 @@ import pytest
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from tests.support.inputs.compression import OFFER, upgrade
@@ -277,7 +278,7 @@ def test_a_slow_reader_is_cut_and_counted_once() -> None:
     delivery = Delivery(Limits(output_limit=100), counters, lambda client: None)
     connection = Connection()
     connection.write = lambda data: None  # type: ignore[attr-defined]
-    client = Session(connection, LINES, "peer")  # type: ignore[arg-type]
+    client = Session(connection, LINES, Identity("peer"))  # type: ignore[arg-type]
     client.paused = True
     for _ in range(3):
         delivery.send(client, b"x" * 101)

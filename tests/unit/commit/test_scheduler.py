@@ -106,15 +106,22 @@ def test_connecting_again_forgives_nothing(busy: Busy) -> None:
     run(busy.clock, 1.0, [eve])
     eve.page.close()
     scheduler = busy.node.node.pipeline.scheduler
-    assert scheduler.is_heavy(visitor_at(busy.node, "10.0.1.1", "eve").protocol.session.account)
-    assert not scheduler.is_heavy(visitor_at(busy.node, "10.0.1.1", "ann").protocol.session.account)
+    assert scheduler.is_heavy(
+        visitor_at(busy.node, "10.0.1.1", "eve").protocol.session.identity.account
+    )
+    assert not scheduler.is_heavy(
+        visitor_at(busy.node, "10.0.1.1", "ann").protocol.session.identity.account
+    )
 
 
 @pytest.mark.parametrize("path", [b"keys/dear", b"keys/dear?token=t"])
 def test_a_request_over_http_is_charged_unless_it_has_the_token(busy: Busy, path: bytes) -> None:
     for _ in range(3):
         assert busy.node.request(b"GET", b"", b"/v1/db/d/" + path)[0].startswith(b"HTTP/1.1 404")
-    scheduler, number = busy.node.node.pipeline.scheduler, busy.site.admin.protocol.session.database
+    scheduler, number = (
+        busy.node.node.pipeline.scheduler,
+        busy.site.admin.protocol.session.identity.database,
+    )
     visitors = scheduler.accounts.of("192.168.1.1", (number.number, None))
     assert scheduler.is_heavy(visitors) == (b"token" not in path)
     assert not scheduler.is_heavy(scheduler.accounts.of("192.168.1.1"))
@@ -176,7 +183,7 @@ def test_calls_that_have_waited_for_one_order_run_one_by_one_and_are_charged(
         clock.step(began + MS)
         longest = max(longest, clock.now - began)
     assert longest < 15 * MS
-    assert site.node.node.pipeline.scheduler.is_heavy(pages[0].protocol.session.account)
+    assert site.node.node.pipeline.scheduler.is_heavy(pages[0].protocol.session.identity.account)
 
 
 def test_a_visitor_has_fewer_watches_than_a_client_with_a_token() -> None:
@@ -207,4 +214,4 @@ def test_a_pause_of_the_process_during_a_request_costs_its_visitor_little(
     page, scheduler = visitor_at(busy.node, "10.0.0.1", "ann"), busy.node.node.pipeline.scheduler
     scheduler.trusted_at = busy.clock.now + 60.0
     send(page, "get", key="frozen")
-    assert 0.0 < scheduler.pause_of(page.protocol.session.account) < 1.0
+    assert 0.0 < scheduler.pause_of(page.protocol.session.identity.account) < 1.0

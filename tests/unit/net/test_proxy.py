@@ -262,8 +262,8 @@ class Place:
 
     def peers(self) -> list[str]:
         """The addresses of those who are connected."""
-        lines = [one.session.peer for one in self.factories["tcp"].clients]
-        return lines + [one.session.peer for one in self.factories["ws"].clients]
+        lines = [one.session.identity.peer for one in self.factories["tcp"].clients]
+        return lines + [one.session.identity.peer for one in self.factories["ws"].clients]
 
 
 @pytest.mark.parametrize(("header", "client"), GOOD)

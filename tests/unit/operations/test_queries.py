@@ -377,7 +377,7 @@ def test_a_window_counts_for_what_it_holds(node: MemoryNode) -> None:
     fill(page, 500)
     assert subscriptions.total > 50_000
     page.call("unwatch", query={"pattern": "q/*", "limit": 1000})
-    assert subscriptions.total == page.protocol.session.watched_bytes == 0
+    assert subscriptions.total == page.protocol.session.watches.size == 0
 
 
 def test_a_removal_tells_no_count_to_a_session_that_may_not_list(node: MemoryNode) -> None:

@@ -18,6 +18,7 @@ from nuntwist.protocol.classic.commands import command
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.protocol.framing import TOO_LONG
 from nuntwist.protocol.jsonrpc.methods import Method, PluginParams
+from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
 
@@ -39,8 +40,8 @@ class One:
         self.dispatcher = Dispatcher(registry, self.journal, mock.Mock(), mock.Mock(), 100)
         self.ran: list[str] = []
         self.answer: Any = None
-        self.session = Session(GONE, LINES, "somewhere", principal=Principal(admin=True))
-        self.session.database = mock.Mock(permissions={}, number=1)
+        self.session = Session(GONE, LINES, Identity("somewhere", principal=Principal(admin=True)))
+        self.session.identity.database = mock.Mock(permissions={}, number=1)
 
     def _handler(self, name: str) -> Any:
         def handle(client: Session, *arguments: object) -> Any:
@@ -70,7 +71,7 @@ def test_what_is_no_command_is_not_looked_at_further(one: One) -> None:
 def test_a_login_comes_before_whether_writes_are_taken(one: One) -> None:
     one.journal.refusal = NO_PRIMARY
     assert one.ask(b"set k v") is NO_PRIMARY
-    one.session.principal, one.session.database = Principal(), None
+    one.session.identity.principal, one.session.identity.database = Principal(), None
     assert one.ask(b"set k v") is NO_DATABASE
     assert one.ran == []
 
@@ -85,7 +86,7 @@ def test_reads_go_on_where_writes_are_refused_also_inside_rp(one: One) -> None:
     one.journal.refusal = NO_PRIMARY
     assert one.ask(b"get k") is one.ask(b"rp 1 get k") is None
     assert one.ask(b"rp 1 set k v") is NO_PRIMARY
-    one.session.principal = Principal()
+    one.session.identity.principal = Principal()
     assert one.ask(b"rp 1 get k") is NOT_ADMIN
     assert one.ran == ["get", "get"]
 

@@ -19,7 +19,7 @@ def test_a_view_keeps_the_entries_that_fast_paths_replace() -> None:
     page.call("set", key="b", value=1)
     pipeline = node.node.pipeline
     session = page.protocol.session
-    database = session.database
+    database = session.identity.database
     before = [database.find(b"a"), database.find(b"b")]
     view = View(database, pipeline.journal.index)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
 from nuntwist.testing import MemoryNode
@@ -41,7 +42,7 @@ class One:
         self.pipeline = self.node.node.pipeline
         self.connections: Connections = self.pipeline.connections
         self.connection = Connection()
-        self.session = Session(self.connection, LINES, "somewhere")
+        self.session = Session(self.connection, LINES, Identity("somewhere"))
         self.connections.connect(self.session)
 
     def send(self, *lines: bytes) -> None:
@@ -104,12 +105,12 @@ def test_who_has_no_right_to_be_here_is_told_no_more(one: One) -> None:
     one.session.waiting = True
     one.send(b"get k")
     one.connections.revoke(one.session)
-    assert one.session.watching == {}
+    assert one.session.watches.watching == {}
     assert not one.session.backlog
     one.session.waiting = False
     one.pipeline._resume(one.session)
     one.node.settle()
-    assert one.session.database is None
+    assert one.session.identity.database is None
     assert one.session.close_reason == SIGNED_OUT
     assert one.connection.told[-1] == "end"
     assert "value" not in "".join(one.connection.told)

@@ -60,7 +60,7 @@ def test_who_watches_most_makes_room(told: list[str]) -> None:
     # However little makes it too much, and whoever comes with it.
     watch(using(node), "new", LIMIT // 5)
     (line,) = told
-    assert line.startswith(f"closed {most.protocol.session.peer}: its ")
+    assert line.startswith(f"closed {most.protocol.session.identity.peer}: its ")
     assert node.node.counters.watches_closed == 1
     assert most.closed
     assert not much.closed
@@ -120,7 +120,7 @@ def test_the_sum_is_what_is_watched(steps: list[tuple[int, str, str]], limit: in
         watched = [
             len(key) + EACH
             for client in clients
-            for keys in client.protocol.session.watching.values()
+            for keys in client.protocol.session.watches.watching.values()
             for key in keys
         ]
         assert node.node.pipeline.subscriptions.total == sum(watched) <= limit

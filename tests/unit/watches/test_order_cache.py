@@ -37,7 +37,7 @@ def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> An
 def elsewhere(node: MemoryNode, number: int = 1) -> PageConnection:
     """Connect a page from another address."""
     page = node.page("board")
-    page.protocol.session.peer = f"192.0.2.{number}:4000"
+    page.protocol.session.identity.peer = f"192.0.2.{number}:4000"
     return page
 
 

@@ -38,7 +38,7 @@ def sizes(site: Site) -> list[int]:
 
 def visitor(site: Site, address: int) -> PageConnection:
     page = site.visitor(f"user{address}")
-    page.protocol.session.peer = f"192.0.2.{address}:4000"
+    page.protocol.session.identity.peer = f"192.0.2.{address}:4000"
     return page
 
 

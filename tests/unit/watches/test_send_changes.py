@@ -123,9 +123,9 @@ def test_watchers_pay_for_their_windows_and_a_writer_does_not(hall: Hall) -> Non
     hall.clock.advance(2.0)
     # The five attackers share their windows, so each pays a fifth of 100 ms.
     paid = hall.clock.now + level_above_now(0.001)
-    assert writer.protocol.session.account.level < paid
+    assert writer.protocol.session.identity.account.level < paid
     for windows in attackers:
-        assert windows.page.protocol.session.account.level > paid
+        assert windows.page.protocol.session.identity.account.level > paid
         *chunks, last = told(windows.page)
         assert sum(len(one["windows"]) for one in [*chunks, last]) == 100
         assert ["position" in one for one in [*chunks, last]] == [False] * len(chunks) + [True]
@@ -262,6 +262,6 @@ def test_an_unwatch_leaves_the_other_guarded_windows_of_a_session_that_is_behind
         assert "window" in ann.call("watch", query=query)
     site.node.node.pipeline.changes.catch_up.fall_behind(ann.protocol.session)
     site.node.node.pipeline.dispatcher.operations["unwatch"].run(
-        ann.protocol.session, next(iter(ann.protocol.session.windows))
+        ann.protocol.session, next(iter(ann.protocol.session.watches.windows))
     )
-    assert len(ann.protocol.session.windows) == 19
+    assert len(ann.protocol.session.watches.windows) == 19

@@ -777,7 +777,7 @@ def test_a_token_does_not_outlive_what_it_was_for(node: MemoryNode) -> None:
     client.ask("use-db e t")
     admin.ask("set-permissions ana r b*")
     assert client.received() == "unwatched a1\n"
-    assert client.protocol.session.tokens == {}
+    assert client.protocol.session.identity.tokens == {}
     admin.ask("drop-db d")
     for command in ("create-db d t", "use-db d t", f"set-signing-keys keep {SECRET}"):
         admin.ask(command)

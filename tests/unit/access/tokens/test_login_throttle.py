@@ -294,7 +294,7 @@ def test_a_signed_token_does_not_wait(node: MemoryNode) -> None:
 
 def test_a_login_that_is_refused_is_told_so_late(node: MemoryNode) -> None:
     """Otherwise a connection could send thousands a second."""
-    peer = node.tcp().protocol.session.peer
+    peer = node.tcp().protocol.session.identity.peer
     for _ in range(30):
         node.node.login_throttle.failed(peer)
     node.tcp().send("use-db d x")

@@ -46,8 +46,8 @@ def test_heavy_visitors_of_a_secondary_get_half_of_the_primary_at_most(
     assert median(reader.waits) < DEAR / 2
     assert max(writer.waits) < 4 * DEAR
     is_heavy = nodes.node.node.pipeline.scheduler.is_heavy
-    assert all(is_heavy(one.page.protocol.session.account) for one in attackers)
-    assert not is_heavy(writer.page.protocol.session.account)
+    assert all(is_heavy(one.page.protocol.session.identity.account) for one in attackers)
+    assert not is_heavy(writer.page.protocol.session.identity.account)
 
 
 def test_a_heavy_visitor_of_a_secondary_gets_the_count_of_its_vote_before_the_answer() -> None:
@@ -56,7 +56,7 @@ def test_a_heavy_visitor_of_a_secondary_gets_the_count_of_its_vote_before_the_an
     nodes.call(nodes.admin, "set", key="questions/1", value={"text": "Why?"})
     page = nodes.page(token_of("ann"))
     nodes.call(page, "watch", patterns=["questions/*"])
-    nodes.node.node.pipeline.scheduler.charge(page.protocol.session.account, 1.0)
+    nodes.node.node.pipeline.scheduler.charge(page.protocol.session.identity.account, 1.0)
     send(page, "set", key="votes/1/signed:ann", value=True)
     nodes.wait(3.0)
     change, answer = page.messages()

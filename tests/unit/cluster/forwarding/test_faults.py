@@ -395,4 +395,4 @@ def test_a_renewal_of_a_closed_connection_does_not_take_a_key_from_the_next_one(
     three.run(1.0)
     assert forwarder(three, 3).pending == 0
     owners = three.nodes[1].node.catalogue.by_name[b"d"].lifetimes.by_owner
-    assert list(owners) == [new.protocol.session.owner]
+    assert list(owners) == [new.protocol.session.identity.owner]

@@ -62,9 +62,9 @@ def test_a_visitor_is_charged_for_compression(monkeypatch: pytest.MonkeyPatch) -
     node.admin("use-db d t", "set long " + "x" * 5_000).close()
     page, scheduler = node.page("d", token_of("eve")), node.frames.pipeline.scheduler
     clock.charge(monkeypatch, responses, "gzipped", lambda _: 0.3)
-    assert not scheduler.is_heavy(page.protocol.session.account)
+    assert not scheduler.is_heavy(page.protocol.session.identity.account)
     assert ask(node, f"GET /v1/db/d/keys/long?token={token_of('eve')}", GZIP)[0] == 200
-    assert scheduler.is_heavy(page.protocol.session.account)
+    assert scheduler.is_heavy(page.protocol.session.identity.account)
 
 
 def test_a_long_query_is_compressed(node: MemoryNode) -> None:

@@ -1,0 +1,134 @@
+"""Who the client of a session is, and which database it has selected."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.sessions.accounts import Account
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IDelayedCall
+
+    from nuntwist.database.database import Database
+
+NOBODY: Final = Principal()
+
+
+@dataclass(slots=True)
+class SignedToken:
+    """The expiry of the signed token with which a session has access to a database.
+
+    :ivar expires: in seconds since 1970.
+    :ivar warn_at: when to send ``token-expiring``, in seconds since 1970; None if no warning is
+        due.
+    """
+
+    expires: float
+    warn_at: float | None = None
+    timer: IDelayedCall | None = None
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Identity:
+    """Who a client is. Other modules read the fields, and change them only through the methods.
+
+    Invariants:
+
+    - ``policy`` always follows the current ``database`` and ``principal``.
+    - Leaving a database takes away every right except that of the admin.
+    - ``name`` and ``owner`` change together.
+    - A token that was dropped has no running timer.
+
+    :ivar peer: the address of the client, for the server log.
+    :ivar address: the client's IP address as per-address limits count it; empty for an in-process
+        session.
+    :ivar account: is charged for its CPU time; None for a client with a token, and for the admin.
+    :ivar may_be_admin: False if the node has no credentials and the client may be behind a proxy.
+    :ivar database: the selected database.
+    :ivar principal: its identity in that database.
+    :ivar name: its public name, a hash of the secret session name in its login; empty if none.
+    :ivar owner: its name plus the address of its node; stored as the owner of its ephemeral keys.
+    :ivar tokens: its signed tokens, by database.
+    """
+
+    peer: str
+    address: str = ""
+    account: Account | None = None
+    may_be_admin: bool = True
+    database: Database | None = None
+    principal: Principal = NOBODY
+    _visitor_policy: VisitorPolicy | None = field(default=None, init=False)
+    name: bytes = b""
+    owner: bytes = b""
+    tokens: dict[Database, SignedToken] = field(default_factory=dict)
+
+    @property
+    def admin(self) -> bool:
+        """Whether the session has logged in with the admin's credentials."""
+        return self.principal.admin
+
+    def idempotency_name(self, name: bytes) -> bytes:
+        """Return the name under which the answers of a session of this user are saved for retries.
+        For a visitor it includes the user id, so that one user cannot reach those of another."""
+        user = self.principal.user
+        return b"%b/%b" % (user, name) if user and self.principal.is_visitor else name
+
+    @property
+    def policy(self) -> Policy:
+        """The session's current permissions on the keys of the selected database."""
+        if self.database is None:
+            return ADMIN if self.principal.admin else NO_RIGHTS
+        if self.principal.rules:  # is_visitor, inlined because the fast paths come through here
+            policy = self._visitor_policy
+            if (
+                policy is None
+                or policy.principal is not self.principal
+                or not policy.is_current_for(self.database)
+            ):
+                policy = self._visitor_policy = VisitorPolicy(self.database, self.principal)
+            return policy
+        return policy_of(self.principal, self.database.permissions)
+
+    def forget_database(self) -> None:
+        """Deselect the database and reset the principal; an admin stays an admin."""
+        self.database = None
+        self.principal = Principal(admin=self.admin)
+        self._visitor_policy = None
+
+    def drop_token(self, database: Database) -> None:
+        """Forget the session's signed token for a database, if any, and cancel its expiry timer."""
+        signed = self.tokens.pop(database, None)
+        if signed is not None and signed.timer is not None:
+            signed.timer.cancel()
+
+    def add_token(self, database: Database, token: SignedToken) -> None:
+        """Record the signed token that gives access to a database."""
+        self.tokens[database] = token
+
+    def select(self, database: Database | None) -> None:
+        """Select a database, or none, and keep the principal."""
+        self.database = database
+
+    def authenticate(self, principal: Principal) -> None:
+        """Act as a principal whose credentials the caller has checked."""
+        self.principal = principal
+
+    def set_name(self, name: bytes, node_address: bytes) -> None:
+        """Set the public name, and with it the owner of ephemeral keys."""
+        self.name = name
+        self.owner = name + b"@" + node_address
+
+    def set_peer(self, peer: str) -> None:
+        """Change what the server log calls the client."""
+        self.peer = peer
+
+    def set_address(self, address: str) -> None:
+        """Set the IP address under which limits count the client."""
+        self.address = address
+
+    def charge_to(self, account: Account | None) -> None:
+        """Choose the account that pays for CPU time from now on."""
+        self.account = account

@@ -1,0 +1,106 @@
+"""What one session watches, and how far it has been sent the changes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final
+
+from nuntwist.access.policy import NO_RIGHTS, Policy, Principal
+from nuntwist.database.database import SERVER_PREFIXES
+
+if TYPE_CHECKING:
+    from nuntwist.database.database import Database
+    from nuntwist.protocol.jsonrpc.encoding import Notify
+    from nuntwist.sessions.topics import WindowTopic
+
+
+@dataclass(frozen=True, slots=True)
+class ReadScope:
+    """Which keys a session of the JSON dialect may be sent, and how notifications are framed for
+    it. Watchers with equal scopes share the same encoded messages.
+
+    :ivar notify: encodes a notification for the transport.
+    :ivar fingerprint: identifies the database and the policy, so that scopes can be compared.
+    """
+
+    notify: Notify
+    fingerprint: bytes = b""
+    policy: Policy = field(default=NO_RIGHTS, compare=False)
+
+    def shows(self, key: bytes, is_named: bool) -> bool:
+        """Whether :meth:`Policy.shows` allows a key. The server's internal keys are never shown."""
+        return self.policy.shows(key, is_named) and not key.startswith(SERVER_PREFIXES)
+
+
+_NO_SCOPE: Final = ReadScope(lambda method, position, fields: b"")
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class WatchSet:
+    """The subscriptions of a session. Other modules read the fields, and change them only through
+    the methods. ``Subscriptions`` keeps the reverse index, from keys to sessions.
+
+    Invariants:
+
+    - ``watching`` and ``watched_as`` have the same databases, each with at least one name.
+    - ``count`` is the number of names in ``watching``.
+    - Every name in ``windows`` is also in ``watching``.
+
+    :ivar read_scope: the keys that it may be sent; unused in the classic dialect. It is replaced
+        only while nothing is watched.
+    :ivar watching: the watched keys, by database.
+    :ivar windows: its live queries, by the name under which they are watched.
+    :ivar watched_as: the identity with whose rights it watches keys, by database.
+    :ivar size: the memory of its subscriptions, without the shared results of live
+        queries.
+    :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the changes of
+        its watches were sent to it, or queued for it.
+    """
+
+    read_scope: ReadScope = _NO_SCOPE
+    watching: dict[Database, set[bytes]] = field(default_factory=dict)
+    windows: dict[bytes, WindowTopic] = field(default_factory=dict)
+    watched_as: dict[Database, Principal] = field(default_factory=dict)
+    count: int = 0
+    size: int = 0
+    known: int = 0
+
+    def add(self, database: Database, name: bytes, principal: Principal) -> None:
+        """Add a subscription that the session does not have yet."""
+        self.watching.setdefault(database, set()).add(name)
+        self.watched_as[database] = principal
+        self.count += 1
+
+    def attach_window(self, name: bytes, topic: WindowTopic) -> None:
+        """Record the live query of a subscription that was added."""
+        self.windows[name] = topic
+
+    def remove(self, database: Database, name: bytes) -> None:
+        """Remove a subscription that the session has, with its live query."""
+        names = self.watching[database]
+        names.remove(name)
+        self.count -= 1
+        self.windows.pop(name, None)
+        if not names:
+            del self.watching[database]
+            del self.watched_as[database]
+
+    def watch_as(self, database: Database, principal: Principal) -> None:
+        """Change whose rights apply to the subscriptions in a watched database."""
+        self.watched_as[database] = principal
+
+    def set_scope(self, scope: ReadScope) -> None:
+        """Replace the read scope. Nothing may be watched, because watchers are grouped by it."""
+        self.read_scope = scope
+
+    def renew_scope(self) -> None:
+        """Cancel a catch-up in progress, which compares the scope by identity."""
+        self.read_scope = replace(self.read_scope)
+
+    def charge(self, size: int) -> None:
+        """Add bytes, which may be negative, to the memory of the subscriptions."""
+        self.size += size
+
+    def advance(self, sequence: int) -> None:
+        """Note that the changes up to a sequence number were sent or queued."""
+        self.known = sequence
