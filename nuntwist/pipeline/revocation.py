@@ -196,7 +196,9 @@ class Access:
         for database in self._catalogue.by_id.values():
             # Skip sessions that need no user record: those with a signed token, and visitors.
             signed = [
-                c for c in database.selected if database in c.tokens or c.principal.is_visitor
+                client
+                for client in database.selected
+                if database in client.identity.tokens or client.identity.principal.is_visitor
             ]
             for user in {
                 session.identity.principal.user for session in database.selected.keys() - signed
