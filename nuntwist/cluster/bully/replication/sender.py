@@ -51,7 +51,8 @@ def common_index(log: IOplog, summary: LogSummary) -> int | None:
     ends = {}
     end = log.last.index
     for epoch, first in reversed(log.latest_epochs(log.count + 1)):
-        ends[epoch], end = end, first - 1
+        ends[epoch] = end
+        end = first - 1
     common = summary.position.index
     for epoch, first in reversed(summary.epochs):
         if epoch in ends and ends[epoch] >= first:
