@@ -364,7 +364,8 @@ class _Driver:
     def __init__(self, settings: Settings) -> None:
         self._thread = _LoopThread(settings)
         self.connection = self._thread.driver.connection
-        # Keep the kind of lock that fits the thread, even if gevent patches threading later.
+        # Save the lock class now: if gevent patches ``threading`` later, its locks would not suit
+        # the system thread that has already started.
         self._new_lock = threading.Lock
         # Garbage collection must not wait for the thread: it may run in the hub of gevent.
         weakref.finalize(self, self._thread.begin_stop).atexit = False

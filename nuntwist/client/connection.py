@@ -257,7 +257,7 @@ class Connection:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether a write that is made now would belong to a backlog."""
+        """Whether a new write would wait for a connection, or follow a write that had to."""
         return not self._can_send or self.requests.has_backlog
 
     def submit(self, request: Request) -> GiveUp:
@@ -471,7 +471,8 @@ class Connection:
         self.anonymous_token = outcome.token or self.anonymous_token
         self._ahead_ms = outcome.time - self._host.seconds() * 1000
         self.requests.message_limit = outcome.message_limit or None
-        # Only visitors have rate limits, and the node is faster without the parameter.
+        # Marking the writes that were queued offline matters only for rate limits, which only
+        # visitors have. Other users omit the mark, because it slows the node down.
         self.requests.marks_backlog = outcome.outbox and outcome.rights == "rules"
         if self._is_ready:
             return
@@ -491,8 +492,8 @@ class Connection:
         if self._is_ready:
             # A token refresh failed. The old token stays valid; its expiry causes a reconnect.
             return
-        # A refusal is raised by a ``connect`` that waits. Later, a restore or new rules may end it,
-        # or ``get_token`` may return a valid token.
+        # If ``connect`` is still waiting, it raises the refusal. Otherwise a retry may succeed: the
+        # database may be restored or get rules, or ``get_token`` may return a valid token.
         may_retry = self._first_reply is None
         needs_rules = self.settings.get_token is None and error.data.get("reason") == "no_rules"
         if may_retry and (isinstance(error, NotFound) or needs_rules):

@@ -440,7 +440,8 @@ class Database:
             return new, keep_unchanged(key, text, base, encode(new), type)
 
         def enter(reply: Reply) -> GiveUp:
-            # The write follows a read, so by its time the client is online in any case.
+            # Record now whether the update began offline or behind writes queued offline. Its write
+            # is made only after a read has succeeded, when the client is online again.
             nonlocal is_backlog
             is_backlog = self._connection.has_backlog
             return self._key_locks.enter(key, ticket, reply)

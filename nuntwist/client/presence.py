@@ -111,7 +111,7 @@ class Presence:
 
     def _renewed(self, key: str, own: _EphemeralKey, outcome: Body | NuntwistError) -> None:
         if isinstance(outcome, Forbidden):
-            # The key is kept, because the next login may bring the right back.
+            # Remember the key, because the user may be allowed to write it after the next login.
             return
         if isinstance(outcome, TEMPORARY):
             self._refused[key] = None

@@ -179,7 +179,8 @@ class Requests:
         """Send the requests that need not wait. An ephemeral write is tried once, and without a
         number, because the node runs numbered writes only in order."""
         for request in tuple(self._skipping):
-            # The reply to a request that cannot be sent may have sent or withdrawn this one.
+            # An earlier request of this loop may have failed, and its callback may have sent or
+            # withdrawn this one.
             if request not in self._skipping:
                 continue
             if request.kind is not Kind.WRITE:
@@ -267,7 +268,8 @@ class Requests:
         if request is None or request.kind is not Kind.WRITE or (request.once and not may_retry):
             return False
         self.take(number)
-        # A retried write has not run until now, but its copy on an earlier connection still may.
+        # This attempt was not applied, but an attempt on an earlier connection still may be, so a
+        # retried write continues to count as sent.
         request.id, request.sent_at = 0, self._seconds() if request.is_repeated else None
         self._requeue([request])
         if request.once:

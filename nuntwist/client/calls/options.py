@@ -170,7 +170,7 @@ def _filter(where: Any) -> dict[str, Raw]:
 
 
 def _bound(name: str, value: object) -> Raw:
-    """Encode a bound, unless the node would compare it wrongly."""
+    """Encode a value that a query compares with; raise ``WrongType`` if it is not comparable."""
     value = value.value if isinstance(value, Enum) else value
     if isinstance(value, datetime) and value.utcoffset() is None:
         raise WrongType(f"`{name}` takes a datetime only with a time zone")

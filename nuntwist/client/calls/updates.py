@@ -110,8 +110,8 @@ def _merge(key: str, stored: Raw, base: Raw, new: Raw, in_lists: bool) -> Raw:
 
 
 def _merge_items(key: str, stored: list[Raw], base: list[Raw], new: list[Raw]) -> list[Raw]:
-    """Find the origin of each new item: an equal item of the base, or else one that is found
-    nowhere else and that it resembles most or whose place it has."""
+    """Merge each item of the new list with the stored item that it came from. That is an equal item
+    if there is one, else the most similar unmatched item, else the one at its index."""
     origins: dict[int, int] = {}
     if len(new) == len(base):
         origins = {place: place for place, item in enumerate(new) if item == base[place]}
@@ -159,7 +159,8 @@ def _resemblances(
         for mark in () if place in origins else _marks(item):
             if (owner := owners.get(mark)) is not None:
                 strings[place, owner] += mark[1].startswith(b'"')
-    # A counter often takes the number that another item had, so a number counts less than a place.
+    # Rank by shared strings, then by an unchanged index. A shared number is weak evidence, because
+    # a counter often reaches the value that another item had.
     return sorted(strings, key=lambda pair: (-strings[pair], pair[0] != pair[1]))
 
 
