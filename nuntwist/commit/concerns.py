@@ -93,7 +93,7 @@ class WriteConcerns:
         def answer(failure: Failure | None) -> Any:
             del self._writers[met]
             # The concern is met or has timed out: do not also hold the answer until it is visible.
-            session.needed = min(session.needed, journal.visible)
+            session.output.limit_index(journal.visible)
             return failure or result
 
         return self._within(met, milliseconds, not_met(milliseconds)).addBoth(answer)

@@ -161,7 +161,7 @@ class Scheduler:
         changes."""
         principal = session.identity.principal
         database = session.identity.database
-        if not session.identity.address or session.closed:
+        if not session.identity.address or session.status.closed:
             return
         if principal.admin or (database is not None and not principal.is_visitor):
             session.identity.charge_to(None)
@@ -281,8 +281,8 @@ class Scheduler:
 
     def enqueue(self, session: Session) -> None:
         """Queue a task that runs a session's waiting requests, unless it has one already."""
-        if not session.queued:
-            session.queued = True
+        if not session.input.queued:
+            session.input.set_queued(True)
             self.submit(session.identity.account, partial(self._resume_session, session))
 
     def in_turn(self, session: Session, wait: Deferred[T]) -> Deferred[T]:
@@ -305,7 +305,7 @@ class Scheduler:
         return self._slices.coiterate(steps)
 
     def _resume_session(self, session: Session) -> None:
-        session.queued = False
+        session.input.set_queued(False)
         if session.identity.account is None:
             self.trusted_at = self.seconds()
         try:

@@ -27,13 +27,16 @@ from nuntwist.commit.concerns import WriteConcerns
 from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, UNCOMMITTED, Error, outcome_unknown
 from nuntwist.protocol.calls.requests import TIMEOUT_MS
-from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Event, ParkedAnswers, ReadAnswers, Session
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.output import Item, Kind
+from nuntwist.sessions.session import Session
 
 STALL_TIMEOUTS: Final = 1.25
 """The time between two checks of the commit index, in election timeouts. A stall is detected after
 one or two such periods: longer than a failover takes, but less than three election timeouts."""
 NO_MAJORITY: Final = outcome_unknown(b"no majority has confirmed the write")
+_WRITES: Final = ("answer", "parked")
+"""The kinds of output that may answer a write."""
 
 _logger = Logger()
 
@@ -121,7 +124,7 @@ class Stalls:
     def answer(self, sessions: Iterable[Session]) -> None:
         """During a stall, send each held answer of these sessions, or an error in its place."""
         for session in sessions:
-            if not session.held:
+            if not session.output.held:
                 continue
             if self.journal.not_primary is not None or not _has_writes(session):
                 self._answer(session, NO_LONGER_PRIMARY)
@@ -150,58 +153,52 @@ class Stalls:
     def _answer(self, session: Session, error: Error) -> None:
         # A watch that fails must leave no subscription behind.
         ends_watches = _is_watch_pending(session)
-        delivery = self.delivery
         visible = self.journal.visible
         parts: list[bytes] = []
         errors: list[Error] = []
-        events: list[Event] = []
-        for needed, data, count, marked in delivery.take_held(session):
-            if count and needed <= visible and not errors:
-                parts.append(data)
+        events: list[Item] = []
+        for batch in self.delivery.take_held(session):
+            if batch.calls and batch.index <= visible and not errors:
+                parts.append(batch.data)
                 continue
-            own = [error] * count
-            sent = 0
-            for one in marked:
-                if isinstance(one, Event):
-                    events.append(one)
-                elif not isinstance(one, ParkedAnswers):
-                    own[one.place : one.place + one.calls] = [UNCOMMITTED] * one.calls
-                elif one.needed <= visible and one.place == sent and not errors:
-                    parts.append(one)
-                    sent += one.calls
-            errors += own[sent:]
+            for item in batch.parts:
+                if item.kind == "event":
+                    events.append(item)
+                elif item.kind == "parked" and item.index <= visible and not errors:
+                    parts.append(item.data)
+                else:
+                    errors += [error if item.kind in _WRITES else UNCOMMITTED] * item.calls
         if errors:
             parts.append(session.encoding.again(errors))
         if ends_watches:
             # The client resumes from the last position that it was sent.
-            events = [event for event in events if event.needed <= visible]
-        session.needed = max((event.needed for event in events), default=0)
-        if session.needed > visible:
-            delivery.hold(session, events)
+            events = [event for event in events if event.index <= visible]
+        if any(event.index > visible for event in events):
+            self.delivery.hold_events(session, events)
         else:
-            parts += events
+            parts += [event.data for event in events]
         # Later answers queue behind held events, but do not depend on their log entries.
-        session.needed = visible
+        session.output.limit_index(visible)
         if parts:
-            delivery.send(session, b"".join(parts))
-        if ends_watches and not session.closed:
+            self.delivery.send(session, b"".join(parts))
+        if ends_watches and not session.status.closed:
             self.cut_off(session)
-        delivery.wake(session)
+        self.delivery.wake(session)
 
 
-def _reads(session: Session) -> list[ReadAnswers]:
-    return [one for *_, marked in session.held for one in marked if isinstance(one, ReadAnswers)]
+def _holds(session: Session, *kinds: Kind) -> bool:
+    batches = session.output.held_batches()
+    return any(item.kind in kinds for batch in batches for item in batch.parts)
 
 
 def _has_writes(session: Session) -> bool:
     """Whether a session has held answers that are not known to be those of reads."""
-    reads = sum(one.calls for one in _reads(session))
-    return sum(count for _, _, count, _ in session.held) > reads
+    return _holds(session, *_WRITES)
 
 
 def _is_watch_pending(session: Session) -> bool:
     """Whether a session of the JSON dialect may have a watch request that is not answered yet."""
     if not session.speaks_json or not session.watches.count:
         return False
-    is_running = session.waiting and session.forwards is None
-    return is_running or any(one.is_watch for one in _reads(session))
+    is_running = session.input.waiting and session.input.forwards is None
+    return is_running or _holds(session, "watch")

@@ -347,7 +347,7 @@ class Links:
                 status.failed(str(reason))
             # After a refusal, leave the connection open so that the other site can read the reason.
             # That site then closes it.
-            if not (reason.is_refusal or session.closed):
+            if not (reason.is_refusal or session.status.closed):
                 self.parts.scheduler.call_later(0.0, session.connection.abort, "link ended")
 
         exchange = self._exchanges[session] = Exchange(self.parts, site, status, send, user)

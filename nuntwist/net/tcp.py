@@ -221,14 +221,14 @@ class TcpProtocol(ClientConnection, Protocol):
         self._close(TOO_MANY_CONNECTIONS)
 
     def _close(self, why: bytes) -> None:
-        self.session.close_reason = why
+        self.session.status.set_reason(why)
         self.end()
 
     def end(self) -> None:
         """Send the buffered output and the reason for closing, then close."""
         if self._is_ending:
             return
-        reason = self.session.close_reason
+        reason = self.session.status.close_reason
         if reason is not None:
             self.write(ERROR % reason if self._json is None else self._json.farewell(reason))
         self._is_ending = True
@@ -273,5 +273,5 @@ class TcpFactory(Factory):
     def finish_all(self) -> None:
         """Let all connections finish the commands already received, then close them."""
         for protocol in tuple(self.clients):
-            protocol.pause_reading()
+            protocol.session.input.pause_reading()
             self.pipeline.connections.finish(protocol.session)

@@ -27,7 +27,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import peer_name
-from nuntwist.net.connection import ClientConnection
+from nuntwist.net.connection import ClientConnection, is_over_rate
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import HEAD_TOO_LARGE, plain_response
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, Origins, sent_origin
@@ -229,7 +229,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             self._track_message()
 
     def _track_message(self) -> None:
-        if self.session is None or self.session.closed:
+        if self.session is None or self.session.status.closed:
             return
         self._track_input(len(self._pending) + self._buffered(), self._has_ended)
         self._has_ended = False
@@ -261,7 +261,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         """Whether further input stays unread: over the rate, or behind commands that wait, because
         inflating it could take a thousand times its size."""
         assert self.session is not None
-        return self._limiter.is_waiting or (self._may_deflate and bool(self.session.backlog))
+        return is_over_rate(self.session) or (
+            self._may_deflate and bool(self.session.input.backlog)
+        )
 
     def _keep(self, data: bytes) -> None:
         """Buffer input and pause reading until the scheduler runs this connection again."""
@@ -272,7 +274,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def _feed_later(self) -> None:
         assert self.session is not None
-        if self.session.closed:
+        if self.session.status.closed:
             # The session is closed, but the client's reply to the close frame must still be read.
             self.factory.pipeline.scheduler.submit(self.session.identity.account, self._feed_more)
         else:
@@ -289,9 +291,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if self._is_feeding or self.session is None:
             return
         session = self.session
-        if session.closed:
+        if session.status.closed:
             self.transport.resumeProducing()
-        elif self._is_busy() or session.stalled or session.ending:
+        elif self._is_busy() or session.status.ending:
             self.factory.pipeline.scheduler.enqueue(session)
         else:
             super().resume_reading()
@@ -318,7 +320,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             return
         if self._json is not None:
             self._receive(self.session, self._messages(texts))
-            if is_inflated and (self.session.backlog or self.session.waiting):
+            if is_inflated and self.session.input.is_pending:
                 self._track_waiting(len(whole))
             return
         simple = _SEMICOLON not in whole and whole[:1] != b" " and b"\n " not in whole
@@ -354,7 +356,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if self.session is None:
             self.abort("handshake")
             return peer_name(self.transport)
-        if self.session.ending:
+        if self.session.status.ending:
             return None
         if self._is_feeding or self._is_busy():
             self._policy.commands.start(self)
@@ -365,7 +367,12 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def ping(self) -> None:
         """Send a ping, or close the connection if nothing has arrived since the previous ping."""
-        if self.session is None or self._is_feeding or self._is_busy() or self.session.streaming:
+        if (
+            self.session is None
+            or self._is_feeding
+            or self._is_busy()
+            or self.session.output.streaming
+        ):
             # Reading is paused or a reply is being streamed, so silence does not mean that the
             # client is dead.
             self._is_alive = True
@@ -390,11 +397,11 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def onCloseFrame(self, code: int, reasonRaw: bytes) -> bool | None:
         """Handle the client's close frame. Commands that came before it are still run and
         answered."""
-        if self.session is None or self.session.closed:
+        if self.session is None or self.session.status.closed:
             closed: bool | None = super().onCloseFrame(code, reasonRaw)
             return closed
         self._peer_close = (code, reasonRaw)
-        self.session.has_left = code in (NORMAL, GOING_AWAY)
+        self.session.status.leave(is_clean=code in (NORMAL, GOING_AWAY))
         self.factory.pipeline.connections.finish(self.session)
         return False
 
@@ -432,7 +439,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         self.factory.clients.pop(self, None)
         self._policy.forget(self)
         self._drop_message()
-        if self.session is not None and not self.session.closed:
+        if self.session is not None and not self.session.status.closed:
             self.factory.pipeline.connections.disconnect(self.session)
             self.transport.unregisterProducer()
             self._parts.clear()
@@ -445,9 +452,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def resume_reading(self) -> None:
         """Resume reading, starting with the buffered input."""
-        if self._is_feeding and not self._limiter.is_waiting:
+        if self._is_feeding:
             self._feed_more()
-        elif not self._is_feeding:
+        else:
             super().resume_reading()
 
     def end(self) -> None:
@@ -455,8 +462,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             super().onCloseFrame(*self._peer_close)
             return
         farewell = b"the node is stopping"
-        if self.session is not None and self.session.close_reason is not None:
-            farewell = self.session.close_reason
+        if self.session is not None and self.session.status.close_reason is not None:
+            farewell = self.session.status.close_reason
             if self._json is not None:
                 self.write(self._json.farewell(farewell))
         # Clients reconnect after close code 1001, which is useless if they were signed out.
@@ -523,5 +530,5 @@ class WebSocketFactory(WebSocketServerFactory):
         """Finish the received commands of every connection, then close it with a close frame."""
         for protocol in tuple(self.clients):
             if protocol.session is not None:
-                protocol.pause_reading()
+                protocol.session.input.pause_reading()
                 self.pipeline.connections.finish(protocol.session)

@@ -4,7 +4,8 @@ An *operation* is a method with the decorator :func:`nuntwist.protocol.calls.cal
 declares its preconditions; the dispatcher enforces them before the method runs. The method takes
 the session and typed arguments, and returns a typed result (:mod:`nuntwist.protocol.calls`). To
 refuse a call it raises CommandError, before it has changed anything. An operation that is declared
-with ``waits`` may return a Deferred.
+with ``waits`` may return a Deferred. An answer is held until all log entries so far are visible,
+unless its operation declares ``sets_index`` or ``reads=False``.
 
 - ``writes/``             all writes of keys
 - ``reads``, ``watches``  keys, listings and subscriptions

@@ -79,7 +79,7 @@ def standing_of(session: Session) -> Standing:
 def depends_on_all(session: Session, database: Database) -> None:
     """Hold back a session's output until clients may see every change to a database so far, so that
     the answer reveals no write that could still be lost."""
-    session.needed = max(session.needed, database.last_index)
+    session.output.depend_on(database.last_index)
 
 
 def refuse_if_dropped(catalogue: Catalogue, database: Database) -> None:
@@ -113,7 +113,7 @@ class Hashing:
         """
 
         def hashed(stored: bytes) -> _Result:
-            if session.closed:
+            if session.status.closed:
                 raise CommandError(b"the connection is closed")
             self.commit()
             refuse_if_dropped(self.catalogue, database)

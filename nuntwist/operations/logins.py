@@ -88,7 +88,7 @@ class Logins:
         """Log in as the admin. After a wrong password, the session keeps its current rights."""
         return self._throttled(session, self._auth, (b"auth", user, password))
 
-    @operation(Needs.NOTHING, waits=True)
+    @operation(Needs.NOTHING, waits=True, sets_index=True)
     def use_db(self, session: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
         """Select a database with its token or as one of its users; an admin can also use the admin
         password."""
@@ -97,8 +97,8 @@ class Logins:
             if session.encoding is FRAMES and not session.identity.admin:
                 # NunDB's browser clients retry a login only after reconnecting, so close the
                 # connection.
-                session.ending = True
-                session.close_reason = NOT_CAUGHT_UP.message
+                session.status.end()
+                session.status.set_reason(NOT_CAUGHT_UP.message)
                 self.scheduler.enqueue(session)
             raise CommandError(NOT_CAUGHT_UP)
         if second == SIGNED and third.partition(b" ")[0] and name != self.catalogue.admin.name:
@@ -106,7 +106,7 @@ class Logins:
             return self._use(session, name, second, third)
         return self._throttled(session, self._use, (b"use-db", name, second, third))
 
-    @operation(Needs.NOTHING, waits=True)
+    @operation(Needs.NOTHING, waits=True, sets_index=True)
     def login(self, session: Session, given: Credentials) -> Deferred[LoggedIn]:
         """Select a database with its token, as a user, with a signed token, as a visitor or as the
         admin. Also name the session, for its ephemeral keys and retried writes."""

@@ -102,7 +102,7 @@ class Presence:
             self._connected[session.identity.owner] = session
             if before is not None:
                 # Drop the old connection's queued writes; the client resends them on the new one.
-                before.backlog.clear()
+                before.input.clear()
                 self._pipeline.connections.finish(before, b"the session has another connection")
 
     def _left(self, session: Session) -> None:
@@ -114,7 +114,7 @@ class Presence:
         for database in tuple(self._catalogue.by_id.values()):
             if session.identity.owner in database.lifetimes.by_owner:
                 self._last_alive[session.identity.owner] = self._pipeline.scheduler.seconds()
-                if session.has_left:
+                if session.status.has_left:
                     self._end(database, session.identity.owner)
 
     def _sweep(self) -> None:

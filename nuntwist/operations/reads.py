@@ -49,7 +49,7 @@ class Reads:
     limits: Limits
     clock: IClock
 
-    @operation(Needs.DATABASE, Action.READ)
+    @operation(Needs.DATABASE, Action.READ, sets_index=True)
     def get(self, session: Session, key: bytes) -> LogEntry | None:
         """Read a key; None if it has no value or has expired."""
         database = selected(session)
@@ -57,12 +57,12 @@ class Reads:
         if entry is None:
             return None
         # Hold back the answer until clients may see this write or removal.
-        session.needed = max(session.needed, entry[INDEX])
+        session.output.depend_on(entry[INDEX])
         if entry[VALUE] is None or database.is_overdue(key, self.clock.wall()):
             return None
         return (HIDDEN, *entry[1:]) if is_secret(key) else entry
 
-    @operation(Needs.ADMIN | Needs.DATABASE)
+    @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
     def lifetime(self, session: Session, key: bytes) -> KeyLifetime:
         """Return when a key expires, and whether it is ephemeral."""
         database = selected(session)
@@ -71,7 +71,7 @@ class Reads:
         expires = found.expires / 1000.0 if found and found.expires else None
         return KeyLifetime(expires, bool(found and found.owner))
 
-    @operation(Needs.DATABASE, waits=True)
+    @operation(Needs.DATABASE, waits=True, sets_index=True)
     def keys(
         self, session: Session, pattern: bytes
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
@@ -93,7 +93,7 @@ class Reads:
         depends_on_all(session, database)
         return keys
 
-    @operation(Needs.DATABASE, waits=True)
+    @operation(Needs.DATABASE, waits=True, sets_index=True)
     def query(
         self, session: Session, query: Query
     ) -> Entries | Counted | Deferred[Entries | Counted]:
@@ -104,7 +104,7 @@ class Reads:
         selection = self.orders.select(session, database, query)
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self.query(session, query))
-        session.needed = self.journal.index
+        session.output.depend_on(self.journal.index)
         position = position_of(self.journal, session.watches.read_scope, self.journal.index)
         if query.count:
             return Counted(selection.count(), position)

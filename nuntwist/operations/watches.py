@@ -65,7 +65,7 @@ class Watches:
     batches: Batches
     limits: Limits
 
-    @operation(Needs.DATABASE, Action.READ)
+    @operation(Needs.DATABASE, Action.READ, sets_index=True)
     def watch(self, session: Session, key: bytes) -> None:
         """Send a classic session each change of a key, or of a prefix with ``*``, from now on."""
         _refuse_other_pattern(b"watch", key)
@@ -74,7 +74,7 @@ class Watches:
             check_length(self.limits, key)
         self._subscribe(session, [key])
 
-    @operation(Needs.DATABASE, waits=True)
+    @operation(Needs.DATABASE, waits=True, sets_index=True)
     def watch_json(
         self, session: Session, wanted: list[bytes] | Query, since: str
     ) -> Deferred[Watching]:
@@ -177,7 +177,8 @@ class Watches:
     ) -> Watching:
         if not is_complete:
             raise CommandError(INTERRUPTED)
-        index = session.needed = self.journal.index
+        index = self.journal.index
+        session.output.depend_on(index)
         position = position_of(self.journal, session.watches.read_scope, index)
         return Watching(position, is_reset, window, _node_fields(session, patterns))
 
@@ -207,7 +208,7 @@ class Watches:
         :raise CommandError: if this session was the one that was closed to free memory.
         """
         self.subscriptions.make_room()
-        if session.revoked:
+        if session.status.revoked:
             text = b"too many watches of all connections together: they may take %d bytes"
             raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
 

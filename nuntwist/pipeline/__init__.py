@@ -11,7 +11,7 @@ The path of ``set k v`` from a socket to the log and to the watchers of ``k``:
    the output of each session that watches ``k``, and ``ok`` to that of the writer.
 4. At the end of the *turn*, one iteration of the reactor, ``Batches.commit`` appends the batch to
    the log as one record (:mod:`nuntwist.commit`).
-5. ``Delivery`` (:mod:`nuntwist.sessions.output`) sends each session its output in one write, as
+5. ``Delivery`` (:mod:`nuntwist.sessions.delivery`) sends each session its output in one write, as
    soon as the log entries that the output depends on are *visible*.
 
 A log entry is *visible* when it may be revealed to clients: it is in the log, as durable as

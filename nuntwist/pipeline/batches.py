@@ -1,6 +1,6 @@
 """Collects the output of a batch, commits the batch, and sends what waited for it.
 
-Answers, and the events that calls cause, are appended to ``Session.out``. ``commit`` writes the
+Answers, and the events that calls cause, are added to ``Session.output``. ``commit`` writes the
 batch's entries to the log in one write, and only then sends the output, in one write per session.
 So no answer or event reveals a change that is not in the log, and a busy node needs one log write
 for thousands of requests (group commit).
@@ -24,8 +24,9 @@ from nuntwist.database.database import Database
 from nuntwist.errors import NO_LONGER_PRIMARY, Error
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.protocol.calls.results import CutOff, Notice
-from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import ReadAnswers, Session
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.output import Kind
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
@@ -74,7 +75,7 @@ class Batches:
     def answer(self, session: Session, call: Call, result: Any) -> None:
         """Add the result of a call, or its error, to a session's output."""
         journal = self._journal
-        must_wait = bool(session.parked)
+        must_wait = session.output.parked > 0
         if session.watches.count and session.speaks_json and not must_wait:
             # While commits are stalled no changes are sent, so an answer must not wait for them.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
@@ -86,19 +87,13 @@ class Batches:
             for listener in self.error_listeners:
                 listener(session, call, result)
         if must_wait:
-            session.parked.append(data)
-            session.parked_needed = journal.index
-            session.waiting = True
+            self._delivery.park(session, data, 1, journal.index)
             return
+        kind: Kind = "answer"
         is_ahead = journal.majority and journal.visible < journal.index
         if is_ahead and not self._operations[call.operation].writes:
-            data = ReadAnswers.of(data, session.answers, 1, call.operation == "watch_json")
-        session.out.append(data)
-        session.answers += 1
-        session.room -= len(data)
-        if not session.dirty:
-            session.dirty = True
-            self._delivery.dirty.append(session)
+            kind = "watch" if call.operation == "watch_json" else "read"
+        if self._delivery.add_answers(session, kind, data, 1, len(data)):
             self._scheduler.open_turn()
 
     def send_notice(self, session: Session, notice: Notice, index: int = 0) -> None:
@@ -142,7 +137,7 @@ class Batches:
         if journal.majority and journal.visible < journal.index:
             self.stalls.expect_commit()
             if journal.is_stalled:
-                self.stalls.answer([session for session in served if not session.dirty])
+                self.stalls.answer([session for session in served if not session.output.dirty])
 
     def progress(self) -> None:
         """Send the held output whose log entries have become durable or committed."""
@@ -182,7 +177,7 @@ class Batches:
             self._delivery.take_held(session)
         notify_watchers = replace()
         for session in waiting:
-            session.needed = 0
+            session.output.limit_index(0)
         changed = notify_watchers()
         self.commit()
         for session in waiting:

@@ -20,6 +20,7 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.dispatch import Dispatcher, error_of, unmet_need
 from nuntwist.pipeline.long_answers import SENT, LongAnswers
 from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import Session
 
 
@@ -37,8 +38,9 @@ class BlockingCalls:
         """Run a call, and answer it now or when its outcome is known. The current batch must be
         empty."""
         concerns = self.batches.concerns
-        # The answer to a write waits until all earlier log entries are visible.
-        awaits_log = operation.writes and session.concern is None
+        # A late answer may reveal entries that were added while the call waited. A write with a
+        # concern of its own has waited for that concern instead.
+        awaits_log = operation.awaits_log and not (operation.writes and session.concern is not None)
         # A call without the required login must not trigger a round trip to the primary.
         has_concern = concerns.holds(session, operation) and not unmet_need(
             session, operation, call
@@ -52,7 +54,7 @@ class BlockingCalls:
             if has_concern:
                 outcome = concerns.outcome(session, outcome)
         if isinstance(outcome, Deferred):
-            session.waiting = True
+            session.input.block(Reason.CALL)
             outcome.addErrback(error_of).addCallback(self._answer_late, session, call, awaits_log)
         else:
             self.batches.answer(session, call, outcome)
@@ -60,7 +62,7 @@ class BlockingCalls:
 
     def _start_confirmed(self, _: None, session: Session, call: Call) -> Any:
         # A watch or a login of a session that has been closed meanwhile would never be cleaned up.
-        if session.closed or session.revoked:
+        if session.status.closed or session.status.revoked:
             return NO_DATABASE
         self.batches.commit()
         return self._start(session, call)
@@ -76,12 +78,12 @@ class BlockingCalls:
         )
 
     def _answer_late(self, result: Any, session: Session, call: Call, awaits_log: bool) -> None:
-        session.waiting = False
-        if session.closed:
+        session.input.unblock(Reason.CALL)
+        if session.status.closed:
             return
         if result is not SENT:
             if awaits_log:
-                session.needed = self.journal.index
+                session.output.depend_on(self.journal.index)
             self.batches.answer(session, call, result)
             self.batches.commit()
         self.scheduler.enqueue(session)

@@ -35,7 +35,7 @@ from nuntwist.protocol.classic import parser as classic
 from nuntwist.protocol.framing import TOO_LONG
 from nuntwist.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.sessions.audit import Audit
-from nuntwist.sessions.session import Input, Session
+from nuntwist.sessions.session import Session
 
 _ADMIN = int(Needs.ADMIN)
 _DATABASE = int(Needs.DATABASE)
@@ -67,7 +67,7 @@ class Dispatcher:
         text = b"command too long: the limit is %d bytes" % longest
         self._too_long = Error(ErrorKind.TOO_LARGE, text)
 
-    def parse(self, session: Session, item: Input) -> Call:
+    def parse(self, session: Session, item: bytes | Call) -> Call:
         """Parse a line or a message in the dialect of a session; a call is taken as it is."""
         if isinstance(item, Call):
             return item
@@ -103,9 +103,9 @@ class Dispatcher:
             except Exception as error:
                 journal.interrupted(error, since=before)
                 raise
-            if operation.writes and session.needed < journal.index:
+            if operation.awaits_log:
                 # Even an error may reveal a log entry that is not visible yet, so it must wait too.
-                session.needed = journal.index
+                session.output.depend_on(journal.index)
         return outcome if self.audit is None else self.audit.outcome(session, call, outcome)
 
     def _run_for_visitor(self, session: Session, operation: Operation, call: Call) -> Any:
@@ -117,7 +117,7 @@ class Dispatcher:
             if not isinstance(policy, VisitorPolicy) or policy.rules is NO_RULES:
                 return RULES_CHANGED
             # A rule may have read any key, so the answer depends on the database's last write.
-            session.needed = max(session.needed, database.last_index)
+            session.output.depend_on(database.last_index)
         outcome = _run(session, operation, call)
         if isinstance(outcome, Error) and outcome.details is not None:
             self._counters.note_refusal(database.name, outcome.details, outcome.kind.value)

@@ -35,8 +35,9 @@ from nuntwist.database.json_values import EMPTY
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.protocol.classic.encoding import FRAMES, LINES
 from nuntwist.protocol.framing import frame_head
-from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import ReadAnswers, Session
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.output import Kind
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
@@ -100,7 +101,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         except Exception as error:
             pipeline.journal.interrupted(error)
             raise
-    elif single == b"get " and session.direct and not session.dirty:
+    elif single == b"get " and session.output.direct and not session.output.dirty:
         key = lines[0][4:]
         journal = pipeline.journal
         entry = database.shards[hash(key) & MASK].get(key)
@@ -124,10 +125,9 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
                 pipeline.journal.interrupted(error)
                 raise
         at += count
-        if not count or session.room < 0:
+        if not count or session.output.room < 0:
             break
-    if session.out and not session.dirty:
-        session.dirty = True
+    if session.output.mark_dirty():
         pipeline.delivery.dirty.append(session)
     return at
 
@@ -137,7 +137,9 @@ def _gets(
 ) -> int:
     """Run the ``get`` commands at the start of ``lines``; return how many were run."""
     shards = database.shards
-    room = session.room
+    output = session.output
+    room = output.room
+    index = output.index
     visible = pipeline.journal.visible
     # If all log entries are visible, skip reading each entry's index, which is a cache miss.
     is_ahead = pipeline.journal.index > visible
@@ -151,8 +153,8 @@ def _gets(
             value = entry[VALUE]
             if value is None:
                 value = EMPTY
-            if is_ahead and entry[INDEX] > session.needed:
-                session.needed = entry[INDEX]
+            if is_ahead and entry[INDEX] > index:
+                index = entry[INDEX]
         elif key and _SPACE not in key:
             value = EMPTY
         else:
@@ -169,16 +171,12 @@ def _gets(
     else:
         return 0
     pipeline.counters.gets += count
-    is_all = are_last and count == len(lines) and not session.out
-    if is_all and session.direct and session.needed <= visible:
+    if not output.items and are_last and count == len(lines) and output.direct and index <= visible:
         # These reads depend only on visible entries, so they can be answered without a batch.
         session.write(data)
     else:
-        if is_ahead and pipeline.journal.majority:
-            data = ReadAnswers.of(data, session.answers, count)
-        session.out.append(data)
-        session.answers += count
-        session.room = room
+        kind: Kind = "read" if is_ahead and pipeline.journal.majority else "answer"
+        output.add_answers(kind, data, count, index, output.room - room)
     return count
 
 
@@ -194,8 +192,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     must_store = usage.has_quota or database.scans
     is_simple = not (must_store or database.pattern_lengths or order.followers)
     room = usage.memory.room if usage.memory.room < _SMALL_INT else _SMALL_INT
-    grown = 0
-    created = 0
+    grown = created = 0
     expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
     index = answered = journal.index
@@ -231,15 +228,16 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
         else:
             is_watched = database.pattern_lengths or key in watchers or order.followers
             # A key may have thousands of watchers, so check the time and output limits.
-            must_yield = is_watched and (session.room < 0 or pipeline.scheduler.turn_is_over())
-            if must_yield or not _store(database, shard, old, entry):
+            if is_watched and (session.output.room < 0 or pipeline.scheduler.turn_is_over()):
+                break
+            if not _store(database, shard, old, entry):
                 break
             created += not version
             if is_watched:
                 # If the writer watches this key, its earlier answers must precede the event.
-                session.out.append(encoding.ok * (index - answered))
+                calls = index - answered
+                session.output.add_answers("answer", encoding.ok * calls, calls, index, len(value))
                 answered = index
-                session.room -= len(value)
                 pipeline.subscriptions.notify(database, entry)
         entries.append(entry)
         index = entry[INDEX]
@@ -247,9 +245,9 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     if (grown or created) and not must_store:
         usage.grow(created, grown)
     if count := index - journal.index:
-        session.out.append(encoding.ok * (index - answered))
-        journal.index = database.last_index = session.needed = index
-        session.answers += count
+        calls = index - answered
+        session.output.add_answers("answer", encoding.ok * calls, calls, index, 0)
+        journal.index = database.last_index = index
         pipeline.counters.sets += count
     return count
 

@@ -73,20 +73,19 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         raise
     if not numbers:
         return at
-    database.last_index = session.needed = journal.index
+    database.last_index = journal.index
+    session.output.depend_on(journal.index)
     pipeline.counters.sets += len(numbers)
     must_wait = False
     if session.watches.count:
         written = [Write("json", "set", entry[KEY]) for entry in journal.batch[-len(numbers) - 2 :]]
         must_wait = pipeline.changes.before_answer(session, written, not journal.is_stalled)
     encoding.answered += numbers
-    answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
+    data = b"".join(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:
-        session.parked += answers
-        session.parked_needed = journal.index
-        session.waiting = True
+        pipeline.delivery.park(session, data, len(numbers), journal.index)
     else:
-        pipeline.delivery.add_answers(session, answers)
+        pipeline.delivery.add_answers(session, "answer", data, len(numbers), 0)
     return at + len(numbers)
 
 

@@ -1,7 +1,7 @@
 """Sends the classic listing of a large database in slices, so that other sessions do not wait.
 
 While a long answer is being sent, nothing else is written to that session: other answers and events
-wait in ``Session.ready``. The answer begins when all earlier output has been sent, and only then is
+wait in its output queue. The answer begins when all earlier output has been sent, and only then is
 the database read. So an event before the answer is about a change that the answer includes, and an
 event after it is about a later change. All log entries that the answer depends on must be visible
 before its first byte is sent.
@@ -22,7 +22,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.queries.listing import Listing
 from nuntwist.errors import NO_DATABASE, UNCOMMITTED, Error
 from nuntwist.protocol.classic.encoding import Encoding
-from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 
 SENT: Final = object()
@@ -44,7 +44,7 @@ class LongAnswers:
             the Error to answer with.
         """
         answer: list[Error] = []
-        if session.direct:
+        if session.output.direct:
             self._begin(session, listing)
         done = self._scheduler.work(self._steps(session, listing, answer))
         return done.addCallback(lambda _: answer[0] if answer else SENT)
@@ -53,9 +53,9 @@ class LongAnswers:
         self, session: Session, listing: Listing, answer: list[Error]
     ) -> Iterator[Deferred[None] | None]:
         journal = self._journal
-        if not session.streaming:
-            while not session.closed and (session.held or session.ready or session.paused):
-                needed = max((held[0] for held in session.held), default=0)
+        if not session.output.streaming:
+            while not session.status.closed and session.output.is_delayed:
+                needed = max((batch.index for batch in session.output.held_batches()), default=0)
                 if needed <= journal.visible:
                     yield self._delivery.drained(session)
                 elif journal.is_stalled:
@@ -65,7 +65,7 @@ class LongAnswers:
                     # The wait fails if a full sync drops the held output; the listing can then
                     # proceed.
                     yield journal.when_visible_or_stalled(needed).addErrback(lambda _: None)
-            if session.closed:
+            if session.status.closed:
                 return
             # A full sync may have replaced the contents, and with them the order of keys.
             yield from listing.database.order.build()
@@ -82,7 +82,7 @@ class LongAnswers:
                 yield from self._write(session, listing)
         finally:
             listing.close()
-            session.streaming = False
+            session.output.set_streaming(False)
             self._delivery.send_ready(session)
 
     def _write(self, session: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
@@ -90,9 +90,9 @@ class LongAnswers:
         encoding = session.encoding
         assert isinstance(encoding, Encoding)
         for piece in chain(listing.pieces(), [b"\n" + encoding.ok]):
-            while session.paused and not session.closed:
+            while session.output.paused and not session.status.closed:
                 yield self._delivery.drained(session)
-            if session.closed:
+            if session.status.closed:
                 return
             if piece is not None:
                 if head is None:
@@ -102,6 +102,5 @@ class LongAnswers:
             yield None
 
     def _begin(self, session: Session, listing: Listing) -> None:
-        session.streaming = True
-        session.direct = False
+        session.output.set_streaming(True)
         listing.begin()

@@ -27,9 +27,11 @@ from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.long_answers import LongAnswers
 from nuntwist.pipeline.registry import Registry
 from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.protocol.calls.call import Call
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.input import Requests
 from nuntwist.sessions.lifecycle import Connections
-from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Input, Inputs, Session
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
@@ -102,7 +104,7 @@ class Pipeline:
         journal.oplog.progressed = self._log_progressed
 
     def receive(
-        self, session: Session, chunk: tuple[Inputs, bool], is_admitted: bool = False
+        self, session: Session, chunk: tuple[Requests, bool], is_admitted: bool = False
     ) -> None:
         """Run input of a session, or queue it behind the session's earlier input.
 
@@ -110,7 +112,7 @@ class Pipeline:
             :data:`nuntwist.protocol.framing.Chunk`).
         :param is_admitted: whether the scheduler has already granted CPU time for this input.
         """
-        if session.closed or session.ending:
+        if session.status.closed or session.status.ending:
             return
         (lines, plain) = chunk
         scheduler = self.scheduler
@@ -119,11 +121,11 @@ class Pipeline:
             scheduler.trusted_at = scheduler.seconds()
         elif not (is_admitted or account is scheduler.running):
             if not scheduler.run_now(account, self.receive, session, chunk, True):
-                session.backlog.append((lines, 0, plain))
+                session.input.add(lines, plain)
                 self._postpone(session)
             return
         started = scheduler.seconds() if self._until_timed <= 1 else None
-        is_ready = not (session.waiting or session.paused or session.backlog)
+        is_ready = session.input.may_run and not session.input.backlog
         # A single get or set runs even past the scheduler's deadline: queueing it would cost more.
         if not (
             is_ready
@@ -133,7 +135,7 @@ class Pipeline:
             and fast_path.run(self, session, lines, 0, 1)
         ):
             if not is_ready or scheduler.seconds() > scheduler.deadline:
-                session.backlog.append((lines, 0, plain))
+                session.input.add(lines, plain)
                 self._postpone(session)
                 return
             # Set the deadline before the commands run, so that their time counts against it.
@@ -158,15 +160,15 @@ class Pipeline:
     def _resume(self, session: Session) -> None:
         """Run a session's backlog. When it is empty, resume reading, or close a finished
         session."""
-        if session.forwards is not None:
+        if session.input.forwards is not None:
             self._postpone(session)
             return
-        while not (session.waiting or session.paused or session.closed):
-            if not session.backlog:
-                if session.ending:
+        while session.input.may_run and not session.status.closed:
+            if not session.input.backlog:
+                if session.status.ending:
                     self.connections.end_if_answered(session)
-                elif not session.stalled:
-                    session.connection.resume_reading()
+                else:
+                    session.input.resume_reading()
                 return
             is_other = (
                 session.identity.account is not None
@@ -175,24 +177,24 @@ class Pipeline:
             if is_other or self.scheduler.turn_is_over():
                 self.scheduler.enqueue(session)
                 return
-            if not self._run(session, *session.backlog.popleft()):
+            if not self._run(session, *session.input.take()):
                 return
 
     def _postpone(self, session: Session) -> None:
         """Forward a session's queued requests to the primary, or schedule them to run later."""
-        if session.forwards is not None:
+        if session.input.forwards is not None:
             self.journal.log.forwarder.pull(session)
             return
-        session.connection.pause_reading()
-        if not (session.waiting or session.paused):
+        session.input.pause_reading()
+        if session.input.may_run:
             self.scheduler.enqueue(session)
 
-    def _run(self, session: Session, lines: Inputs, at: int, plain: bool) -> bool:
+    def _run(self, session: Session, lines: Requests, at: int, plain: bool) -> bool:
         """Run requests until the deadline passes, a call blocks, or too much output is produced.
 
         :return: whether all were run.
         """
-        session.room = self.limits.output_high_water
+        session.output.set_room(self.limits.output_high_water)
         account = session.identity.account
         while True:
             stop = at + self.limits.slice_commands
@@ -204,20 +206,25 @@ class Pipeline:
                 elif session.speaks_json:
                     at = fast_path_json.run(self, session, lines, at, stop)
             # The time is checked after each call, because a listing takes milliseconds.
-            if at < stop and session.room >= 0 and not session.waiting:
+            if at < stop and session.output.room >= 0 and not session.input.waiting:
                 at += self._run_call(session, lines[at])
-            if at == len(lines) or session.closed:
+            if at == len(lines) or session.status.closed:
                 return True
             # After a login the session may have another CPU account, which must queue anew.
             is_other = (
                 session.identity.account is not account and session.identity.account is not None
             )
-            if session.waiting or session.room < 0 or is_other or self.scheduler.turn_is_over():
-                session.backlog.appendleft((lines, at, plain))
+            if (
+                session.input.waiting
+                or session.output.room < 0
+                or is_other
+                or self.scheduler.turn_is_over()
+            ):
+                session.input.put_back(lines, at, plain)
                 self._postpone(session)
                 return False
 
-    def _run_call(self, session: Session, item: Input) -> bool:
+    def _run_call(self, session: Session, item: bytes | Call) -> bool:
         """Parse and run one request; return False if it must be forwarded to the primary."""
         call = self.dispatcher.parse(session, item)
         forwarder = self.journal.log.forwarder
@@ -239,7 +246,7 @@ class Pipeline:
         self._until_timed = _SAMPLED
         self.counters.note_time((self.scheduler.seconds() - started) / count)
         # The latency of a blocked command says nothing about the speed of this node.
-        if not session.waiting:
+        if not session.input.waiting:
             self.journal.when_visible(self.journal.index).addCallbacks(
                 lambda _: self.counters.latency.observe(self.scheduler.seconds() - started),
                 lambda _: None,

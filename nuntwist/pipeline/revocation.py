@@ -94,14 +94,14 @@ class Access:
         if session.identity.database is not None and (before.is_visitor or principal.is_visitor):
             is_same = before.user == principal.user and before.is_visitor == principal.is_visitor
             if not is_same or session.identity.database is not database:
-                session.has_left = True
+                session.status.leave(is_clean=True)
                 self._connections.revoke(session)
                 raise CommandError(OTHER_USER)
         self._batches.commit()
         # The log entry that created the database (its index is the id) may not be visible yet.
-        session.needed = max(session.needed, database.number)
+        session.output.depend_on(database.number)
         database.selected_at = self.clock.wall()
-        if session.closed:
+        if session.status.closed:
             return
         was_signed = database in session.identity.tokens
         self._connections.select(

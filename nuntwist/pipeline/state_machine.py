@@ -189,11 +189,10 @@ class StateMachine:
             for session in tuple(database.selected):
                 if not session.speaks_json:
                     continue
-                if session.held:
+                if session.output.held:
                     # Its output waits for a commit that may never come, and the notice would queue
                     # behind it.
-                    session.revoked = True
-                    session.connection.abort("no primary")
+                    session.abort("no primary")
                 elif session.watches.count or session.identity.name:
                     self._batches.cut_off(session)
 

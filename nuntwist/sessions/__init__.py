@@ -9,14 +9,24 @@ The life of a session::
     connect ──▶ select a database ──▶ watch keys, run commands ──▶ finish ──▶ disconnect
                 (use-db, with a token)                  (all answers are sent first)
 
+The path of a request and its answer, which skip each stage where they have nothing to wait for::
+
+    socket ──▶ backlog ──▶ run ──▶ parked ──▶ current batch ──▶ held ──▶ ready ──▶ socket
+               └─ Input ─┘         └──────────── Output: one queue ──────────┘
+    waits for: no blocking         its own    the write of      a visible  its turn
+               reason              changes    the log           log index
+
 In reading order:
 
 - ``session``        the state of one session
 - ``identity``       who its client is, and the selected database
 - ``watch_set``      what it watches
+- ``input``          its requests that have not run, and every reason why it is not being read
+- ``output``         its queue of answers and events, and when each is sent
+- ``status``         whether it is being closed, and why
 - ``lifecycle``      connects, closes and disconnects sessions, and selects their databases
 - ``subscriptions``  registers watches, turns a log entry into events, and limits watch memory
-- ``output``         sends answers and events once the log entries they depend on are visible
+- ``delivery``       sends answers and events once the log entries they depend on are visible
 - ``topics``         records changes for watchers of the JSON dialect, to be sent later
 - ``guards``         detects when a rule condition that allowed a visitor's watch may have changed
 - ``eviction``       chooses the connections to close when a shared memory limit is exceeded
@@ -24,7 +34,8 @@ In reading order:
 - ``audit``          the audit log of logins and admin commands
 
 :class:`nuntwist.pipeline.pipeline.Pipeline` runs the commands of a session, which append their
-answers to ``Session.out``. When a batch is in the log, the pipeline calls ``Delivery.send_batch``.
-If its log entries are not *visible* yet (durable and replicated as configured), the output waits in
-``Session.held`` until ``Delivery.release`` sends it.
+answers to its output. When a batch is in the log, the pipeline calls ``Delivery.send_batch``. If
+its log entries are not *visible* yet (durable and replicated as configured), the output is held
+until ``Delivery.release`` sends it. An answer waits for all log entries so far, unless its
+operation declares that it needs fewer (``Operation.awaits_log``).
 """

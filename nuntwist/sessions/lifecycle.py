@@ -27,7 +27,8 @@ from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
-from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import DROPPED, FULL_SYNC, REPLACED, SIGNED_OUT, Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
 from nuntwist.sessions.watch_set import ReadScope
@@ -78,12 +79,15 @@ class Connections:
 
     def set_paused(self, session: Session, paused: bool) -> None:
         """Handle that the transport's buffer has become full (``paused``), or empty again."""
-        session.paused = paused
-        session.direct = False
-        if paused and session.revoked:
-            session.connection.abort("signed out")
-        elif not paused and not session.closed:
-            self.delivery.note_drained(session)
+        session.output.set_paused(paused)
+        if paused:
+            session.input.block(Reason.TRANSPORT_FULL)
+            if session.status.revoked:
+                session.connection.abort("signed out")
+            return
+        session.input.unblock(Reason.TRANSPORT_FULL)
+        if not session.status.closed:
+            self.delivery.wake(session)
             self.enqueue(session)
 
     def finish(self, session: Session, close_reason: bytes | None = None) -> None:
@@ -91,8 +95,7 @@ class Connections:
 
         :param close_reason: the reason to give the client; None at shutdown or if it has closed.
         """
-        session.ending = True
-        session.close_reason = session.close_reason or close_reason
+        session.status.end(close_reason)
         self.end_if_answered(session)
 
     def database_gone(self, database: Database, replaced: bool) -> None:
@@ -121,8 +124,7 @@ class Connections:
                 session.identity.forget_database()
         close_reason = REPLACED if replaced else DROPPED
         for session in everyone if replaced else watching:
-            session.ending = True
-            session.close_reason = session.close_reason or close_reason
+            session.status.end(close_reason)
             # Close it later, so that the command that has dropped the database is answered first.
             self.enqueue(session)
 
@@ -137,37 +139,34 @@ class Connections:
                     ended.update(sessions)
         for session in ended:
             self.subscriptions.unsubscribe_all(session, database)
-            if session.speaks_json or session.paused:
+            if session.speaks_json or session.output.paused:
                 # Abort, so that no queued output tells the client that it is up to date.
-                session.revoked = True
-                session.connection.abort("full sync")
+                session.abort("full sync")
                 continue
-            session.ending = True
-            session.close_reason = session.close_reason or FULL_SYNC
+            session.status.end(FULL_SYNC)
             self.enqueue(session)
 
-    def revoke(self, session: Session) -> None:
+    def revoke(self, session: Session, close_reason: bytes = SIGNED_OUT) -> None:
         """Close a session that may no longer be connected, and drop its queued commands."""
-        session.backlog.clear()
+        session.input.clear()
         for database in tuple(session.watches.watching):
             self.subscriptions.unsubscribe_all(session, database)
-        session.revoked = True
-        if session.paused:
+        session.status.revoke()
+        if session.output.paused:
             # The client does not read, so the session could stay open forever.
             session.connection.abort("signed out")
             return
-        session.connection.pause_reading()
+        session.input.pause_reading()
         self.deselect(session)
-        session.ending = True
-        session.close_reason = session.close_reason or SIGNED_OUT
+        session.status.end(close_reason)
         # Close it later, because the revoking command may not have finished yet.
         self.enqueue(session)
 
     def end_if_answered(self, session: Session) -> None:
         """Close a session if all its commands are answered; called again after each late answer."""
-        if not session.closed and not session.backlog and not session.waiting:
+        if not session.status.closed and not session.input.is_pending:
             self.commit()
-            if session.held or session.ready:
+            if session.output.held or session.output.ready:
                 # Do not close it inside the callback: finishing an HTTP response runs the
                 # connection's next request.
                 drained = self.delivery.drained(session)
@@ -177,14 +176,14 @@ class Connections:
 
     def disconnect(self, session: Session) -> None:
         """Clean up a disconnected session: its subscriptions, selected database and output."""
-        if session.closed:
+        if session.status.closed:
             return
-        session.closed = True
+        session.status.close()
         if session in self.own:
             del self.own[session]
         else:
             self.counters.connections -= 1
-        session.backlog.clear()
+        session.input.clear()
         many = session.watches.count > AT_ONCE
         for database in tuple(session.watches.watching):
             if many:

@@ -1,334 +1,370 @@
-"""Sends the output of sessions: at once, in the next reactor iterations, or after a commit.
+"""The output of one session: one queue of answers and events, in the order of sending.
 
-A change of a key with 5,000 watchers takes 5,000 socket writes. So that these do not delay other
-sessions, the events of a batch for more than ``Limits.sends`` sessions are queued, and each turn of
-the reactor sends that many, in order. Answers that did not wait for the log are not queued.
+The queue has four consecutive parts, each of which may be empty::
 
-A session whose client reads too slowly is closed: the bytes that wait for one connection (held,
-ready or in a full transport) never exceed ``Limits.output_limit``.
+    transport ◀── ready │ held │ current batch │ parked
+
+- *Parked* answers wait until the session was sent the changes of its own writes. So events are
+  added ahead of them.
+- The *current batch* waits until its log entries are written. It then becomes one item.
+- *Held* batches wait until their log index is visible (durable and replicated as configured).
+- *Ready* batches wait for their turn in a large fan-out, or for the end of a long answer.
+
+An item skips each part in which it has nothing to wait for. Usually that is all but the current
+batch, which :meth:`Output.end_batches` then writes directly to the socket.
+:mod:`nuntwist.sessions.delivery` sends everything else, and enforces the limits.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Literal, Protocol, TypeAlias, TypeVar
 
-from twisted.internet.defer import Deferred
-from twisted.logger import Logger
+from msgspec import Struct, structs
 
-from nuntwist.base.limits import Limits
-from nuntwist.base.metrics import Counters
-from nuntwist.sessions.eviction import holder_of, victims
-from nuntwist.sessions.session import Event, Held, ParkedAnswers, ReadAnswers, Session
+Kind: TypeAlias = Literal["answer", "read", "watch", "parked", "event", "batch"]
+"""What an item is. This decides what happens to it if commits stall:
 
-_MARKED: Final = (Event, ReadAnswers, ParkedAnswers)
+- ``answer``  answers to calls that may have written. Their outcome is reported as unknown.
+- ``read``    answers to reads that ran while entries were uncommitted. They fail as unavailable.
+- ``watch``   the same for a ``watch`` of the JSON dialect, whose subscriptions must end too.
+- ``parked``  answers that are or were parked. They are sent if their own index is visible.
+- ``event``   a message that answers no call. It stays held.
+- ``batch``   the joined items of a batch. Its parts are treated by their kinds.
+"""
+Outcome: TypeAlias = Literal["held", "ready", "due", "no memory"]
+"""What became of a batch that was not written to the socket. A batch that is ``due`` has left the
+queue, and must be given to ``Delivery.send``."""
 
 
-class Delivery:
-    """Sends the output of all sessions of a node.
+class Item(Struct, frozen=True, eq=False, gc=False):
+    """Encoded output. All sessions that get an event share one item.
 
-    :param resume: is called with a session whose connection may be read again.
-    :ivar dirty: the sessions that the current batch sends something to.
+    :ivar index: the log index that must be visible before it is sent.
+    :ivar calls: how many calls it answers.
+    :ivar parts: the items of which a batch consists.
     """
 
-    _logger = Logger()
+    kind: Kind
+    data: bytes
+    index: int = 0
+    calls: int = 0
+    parts: Sequence[Item] = ()
 
-    def __init__(
-        self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
-    ) -> None:
-        self._limits = limits
-        self._resume = resume
-        self._counters = counters
-        self._queue: deque[Session] = deque()
-        self._held: dict[Session, None] = {}
-        self._drained: dict[Session, Deferred[None]] = {}
-        self._waiting_for: dict[Session, None] = {}
-        self._grown = 0
-        self.dirty: list[Session] = []
+
+class _Recipient(Protocol):
+    """What this module uses of :class:`nuntwist.sessions.session.Session`."""
+
+    output: Output
 
     @property
-    def busy(self) -> bool:
-        """Whether output is queued for the next reactor iteration."""
-        return bool(self._queue)
+    def send(self) -> Callable[[bytes], int]:
+        """Writes directly to the socket."""
 
     @property
-    def pending(self) -> int:
-        """The total bytes of unsent output."""
-        return sum(session.unsent for session in self._waiting_for)
+    def write(self) -> Callable[[bytes], None]:
+        """Gives bytes to the transport."""
 
-    def add_event(self, sessions: Collection[Session], data: bytes, index: int) -> None:
-        """Add an event to the output of sessions. It is sent only if the caller then calls
-        ``Scheduler.open_turn``.
 
-        :param index: the log index that must be visible before the event is sent.
+_Session = TypeVar("_Session", bound=_Recipient)
+_EMPTY: Final = Item("batch", b"")
+
+
+def _batch_of(parts: list[Item], index: int) -> Item:
+    if len(parts) == 1:
+        part = parts[0]
+        return Item("batch", part.data, index, part.calls, [part])
+    pieces = []
+    calls = 0
+    for part in parts:
+        pieces.append(part.data)
+        calls += part.calls
+    return Item("batch", b"".join(pieces), index, calls, parts.copy())
+
+
+def _joined(items: Sequence[Item]) -> bytes:
+    return items[0].data if len(items) == 1 else b"".join([item.data for item in items])
+
+
+@dataclass(slots=True, eq=False)
+class Output:
+    """The output of one session. Only its methods change it.
+
+    Invariants:
+
+    - ``ready + held + parked <= len(items)``; the remaining items are the current batch.
+    - A batch is sent only when ``index``, as it was at the end of that batch, is visible.
+    - Answers leave in their order, and so do events. An answer overtakes an event only when
+      :mod:`nuntwist.commit.stalls` takes the held batches apart.
+    - ``index`` falls only through :meth:`limit_index`, or if a full sync has shortened the log.
+    - ``direct`` is true exactly if nothing is ready or held, and the output is not paused,
+      streaming or discarded. It is stored for the fast paths.
+    - After :meth:`discard` nothing is sent, so a client never gets output with a gap in it.
+
+    :ivar items: the queue.
+    :ivar ready: how many items are ready.
+    :ivar held: how many items are held.
+    :ivar parked: how many items are parked.
+    :ivar index: the last log index that the output so far may reveal.
+    :ivar dirty: whether the session is listed in ``Delivery.dirty``.
+    :ivar direct: whether a batch whose index is visible may be written to the socket at once.
+    :ivar paused: whether the buffer of the transport is full.
+    :ivar streaming: whether a long answer is being sent, so that nothing else may be written.
+    :ivar discarded: whether the session has disconnected or exceeded a limit of output.
+    :ivar unsent: the bytes that are ready, held, or were given to a paused transport.
+    :ivar room: how many more bytes of answers the session may produce before it must yield.
+    """
+
+    items: list[Item] = field(default_factory=list)
+    ready: int = 0
+    held: int = 0
+    parked: int = 0
+    index: int = 0
+    dirty: bool = False
+    direct: bool = True
+    paused: bool = False
+    streaming: bool = False
+    discarded: bool = False
+    unsent: int = 0
+    room: int = 0
+
+    # -- the log index -----------------------------------------------------------------------
+
+    def depend_on(self, index: int) -> None:
+        """Hold the current batch, and all later output, until a log index is visible."""
+        if index > self.index:
+            self.index = index
+
+    def limit_index(self, index: int) -> None:
+        """Let new output wait for no entry after ``index``, because the wait for those entries has
+        ended otherwise: by the session's own write concern, a stall or a full sync."""
+        self.index = min(self.index, index)
+
+    # -- the current batch -------------------------------------------------------------------
+
+    def set_room(self, room: int) -> None:
+        """Set how many bytes of answers the session may produce before it must yield."""
+        self.room = room
+
+    def add_answers(self, kind: Kind, data: bytes, calls: int, index: int, cost: int) -> None:
+        """Add the answers to consecutive calls. Nothing may be parked. The caller must then call
+        :meth:`mark_dirty`.
+
+        :param index: a log index that they reveal, in addition to those of :meth:`depend_on`.
+        :param cost: the bytes to subtract from ``room``.
         """
-        event = Event(data)
-        dirty = self.dirty
-        event.needed = index
-        self._counters.deliveries += len(sessions)
+        if index > self.index:
+            self.index = index
+        if calls:
+            self.items.append(Item(kind, data, self.index, calls))
+        if cost:
+            self.room -= cost
+
+    def mark_dirty(self) -> bool:
+        """Return True, once for each batch with items, if the caller must list the session in
+        ``Delivery.dirty``."""
+        if self.dirty or len(self.items) == self.ready + self.held + self.parked:
+            return False
+        self.dirty = True
+        return True
+
+    @staticmethod
+    def add_event(sessions: Iterable[_Session], event: Item, dirty: list[_Session]) -> None:
+        """Add an event to the output of sessions, and list them in ``dirty``. The loop is here to
+        save a call for each watcher."""
+        index = event.index
         for session in sessions:
-            session.out.append(event)
-            if index > session.needed:
-                session.needed = index
-            if not session.dirty:
-                session.dirty = True
+            output = session.output
+            if output.parked:
+                output.items.insert(-output.parked, event)
+            else:
+                output.items.append(event)
+            if index > output.index:
+                output.index = index
+            if not output.dirty:
+                output.dirty = True
                 dirty.append(session)
 
-    def add_answers(self, session: Session, answers: Sequence[bytes]) -> None:
-        """Add encoded answers to the batch. The caller must call ``Scheduler.open_turn``."""
-        session.out += answers
-        session.answers += len(answers)
-        if not session.dirty:
-            session.dirty = True
-            self.dirty.append(session)
+    def park(self, data: bytes, calls: int, index: int) -> None:
+        """Add answers that depend on a log index, and keep them back until :meth:`unpark`."""
+        self.items.append(Item("parked", data, index, calls))
+        self.parked += 1
 
-    def add_parked(self, session: Session) -> None:
-        """Add to the batch the answers that were delayed until the session had been sent its own
-        changes. The caller must call ``Scheduler.open_turn``."""
-        answers = ParkedAnswers(b"".join(session.parked))
-        answers.place = session.answers
-        answers.calls = len(session.parked)
-        answers.needed = session.parked_needed
-        session.parked.clear()
-        self.add_answers(session, [answers])
-        session.answers = answers.place + answers.calls
+    def unpark(self) -> None:
+        """Move the parked answers, of which there must be some, into the current batch. The caller
+        must then call :meth:`mark_dirty`."""
+        parked = self.items[-self.parked :]
+        calls = sum(item.calls for item in parked)
+        self.items[-self.parked :] = [Item("parked", _joined(parked), parked[-1].index, calls)]
+        self.parked = 0
 
-    def send_event(self, sessions: list[Session], data: bytes) -> list[Session]:
-        """Send an event at once, bypassing the batch. Its log entries must be visible already.
-
-        :return: the sessions that did not get it, because other output is ahead of it.
-        """
-        others: list[Session] = []
-        size = len(data)
-        self._counters.deliveries += len(sessions)
-        for session in sessions:
-            if session.dirty or not session.direct:
-                others.append(session)
-                continue
-            try:
-                taken = session.send(data)
-            except OSError:
-                taken = 0
-            if taken < size:
-                session.write(data[taken:])
-        self._counters.deliveries -= len(others)
-        return others
-
-    def send_batch(self, visible: int, last: int) -> None:
-        """Send the output of a batch, or hold it until its log entries are visible.
+    @staticmethod
+    def end_batches(
+        sessions: Iterable[_Session], visible: int, last: int, events_at_once: bool
+    ) -> Iterator[tuple[_Session, Outcome, bytes]]:
+        """End the current batch of each session, and write it to the socket if nothing delays it.
+        This is the hot loop of a fan-out, so the usual cases call no helper.
 
         :param visible: the last log index that may be revealed to clients.
         :param last: the index of the last log entry.
+        :param events_at_once: False keeps a batch without answers for a later reactor iteration.
+        :return: yields each other session, with what became of its batch and the bytes of that.
         """
-        sessions, self.dirty = self.dirty, []
-        are_few = len(sessions) <= self._limits.sends
+        batch = _EMPTY
         for session in sessions:
-            session.dirty = False
-            out = session.out
-            if session.needed > visible or not session.direct:
-                # A full sync may have replaced the state by one with a lower index.
-                session.needed = min(session.needed, last)
-                if session.needed > visible or session.held:
-                    session.out = []
-                    self.hold(session, out)
+            output = session.output
+            output.dirty = False
+            items = parts = output.items
+            if not output.direct or output.parked:
+                parts = items[output.ready + output.held : len(items) - output.parked]
+            # The watchers of a key have the same items, which are joined only once.
+            if parts != batch.parts:
+                try:
+                    batch = _batch_of(parts, output.index)
+                except MemoryError:
+                    output.discard()
+                    yield session, "no memory", b""
                     continue
-            try:
-                data = out[0] if len(out) == 1 else b"".join(out)
-            except MemoryError:
-                # The other sessions of the batch must still get their answers.
-                out.clear()
-                self._logger.failure(
-                    "closed {peer}: no memory for its answers", peer=session.identity.peer
-                )
-                session.connection.abort("out of memory")
-                continue
-            out.clear()
-            at_once = are_few or session.answers > 0
-            session.answers = 0
-            if not (at_once and session.direct):
-                self.send(session, data, at_once)
-                continue
-            # This is the hot loop of a fan-out, so it writes to the socket without helper calls.
-            try:
-                taken = session.send(data)
-            except OSError:
-                taken = 0
-            if taken < len(data):
-                session.write(data[taken:])
+            data = batch.data
+            if parts is not items or output.index > visible:
+                if output.index > last:
+                    # A full sync has replaced the state by one with a lower index.
+                    output.index = last
+                if batch.index != output.index:
+                    batch = structs.replace(batch, index=output.index)
+                yield session, output._delay(batch, visible, events_at_once), data
+            elif events_at_once or batch.calls:
+                items.clear()
+                try:
+                    taken = session.send(data)
+                except OSError:
+                    taken = 0
+                if taken < len(data):
+                    session.write(data[taken:])
+            else:
+                output.items = [batch]
+                output.ready = 1
+                output.unsent += len(data)
+                output.direct = False
+                yield session, "ready", data
 
-    def send(self, session: Session, data: bytes, at_once: bool = True) -> None:
-        """Send bytes to a client, after what it was sent before.
+    def _delay(self, batch: Item, visible: int, events_at_once: bool) -> Outcome:
+        """End a batch that cannot be written directly."""
+        start = self.ready + self.held
+        self.items[start : len(self.items) - self.parked] = (batch,)
+        if batch.index > visible or self.held:
+            self.held += 1
+        elif events_at_once or batch.calls:
+            del self.items[start]
+            return "due"
+        else:
+            self.ready += 1
+        self.unsent += len(batch.data)
+        self.direct = False
+        return "held" if self.held else "ready"
 
-        :param at_once: False queues the bytes for a later reactor iteration.
-        """
-        if at_once and not (session.ready or session.streaming):
-            if not session.paused or self._fits(session, len(data)):
-                session.write(data)
-        elif self._fits(session, len(data)):
-            if not (session.ready or session.streaming):
-                self._queue.append(session)
-            session.ready.append(data)
-            session.direct = False
+    # -- held batches ------------------------------------------------------------------------
 
-    def pump(self) -> None:
-        """Send queued output to the next ``Limits.sends`` sessions; the others keep waiting."""
-        for _ in range(min(len(self._queue), self._limits.sends)):
-            session = self._queue.popleft()
-            is_blocked = session.streaming or session.held or session.paused
-            if is_blocked or len(session.ready) != 1 or session in self._drained:
-                self.send_ready(session)
-                continue
-            # Inlined as in send_batch, because this is the hot loop of a large fan-out.
-            data = session.ready.pop()
-            session.unsent -= len(data)
-            session.direct = True
-            try:
-                taken = session.send(data)
-            except OSError:
-                taken = 0
-            if taken < len(data):
-                session.write(data[taken:])
+    def held_batches(self) -> list[Item]:
+        """Return the held batches, the oldest first."""
+        return self.items[self.ready : self.ready + self.held]
 
-    def send_ready(self, session: Session) -> None:
-        """Send the output that was queued behind other sessions, or behind a long key listing."""
-        if session.streaming or session.closed:
-            return
-        if session.ready:
-            data = b"".join(session.ready)
-            session.ready.clear()
-            if not session.paused:
-                session.unsent -= len(data)
-            session.write(data)
-        self.wake(session)
+    def unsent_answers(self) -> int:
+        """Return how many calls have answers that errors may still replace."""
+        return sum([item.calls for item in self.items])
 
-    def hold(self, session: Session, out: Sequence[bytes]) -> None:
-        """Hold output until the log index ``session.needed`` is visible. If too much is held, stop
-        reading from the connection."""
-        answers, session.answers = session.answers, 0
-        data = out[0] if len(out) == 1 else b"".join(out)
-        if not self._fits(session, len(data)):
-            return
-        marked = [part for part in out if isinstance(part, _MARKED)]
-        session.held.append((session.needed, data, answers, marked))
-        session.direct = False
-        self._held[session] = None
-        if session.unsent > self._limits.output_high_water and not session.stalled:
-            session.stalled = True
-            session.connection.pause_reading()
+    def take_visible(self, visible: int) -> bytes | None:
+        """Remove the held batches that may be sent now. Return their bytes, or None if there are
+        no such batches."""
+        items = self.items
+        start = stop = self.ready
+        while self.held and items[stop].index <= visible:
+            self.held -= 1
+            stop += 1
+        if stop == start:
+            return None
+        if stop == start + 1:
+            data = items.pop(start).data
+        else:
+            data = _joined(items[start:stop])
+            del items[start:stop]
+        self.unsent -= len(data)
+        self._update_direct()
+        return data
 
-    def release(self, visible: int) -> None:
-        """Send the held output whose log entries are visible now."""
-        waiting, self._held = self._held, {}
-        are_few = len(waiting) <= self._limits.sends
-        for session in waiting:
-            held = session.held
-            parts = []
-            while held and held[0][0] <= visible:
-                parts.append(held.popleft()[1])
-            if held:
-                self._held[session] = None
-            if parts:
-                data = parts[0] if len(parts) == 1 else b"".join(parts)
-                session.unsent -= len(data)
-                self.send(session, data, are_few)
-                self.wake(session)
+    def take_held(self) -> list[Item]:
+        """Remove and return all held batches."""
+        batches = self.held_batches()
+        del self.items[self.ready : self.ready + self.held]
+        self.held = 0
+        self.unsent -= sum(len(batch.data) for batch in batches)
+        self._update_direct()
+        return batches
 
-    def holding(self) -> list[Session]:
-        """The sessions with output that waits for its log entries to become visible."""
-        return list(self._held)
+    def hold_events(self, events: list[Item]) -> int:
+        """Hold events from :meth:`take_held` again, as one batch; return its size."""
+        batch = _batch_of(events, max(event.index for event in events))
+        self.items.insert(self.ready + self.held, batch)
+        self.held += 1
+        self.unsent += len(batch.data)
+        self.direct = False
+        return len(batch.data)
 
-    def take_held(self, session: Session) -> list[Held]:
-        """Remove and return the held output of a session. The caller must call :meth:`wake`."""
-        self._held.pop(session, None)
-        taken = list(session.held)
-        session.held.clear()
-        session.unsent -= sum(len(data) for _, data, _, _ in taken)
-        return taken
+    # -- ready batches -----------------------------------------------------------------------
 
-    def drained(self, session: Session) -> Deferred[None]:
-        """Return a Deferred that fires when a session's output is all sent, or it disconnects."""
-        return self._drained.setdefault(session, Deferred())
+    def add_ready(self, data: bytes) -> None:
+        """Queue bytes whose log entries are visible, ahead of the held batches."""
+        self.items.insert(self.ready, Item("batch", data))
+        self.ready += 1
+        self.unsent += len(data)
+        self.direct = False
 
-    def note_drained(self, session: Session) -> None:
-        """Handle that the transport of a session has emptied its buffer."""
-        session.unsent = sum(len(data) for _, data, _, _ in session.held)
-        session.unsent += sum(map(len, session.ready))
-        self.wake(session)
+    def take_ready(self) -> bytes:
+        """Remove the ready batches and return their bytes. There must be some, and the output must
+        not be streaming."""
+        if len(self.items) == 1:
+            data = self.items.pop().data
+        else:
+            data = _joined(self.items[: self.ready])
+            del self.items[: self.ready]
+        self.ready = 0
+        if not self.paused:
+            self.unsent -= len(data)
+            self.direct = not self.held
+        return data
 
-    def forget(self, session: Session) -> None:
-        """Drop the output of a session that has disconnected."""
-        session.held.clear()
-        session.answers = 0
-        session.ready.clear()
-        session.out.clear()
-        session.parked.clear()
-        self._held.pop(session, None)
-        self._waiting_for.pop(session, None)
-        if (waiting := self._drained.pop(session, None)) is not None:
-            waiting.callback(None)
+    # -- the transport -----------------------------------------------------------------------
 
-    def wake(self, session: Session) -> None:
-        """Update ``session.direct``, and resume whatever was waiting for its output to drain."""
-        session.direct = not (
-            session.held or session.ready or session.streaming or session.paused or session.closed
+    @property
+    def is_delayed(self) -> bool:
+        """Whether earlier batches wait, here or in a full transport."""
+        return bool(self.paused or self.held or self.ready)
+
+    def set_paused(self, paused: bool) -> None:
+        """Record that the buffer of the transport has become full, or empty again."""
+        self.paused = paused
+        if not paused:
+            self.unsent = sum(len(item.data) for item in self.items[: self.ready + self.held])
+        self._update_direct()
+
+    def count_buffered(self, size: int) -> None:
+        """Count bytes that are given to the paused transport."""
+        self.unsent += size
+
+    def set_streaming(self, streaming: bool) -> None:
+        """Record that a long answer begins or has ended."""
+        self.streaming = streaming
+        self._update_direct()
+
+    def discard(self) -> None:
+        """Drop all items. ``Delivery`` also drops all that are added later."""
+        self.items.clear()
+        self.ready = self.held = self.parked = 0
+        self.discarded = True
+        self.direct = False
+
+    def _update_direct(self) -> None:
+        self.direct = not (
+            self.held or self.ready or self.paused or self.streaming or self.discarded
         )
-        if session.stalled and not session.held and not session.closed:
-            session.stalled = False
-            self._resume(session)
-        # A long listing waits only for the transport, because held and ready output is sent after
-        # the listing.
-        if session in self._drained and (
-            session.direct or (session.streaming and not session.paused)
-        ):
-            self._drained.pop(session).callback(None)
-
-    def _fits(self, session: Session, size: int) -> bool:
-        if session.closed:
-            return False
-        limit = self._limits.output_limit
-        before = session.unsent
-        session.unsent += size
-        if session.unsent <= limit:
-            self._waiting_for[session] = None
-            self._grown += size
-            if self._grown > self._limits.output_total >> 7:
-                self._limit_total()
-            return not session.closed and session.unsent <= limit
-        if before > limit:
-            # The connection was aborted already, but its transport has not reported that yet.
-            return False
-        self._cut_off(session, limit)
-        return False
-
-    def _limit_total(self) -> None:
-        """If the unsent output of all sessions together exceeds its limit, close some of them.
-
-        The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
-        keep up cost nothing, and only a few sessions are closed at a time.
-        """
-        self._grown = 0
-        closed_above = self._limits.output_limit
-        sizes = {one: one.unsent for one in self._waiting_for if 0 < one.unsent <= closed_above}
-        self._waiting_for = dict.fromkeys(sizes)
-        limit = self._limits.output_total
-        waits = sum(sizes.values())
-        if waits <= limit:
-            return
-        for session in victims(sizes, waits, limit, holder_of):
-            del self._waiting_for[session]
-            self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
-            # Mark it as over its limit, so that no output is kept until it has disconnected.
-            session.unsent = max(session.unsent, closed_above + 1)
-
-    def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
-        self._counters.watchers_closed += 1
-        self._logger.warn(
-            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
-            " reads too slowly for the keys it watches",
-            peer=session.identity.peer,
-            unsent=session.unsent,
-            limit=limit,
-            of_all=of_all,
-        )
-        session.connection.abort("output limit")

@@ -35,9 +35,9 @@ from nuntwist.database.queries.query import Selection
 from nuntwist.database.queries.window import Window
 from nuntwist.database.ranges import END, common_prefix
 from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
-from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
 from nuntwist.sessions.watch_set import ReadScope
@@ -355,7 +355,9 @@ class Subscriptions:
         sizes = {session: _held_by(session) for session in self._holders}
         # The memory of closed sessions is about to be released, so it does not count.
         closed = [
-            sizes.pop(session) for session in self._holders if session.revoked or session.closed
+            sizes.pop(session)
+            for session in self._holders
+            if session.status.revoked or session.status.closed
         ]
         if (total := self.total - sum(closed)) > self._limit:
             for session in victims(sizes, total, self._limit, holder_of):
@@ -364,7 +366,7 @@ class Subscriptions:
     def close_watchers_of(self, order: Order) -> None:
         """Close the sessions with a live query on a sorted index, so that it can be dropped."""
         for session in watchers_of_order(order):
-            if session.revoked or session.closed:
+            if session.status.revoked or session.status.closed:
                 continue
             # Visitors can trigger this at will, so log only the first time.
             if not self._has_logged_eviction:
@@ -394,8 +396,8 @@ class Subscriptions:
 
     def _abort(self, session: Session) -> None:
         self._counters.watches_closed += 1
-        session.revoked = True
-        session.backlog.clear()
+        session.status.revoke()
+        session.input.clear()
         for database in tuple(session.watches.watching):
             self.unsubscribe_all(session, database)
         session.connection.abort("watches")

@@ -29,7 +29,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import Database
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.window import UNKNOWN
-from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.topics import KeyTopic
@@ -105,7 +105,7 @@ class _Behind:
         is_same = (
             session.identity.database is self.database and session.watches.read_scope is self.scope
         )
-        return is_same and not session.revoked
+        return is_same and not session.status.revoked
 
     def entry(self, key: bytes) -> bytes:
         version = EXPIRED if self.keys[key] else -1
@@ -152,7 +152,7 @@ class CatchUp:
         if window is not None:
             behind.collected[window] = UNKNOWN
         if is_new and not (
-            are_few and not ready and session.direct and self._step(session, behind)
+            are_few and not ready and session.output.direct and self._step(session, behind)
         ):
             self._later(session, behind)
         return done
@@ -163,12 +163,12 @@ class CatchUp:
         :param topic: a watched key or pattern whose recorded changes are about to be discarded, and
             so must be copied now.
         """
-        if session.identity.database is None or session.revoked:
+        if session.identity.database is None or session.status.revoked:
             return
         behind, is_new = self._state_of(session)
         if is_new:
             self._later(session, behind)
-        behind.is_slow |= session.paused or session.unsent > BEHIND
+        behind.is_slow |= session.output.paused or session.output.unsent > BEHIND
         if topic is not None:
             self._collect_keys(session, behind, [topic])
 
@@ -196,7 +196,7 @@ class CatchUp:
         if behind is None or not behind.is_for(session):
             return False
         if not behind.is_slow:
-            return not (may_work and session.direct and self._step(session, behind))
+            return not (may_work and session.output.direct and self._step(session, behind))
         if own := [key for key in written if key in behind.keys]:
             behind.has_sent = True
             text = self._notifications.changes(behind.scope, map(behind.entry, own), (), False)
@@ -206,15 +206,7 @@ class CatchUp:
     def release_all_answers(self) -> None:
         """Release all answers that wait for catch-up, because their changes may never commit."""
         for session in self.sessions:
-            self._release_answers(session)
-
-    def _release_answers(self, session: Session) -> None:
-        """Send the answers that have waited for a session's catch-up, and resume its input."""
-        if session.parked and not session.closed:
-            self._delivery.add_parked(session)
-            if session.forwards is None:
-                session.waiting = False
-            self._scheduler.enqueue(session)
+            self._delivery.unpark(session)
 
     def _state_of(self, session: Session) -> tuple[_Behind, bool]:
         behind = self.sessions.get(session)
@@ -296,11 +288,10 @@ class CatchUp:
             self._close(session, f"for {STARVED_SECONDS:g} s its live queries {why}")
 
     def _close(self, session: Session, why: str) -> None:
-        if not session.revoked:
+        if not session.status.revoked:
             self._counters.watchers_closed += 1
             _logger.warn("closed {peer}: {why}", peer=session.identity.peer, why=why)
-            session.revoked = True
-            session.connection.abort("output limit")
+            session.abort("output limit")
 
     # -- sending -------------------------------------------------------------------------------
 
@@ -316,9 +307,9 @@ class CatchUp:
                 return
             if behind.source_ready is not None:
                 wait, behind.source_ready = behind.source_ready, None
-            elif session.paused or session.held or session.ready:
+            elif session.output.is_delayed:
                 wait = self._delivery.drained(session)
-                if session.paused:
+                if session.output.paused:
                     # The client causes this delay, so do not blame it on fast-changing queries.
                     behind.setbacks = 0
                     behind.is_slow = True
@@ -408,7 +399,7 @@ class CatchUp:
     def _end(self, session: Session, behind: _Behind, is_complete: bool) -> None:
         if self.sessions.get(session) is behind:
             del self.sessions[session]
-            self._release_answers(session)
+            self._delivery.unpark(session)
         self._release(session, behind, behind.size)
         done, behind.done = behind.done, None
         if done is not None:

@@ -16,7 +16,7 @@ from nuntwist.database.database import Database
 from nuntwist.database.json_values import encode_key
 from nuntwist.protocol.calls.requests import Published
 from nuntwist.protocol.calls.results import RightsChanged
-from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.sessions.topics import WindowTopic
@@ -95,7 +95,7 @@ class Notifications:
                     scopes.setdefault(scope, {}).update(sessions)
         for scope, sessions in scopes.items():
             others = [c for c in sessions if not name or c.identity.name != name]
-            ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
+            ready = [c for c in others if not c.output.paused and c.output.unsent <= BEHIND]
             self._counters.messages_dropped += len(others) - len(ready)
             self.write(ready, scope.notify(b"message", b"", fields))
 

@@ -32,7 +32,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.json_values import encode_entry
 from nuntwist.protocol.calls.requests import Transaction, Write
-from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.topics import KeyTopic, Source, Topic, WindowGroup, WindowTopic
@@ -144,7 +144,11 @@ class ChangeSender:
         if session.watches.known == self._tracker.sequence:
             return
         message = None
-        if not (session in self.catch_up.sessions or session.paused or session.unsent > BEHIND):
+        if not (
+            session in self.catch_up.sessions
+            or session.output.paused
+            or session.output.unsent > BEHIND
+        ):
             message = self._message_for(session, {}, self._is_own_turn(session))
         if message is None:
             self.catch_up.collect(session)
@@ -159,7 +163,7 @@ class ChangeSender:
         """Send a watcher the changes of the call that is about to be answered.
 
         :param arguments: the arguments of that call.
-        :return: whether the answer has to wait in ``Session.parked`` for these changes.
+        :return: whether the answer must be parked until these changes were sent.
         """
         self.update(session)
         if not has_written or session not in self.catch_up.sessions:
@@ -273,7 +277,7 @@ class ChangeSender:
                 continue
             message = None
             signature: object = None
-            if not (session.paused or session.unsent > BEHIND or session in behind):
+            if not (session.output.paused or session.output.unsent > BEHIND or session in behind):
                 if is_only_source:
                     signature = known if known > floor else floor
                 elif session.watches.count <= FEW_WINDOWS:

@@ -76,7 +76,7 @@ class Executor:
         """Cancel the requests that wait for a token hash, because this node is no longer
         primary."""
         for session in self._waiting.values():
-            session.closed = True
+            session.status.close()
         self._waiting.clear()
 
     def run(self, sender: str, message: Forward, answer: Answer) -> None:
@@ -165,7 +165,7 @@ class Executor:
         def answered(result: WriteResult) -> None:
             # This runs in the same reactor iteration as the change, so the change and its stored
             # result are logged atomically.
-            if not session.closed:
+            if not session.status.closed:
                 self._waiting.pop(place, None)
                 self._answer(
                     message, answer, (result,), () if isinstance(result, Error) else (result,)

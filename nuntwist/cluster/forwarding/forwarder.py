@@ -1,6 +1,6 @@
 """Forwards the writes of a secondary's clients to the primary, and answers them.
 
-A session that sends a write is marked as forwarding (``Session.forwards``) until all its forwarded
+A session that sends a write is marked as forwarding (``Input.forwards``) until all its forwarded
 commands are answered. Writes that it has pipelined go into one request, and all later commands wait
 in its backlog. So the fast path needs no check for forwarding. If the primary runs only the first
 calls of a request, the others return to the backlogs in their order.
@@ -55,7 +55,8 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.calls.results import WriteResult
-from nuntwist.sessions.session import ForwardedCommands, Inputs, Session
+from nuntwist.sessions.input import ForwardedCommands, Requests
+from nuntwist.sessions.session import Session
 
 NOT_KEPT: Final = outcome_unknown(b"the primary does not know this node any more")
 RESTORE_THERE: Final = (
@@ -165,32 +166,33 @@ class Forwarder(WriteForwarder):
 
     def take_over(self, session: Session) -> None:
         """Mark a session as forwarding, because the next command in its backlog is a write."""
-        session.forwards = ForwardedCommands()
-        session.waiting = True
+        session.input.begin_forwarding()
 
     def pull(self, session: Session) -> None:
         """Queue the writes at the start of a session's unprocessed input for the primary, as far as
         the limits allow."""
-        forwards = session.forwards
-        backlog = session.backlog
-        if forwards is None or session.closed:
+        forwards = session.input.forwards
+        backlog = session.input.backlog
+        if forwards is None or session.status.closed:
             return
-        while backlog and not session.paused and (not forwards.count or session in self._queue):
-            lines, at, plain = backlog.popleft()
+        while (
+            backlog and not session.output.paused and (not forwards.count or session in self._queue)
+        ):
+            lines, at, plain = session.input.take()
             at = self._take(session, forwards, lines, at)
             if at < len(lines):
-                backlog.appendleft((lines, at, plain))
+                session.input.put_back(lines, at, plain)
                 break
         if backlog:
-            session.connection.pause_reading()
-        if not forwards.count and not session.paused and session not in self._without_room:
+            session.input.pause_reading()
+        if not forwards.count and not session.output.paused and session not in self._without_room:
             self._release(session)
-        elif not (backlog or session.paused or session.stalled):
-            session.connection.resume_reading()
+        else:
+            session.input.resume_reading()
         # Send at the end of this reactor iteration, so that other sessions share the request.
         self._pipeline.scheduler.open_turn()
 
-    def _take(self, session: Session, forwards: ForwardedCommands, lines: Inputs, at: int) -> int:
+    def _take(self, session: Session, forwards: ForwardedCommands, lines: Requests, at: int) -> int:
         """Queue commands from a piece of input.
 
         :return: the index in ``lines`` of the first command that was not queued.
@@ -210,9 +212,7 @@ class Forwarder(WriteForwarder):
                 break
             if dispatcher.audit is not None:
                 dispatcher.audit.forwarded(session, call)
-            forwards.alone = blocking
-            forwards.count += 1
-            forwards.size += size
+            forwards.add(size, blocking)
             self.pending += 1
             self._size += size
             entry = _Entry(session, identity, call, data, size, now, blocking)
@@ -235,8 +235,7 @@ class Forwarder(WriteForwarder):
 
     def _release(self, session: Session) -> None:
         """Let a session run its commands locally again, after all forwarded ones were answered."""
-        session.forwards = None
-        session.waiting = bool(session.parked)
+        session.input.end_forwarding()
         self._pipeline.scheduler.enqueue(session)
 
     # -- the primary -------------------------------------------------------------------------
@@ -447,8 +446,8 @@ class Forwarder(WriteForwarder):
             else:
                 first.setdefault(entry.session, []).append(entry)
         for session, calls in returned.items():
-            if not (session.closed or session.revoked):
-                session.backlog.appendleft((tuple(calls), 0, False))
+            if not (session.status.closed or session.status.revoked):
+                session.input.put_back(tuple(calls))
         if first:
             # Sessions of which the primary ran no call stay first in the queue, so none starves.
             self._queue = first | self._queue
@@ -465,9 +464,8 @@ class Forwarder(WriteForwarder):
     def _forget(self, entry: _Entry) -> None:
         self.pending -= 1
         self._size -= entry.size
-        if (forwards := entry.session.forwards) is not None:
-            forwards.count -= 1
-            forwards.size -= entry.size
+        if (forwards := entry.session.input.forwards) is not None:
+            forwards.remove(entry.size)
 
     def _answer(self, answers: Sequence[_Answer]) -> None:
         """Answer clients, and forward what they have sent meanwhile."""
@@ -478,17 +476,17 @@ class Forwarder(WriteForwarder):
             self._forget(entry)
             sessions[entry.session] = None
             counters.note_command(entry.call.name)
-            if not entry.session.closed:
+            if not entry.session.status.closed:
                 batches.answer(entry.session, entry.call, result)
         batches.commit()
         waiting, self._without_room = self._without_room, {}
         for session in sessions:
-            if session.forwards is not None and not session.forwards.count:
+            if session.input.forwards is not None and not session.input.forwards.count:
                 waiting.pop(session, None)
-                if not session.closed:
+                if not session.status.closed:
                     self._release(session)
         for session in waiting:
-            if session.backlog:
+            if session.input.backlog:
                 self.pull(session)
         self.start()
 
@@ -536,7 +534,7 @@ def _data_of(entry: _Entry) -> bytes:
     """Return the encoded call, or ``WITHDRAWN`` if it renews an ephemeral key for a closed
     connection. Renewals have no sequence number, so this one could run after the renewal that the
     client sends over its next connection. This node would then own the key, and remove it."""
-    if entry.session.closed:
+    if entry.session.status.closed:
         writes = (argument for argument in entry.call.arguments if isinstance(argument, Write))
         if any(write.renew for write in writes) and entry.call.numbering is None:
             return WITHDRAWN

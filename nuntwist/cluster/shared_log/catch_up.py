@@ -133,7 +133,7 @@ class CatchUp:
         connections = self._parts.pipeline.connections
         for database in tuple(self._replica.catalogue.by_id.values()):
             for session in all_watchers(database):
-                session.close_reason = FULL_SYNC
+                session.status.set_reason(FULL_SYNC)
                 connections.revoke(session)
 
     def _sync_received(self, node: int, message: SyncNeeded | SyncBegin | SyncData) -> None:

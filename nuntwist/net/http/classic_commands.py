@@ -12,7 +12,7 @@ from typing import Any
 
 from twisted.web.server import Request
 
-from nuntwist.net.connection import LINE_BYTES, RateLimiter
+from nuntwist.net.connection import LINE_BYTES, RateLimiter, is_over_rate
 from nuntwist.net.http.responses import answer, cors_headers
 from nuntwist.net.http.server import admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
@@ -67,8 +67,8 @@ class CommandRequest:
                 self._commands.extend(lines)
                 self._hold(LINE_BYTES * len(lines))
                 self._receive(session, (lines, False))
-            is_waiting = session.backlog or session.waiting or pipeline.scheduler.turn_is_over()
-            if self._limiter.is_waiting or (parts and is_waiting):
+            is_waiting = session.input.is_pending or pipeline.scheduler.turn_is_over()
+            if is_over_rate(session) or (parts and is_waiting):
                 # The pipeline calls resume_reading when these commands are done.
                 self._is_running = False
                 pipeline.scheduler.enqueue(session)
@@ -101,7 +101,7 @@ class CommandRequest:
             self._hold(len(data))
         elif not self._done:
             self._output.clear()
-            self._session.backlog.clear()
+            self._session.input.clear()
             limit = self._pipeline.limits.output_limit
             self._respond(413, b"the answer has over %d bytes: ask for less at once\n" % limit)
 
@@ -109,7 +109,7 @@ class CommandRequest:
         """Do nothing, because the whole body has been read already."""
 
     def resume_reading(self) -> None:
-        if not (self._is_running or self._done or self._limiter.is_waiting):
+        if not (self._is_running or self._done):
             self._run_parts()
 
     def end(self) -> None:

@@ -23,7 +23,7 @@ from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import VALUE
 from nuntwist.database.json_values import to_json, version_of
 from nuntwist.errors import Error, ErrorKind
-from nuntwist.net.connection import RateLimiter
+from nuntwist.net.connection import RateLimiter, is_over_rate
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import encoded, is_current, respond
 from nuntwist.net.http.server import admits_admin
@@ -146,7 +146,7 @@ class HttpExchange(LocalSession):
     # -- the connection of the session ---------------------------------------------------------
 
     def resume_reading(self) -> None:
-        if not self._limiter.is_waiting:
+        if not is_over_rate(self.session):
             self.pipeline.connections.finish(self.session)
 
     def end(self) -> None:
@@ -192,7 +192,7 @@ class EventStream(HttpExchange):
         return _as_event(method, position, fields)
 
     def _end_soon(self) -> None:
-        self.session.ending = True
+        self.session.status.end()
         self.pipeline.scheduler.enqueue(self.session)
 
     def notified(self, text: bytes) -> None:
@@ -215,7 +215,7 @@ class EventStream(HttpExchange):
     def respond(self) -> None:
         request = self.request
         problem = self._problem
-        reason = self.session.close_reason
+        reason = self.session.status.close_reason
         if problem is not None:
             if not request.startedWriting and request.getHeader(b"accept") != EVENT_STREAM:
                 problem.send(request)

@@ -41,7 +41,7 @@ class Archives:
         self.backups.drop_all()
         self.restores.drop_all()
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, sets_index=True)
     def backup_begin(self, session: Session, names: bytes) -> Deferred[tuple[int, int]]:
         """Begin a point-in-time backup of the named databases, or of all if none is named.
 

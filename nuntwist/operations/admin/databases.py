@@ -31,7 +31,7 @@ class Databases:
     snapshots: Snapshotter
     orders: OrderCache
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, sets_index=True)
     def databases(self, session: Session) -> DatabaseList | Deferred[DatabaseList]:
         """List the databases. The key counts come from the key order, so no scan is needed."""
         reports = []

@@ -100,7 +100,7 @@ class LinkOperations:
         report = self.links.report(named(self.catalogue, name))
         return Written(None, (json.encode(report).decode(),))
 
-    @operation(Needs.ADMIN)
+    @operation(Needs.ADMIN, sets_index=True)
     def conflicts(self, session: Session, name: bytes, after: bytes) -> ConflictList:
         """List the keys that have concurrent values, starting after the key ``after``."""
         database = named(self.catalogue, name)

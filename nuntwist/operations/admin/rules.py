@@ -78,13 +78,13 @@ class RuleOperations:
             self.writer.decide(database, HAD_RULES_KEY, b"true")
             self.writer.decide(database, RULES_KEY, None)
 
-    @operation(Needs.ADMIN | Needs.DATABASE)
+    @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
     def get_rules(self, session: Session) -> RulesText:
         """Return the rules of the selected database as they were set."""
         depends_on_all(session, selected(session))
         return RulesText(parser.text_of(selected(session)))
 
-    @operation(Needs.ADMIN | Needs.DATABASE)
+    @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
     def check_access(self, session: Session, question: Question) -> Verdict:
         """Report whether a visitor could perform an action now under the rules. Rate limits are
         ignored."""
@@ -132,7 +132,7 @@ class RuleOperations:
         reason = f'{setting} = "{condition and condition.text}"{unchecked}'
         return Verdict(True, first.template.text, reason)
 
-    @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
+    @operation(Needs.ADMIN | Needs.DATABASE, waits=True, sets_index=True)
     def check_values(self, session: Session) -> Deferred[InvalidValues]:
         """Count the stored values that the rules would refuse, in slices."""
         database = selected(session)

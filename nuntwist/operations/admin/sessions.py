@@ -60,12 +60,11 @@ class Sessions:
         )
         if session is None:
             raise CommandError(b"there is no such session here", ErrorKind.NOT_FOUND)
-        session.close_reason = session.close_reason or DISCONNECTED
-        self._connections.revoke(session)
+        self._connections.revoke(session, DISCONNECTED)
 
 
 def _matches(session: Session, wanted: SessionFilter) -> bool:
-    if wanted.backlog and not session.unsent:
+    if wanted.backlog and not session.output.unsent:
         return False
     text = wanted.match
     database = session.identity.database
@@ -102,6 +101,6 @@ def _report(session: Session, number: int, since: float, is_self: bool) -> Sessi
         else shown(session.identity.principal.user),
         watches=session.watches.count,
         watching=sorted(names),
-        backlog=session.unsent,
+        backlog=session.output.unsent,
         is_self=is_self,
     )

@@ -120,7 +120,7 @@ class Status:
             return Deferred.fromCoroutine(cleaning)
         return self.journal.log.covered(self.snapshots.covered(), keep)
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, sets_index=True)
     def debug(self, session: Session, word: bytes, form: bytes) -> Any:
         """Run a ``debug`` subcommand: report internal state, or force an election."""
         if form == b"json" and word != b"list-dbs":

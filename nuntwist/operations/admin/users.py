@@ -75,7 +75,7 @@ class Users:
         if not is_there:
             self._sign_out(database, name)
 
-    @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
+    @operation(Needs.ADMIN | Needs.DATABASE, waits=True, sets_index=True)
     def list_users(self, session: Session) -> list[bytes] | Deferred[list[bytes]]:
         """List the users of the selected database."""
         database = selected(session)
@@ -85,7 +85,7 @@ class Users:
         slices = database.order.slices(matched_by(USER_PREFIX + b"*"))
         return [key.removeprefix(USER_PREFIX) for keys in slices for key in keys]
 
-    @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
+    @operation(Needs.ADMIN | Needs.DATABASE, waits=True, sets_index=True)
     def get_permissions(self, session: Session, name: bytes) -> bytes | None:
         """The permissions of a user, or of all sessions with the database's token."""
         database = selected(session)
@@ -132,7 +132,7 @@ class Users:
         )
         return sealed.addCallback(change)
 
-    @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
+    @operation(Needs.ADMIN | Needs.DATABASE, waits=True, sets_index=True)
     def get_signing_keys(self, session: Session) -> Deferred[list[bytes]]:
         """Return the algorithm and the name of each signing key."""
         database = selected(session)

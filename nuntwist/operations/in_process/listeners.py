@@ -169,7 +169,7 @@ class Listening:
 
     async def _tell(self, local: NodeSession, changes: Changes) -> bool:
         """Pass changes to the listener once they are committed; return whether to continue."""
-        if local.session.closed:
+        if local.session.status.closed:
             # A full sync or a restore may have replaced the log, so the position may be invalid.
             return False
         local.pipeline.connections.set_paused(local.session, True)

@@ -153,7 +153,7 @@ class NodeSession(LocalSession):
             does not stop the call.
         """
         self.unanswered.append(Deferred())
-        self.session.backlog.append(((call,), 0, False))
+        self.session.input.add((call,))
         self.pipeline.scheduler.enqueue(self.session)
         return self.unanswered[-1]
 
@@ -170,7 +170,7 @@ class NodeSession(LocalSession):
             self._report(self._heard, message)
 
     def end(self) -> None:
-        if not self.session.closed:
+        if not self.session.status.closed:
             super().end()
             while self.unanswered:
                 self.answered(Call(""), outcome_unknown(b"the node has stopped"))

@@ -130,7 +130,9 @@ class PluginCommands:
             run = partial(self._run, provider.name, command)
             for operation in (plain, writing):
                 writes = operation == writing
-                registry.operations[operation] = Operation(run, Needs.DATABASE, right, writes)
+                registry.operations[operation] = Operation(
+                    run, Needs.DATABASE, right, writes, sets_index=True
+                )
             registry.commands[name.encode()] = plugin_command(name, plain, command.help)
             registry.methods[name] = plugin_method(name, plain, writing, command.help)
 

@@ -50,7 +50,7 @@ class Conflicts:
     journal: Journal
     limits: Limits
 
-    @operation(Needs.DATABASE)
+    @operation(Needs.DATABASE, sets_index=True)
     def arbiter(self, session: Session) -> list[LogEntry]:
         """Make this session an arbiter, and return the first open conflicts. Further conflicts are
         sent as these are resolved."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntFlag
 from typing import Any, Final, TypeVar
 
@@ -48,6 +48,11 @@ class Operation:
         only that node has, such as a running restore.
     :ivar only_reports: whether it changes nothing, and declares ``writes`` only to be forwarded to
         the primary. It still runs when the log is full.
+    :ivar sets_index: whether a read tells ``Output.depend_on`` itself which log entries its answer
+        reveals, if any. It can then be answered while other entries are not visible, as in a stall.
+    :ivar awaits_log: whether the answer is held until every log entry so far is visible. This is
+        true unless the operation does not write, and declares ``sets_index`` or ``reads=False``.
+        So a forgotten declaration cannot reveal a write that may still be lost.
     """
 
     run: Callable[..., Any]
@@ -58,6 +63,12 @@ class Operation:
     is_local: bool = False
     only_reports: bool = False
     reads: bool = True
+    sets_index: bool = False
+    awaits_log: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        # It is stored, because a property would add a function call to every request.
+        object.__setattr__(self, "awaits_log", self.writes or (self.reads and not self.sets_index))
 
 
 def operation(

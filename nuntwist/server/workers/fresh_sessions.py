@@ -11,6 +11,7 @@ from __future__ import annotations
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.errors import CommandError
 from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import Session
 
 
@@ -27,7 +28,7 @@ class FreshSessions:
 
     def _opened(self, session: Session) -> None:
         if self._info.role != "Primary":
-            session.waiting = True
+            session.input.block(Reason.NEW_SESSION)
             self._next[session] = None
             self._read()
 
@@ -44,8 +45,8 @@ class FreshSessions:
     def _release(self, sessions: dict[Session, None]) -> None:
         self._is_reading = False
         for session in sessions:
-            session.waiting = False
+            session.input.unblock(Reason.NEW_SESSION)
             # Resume it even with an empty backlog, because input may be waiting in its transport.
-            if not session.closed:
+            if not session.status.closed:
                 self._pipeline.scheduler.enqueue(session)
         self._read()

@@ -14,8 +14,8 @@ import pytest
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.identity import Identity
-from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from tests.support.inputs.compression import OFFER, upgrade
 from tests.support.processes.fixtures import Start
@@ -279,7 +279,7 @@ def test_a_slow_reader_is_cut_and_counted_once() -> None:
     connection = Connection()
     connection.write = lambda data: None  # type: ignore[attr-defined]
     client = Session(connection, LINES, Identity("peer"))  # type: ignore[arg-type]
-    client.paused = True
+    client.output.set_paused(True)
     for _ in range(3):
         delivery.send(client, b"x" * 101)
     assert (connection.aborted, counters.watchers_closed) == (1, 1)

@@ -308,7 +308,7 @@ def test_nothing_of_the_client_is_left_on_a_connection() -> Steps:
     # A transport lends its socket again when it has sent all; not to who is gone.
     connection.send(Append(1, Position(Epoch(1, 1), 1), 0, b"x" * 8_000_000))
     yield until(lambda: places[0].messages, "what was sent")
-    assert client.closed
+    assert client.status.closed
     assert client.send is takes_nothing
     assert client.write == GONE.write
     yield close_all(places)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
+from nuntwist.protocol.calls.call import Operation
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.testing import PASSWORD, USER, Connection, LineConnection, MemoryNode, PageConnection
@@ -271,7 +273,7 @@ def test_an_answer_that_waits_for_the_changes_of_its_session_depends_on_its_own_
     session = page.protocol.session
     node.node.pipeline.changes.catch_up.fall_behind(session)
     assert page.call(method, key="b", **({"value": 2} if method == "set" else {})) is None
-    assert session.parked
+    assert session.output.parked
     nodes.run(1.5 * nodes.delay * is_committed)
     # The changes for the page will include this write, which no secondary gets.
     nodes.cut |= {(1, 2), (1, 3)}
@@ -280,3 +282,28 @@ def test_an_answer_that_waits_for_the_changes_of_its_session_depends_on_its_own_
     answer = answer_of(page)
     assert "version" in answer if is_committed else kind(answer) == "outcome_unknown"
     assert 3 not in [change["value"] for change in page.changes()]
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("declared", [{}, {"sets_index": True}, {"reads": False}], ids=str)
+def test_an_operation_that_declares_nothing_waits_for_all_earlier_writes(
+    declared: dict[str, Any], is_late: bool
+) -> None:
+    nodes = formed()
+    node = nodes.nodes[1]
+    result: Deferred[None] = Deferred()
+    node.node.registry.operations["ping"] = Operation(
+        lambda session: result if is_late else None, waits=is_late, **declared
+    )
+    reader = user(node)
+    writer = user(node)
+    if is_late:
+        reader.send("ping")
+        writer.send("set a 2")
+        result.callback(None)
+    else:
+        writer.send("set a 2")
+        reader.send("ping")
+    assert reader.received() == ("pong\nok \n" if declared else "")
+    nodes.run(0.2)
+    assert reader.received() == ("" if declared else "pong\nok \n")

@@ -32,6 +32,7 @@ from nuntwist.net.proxy import (
 )
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.sessions.input import Reason
 from nuntwist.testing import MemoryNode, MemoryTransport
 
 PROXY = "10.0.0.7"
@@ -436,7 +437,7 @@ def post(body: bytes, head: bytes) -> bytes:
 
 def test_requests_of_one_address_behind_a_proxy_are_counted_while_they_are_under_way() -> None:
     place = Place(most_of_one=1)
-    place.node.node.pipeline._blocking.run = lambda client, *_: setattr(client, "waiting", True)  # type: ignore[method-assign]
+    place.node.node.pipeline._blocking.run = lambda client, *_: client.input.block(Reason.CALL)  # type: ignore[method-assign]
     ones = [place.connect("http") for _ in range(3)]
     answers = []
     for one, head in zip(

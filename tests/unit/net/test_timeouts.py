@@ -13,6 +13,7 @@ from nuntwist.config import make_config
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.server.configured_limits import policy_settings
+from nuntwist.sessions.input import Reason
 from nuntwist.testing import (
     Connection,
     FrameConnection,
@@ -229,10 +230,10 @@ def test_who_is_not_read_cannot_be_late(node: MemoryNode, kind: str) -> None:
 def test_what_was_sent_before_is_answered_first(node: MemoryNode, kind: str) -> None:
     client: Connection = node.tcp() if kind == "tcp" else node.ws()
     client.deliver(b"pi" if kind == "tcp" else client_frame(b"ping")[:3])
-    client.protocol.session.waiting = True
+    client.protocol.session.input.block(Reason.CALL)
     node.clock.advance(1.5 * COMMAND)
     assert client.taken() == b""
-    client.protocol.session.waiting = False
+    client.protocol.session.input.unblock(Reason.CALL)
     node.clock.advance(COMMAND)
     assert b"must end within" in client.taken()
     assert node.node.counters.late_commands == 1
@@ -337,10 +338,10 @@ def test_the_system_finds_a_vanished_client_over_tcp_within_a_minute() -> None:
 
 def test_who_waits_for_us_is_not_silent(impatient: MemoryNode) -> None:
     client = impatient.ws()
-    client.protocol.session.waiting = True
+    client.protocol.session.input.block(Reason.CALL)
     impatient.clock.advance(1_000.0)
     assert not client.closed
-    client.protocol.session.waiting = False
+    client.protocol.session.input.unblock(Reason.CALL)
     impatient.clock.advance(120.0)
     assert client.closed
 

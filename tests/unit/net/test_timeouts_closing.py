@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, Timeout
 from nuntwist.protocol.calls.call import Operation
+from nuntwist.sessions.input import Reason
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame
 
 # -- timeouts --
@@ -133,7 +134,7 @@ def test_who_is_signed_out_and_takes_nothing_is_cut_off(kind: str, before: bool)
         backpressure.pauseProducing()
     else:
         # Something that it has asked for is still under way.
-        client.protocol.session.waiting = True
+        client.protocol.session.input.block(Reason.CALL)
     admin.ask("drop-user ana")
     if not before:
         assert not client.closed

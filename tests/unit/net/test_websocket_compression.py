@@ -193,7 +193,7 @@ def test_input_behind_a_waiting_command_stays_compressed(node: MemoryNode) -> No
     page.protocol.pauseProducing()
     page.protocol.dataReceived(compressed_frame(setting("x" * 90_000)) * 40)
     node.settle()
-    assert sum(len(lines) for lines, _, _ in page.protocol.session.backlog) == 1
+    assert sum(len(lines) for lines, _, _ in page.protocol.session.input.backlog) == 1
     assert 90_000 < held_by(node) < 100_000
     page.protocol.resumeProducing()
     node.settle()
@@ -208,7 +208,7 @@ def test_a_secondary_forwards_compressed_writes_without_inflating_all_of_them() 
     page.protocol.dataReceived(b"".join(writes))
     answers: list[Any] = []
     for _ in range(300):
-        assert sum(len(lines) for lines, _, _ in page.protocol.session.backlog) < 10
+        assert sum(len(lines) for lines, _, _ in page.protocol.session.input.backlog) < 10
         nodes.run(0.01)
         answers += page.messages()
     assert [one["id"] for one in answers if "result" in one] == [f"k{at}" for at in range(60)]

@@ -211,7 +211,7 @@ def test_a_page_that_does_not_answer_a_ping_is_lost_after_ten_seconds() -> None:
     alive.deliver(client_frame(b"", 10))
     assert node.node.counters.idle_closed == 0
     node.clock.advance(2.0)
-    assert [one.protocol.session.closed for one in (silent, alive)] == [True, False]
+    assert [one.protocol.session.status.closed for one in (silent, alive)] == [True, False]
 
 
 def test_positions_come_although_writes_are_faster_than_pages(node: MemoryNode) -> None:

@@ -93,10 +93,10 @@ def test_reads_go_on_where_writes_are_refused_also_inside_rp(one: One) -> None:
 
 def test_what_a_write_tells_of_has_to_be_durable_even_if_it_is_refused(one: One) -> None:
     one.ask(b"get k")
-    assert one.session.needed == 0
+    assert one.session.output.index == 0
     one.answer = CommandError(b"it is there already")
     assert one.ask(b"set k v").message == b"it is there already"
-    assert one.session.needed == 7
+    assert one.session.output.index == 7
 
 
 def test_the_audit_is_told_of_what_was_refused_too(one: One) -> None:

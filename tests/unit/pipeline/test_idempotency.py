@@ -31,7 +31,7 @@ def test_a_login_says_whether_writes_of_its_session_are_known(node: MemoryNode) 
     assert first.call("login", **login)["resumed"] is False
     first.call("set", key="k", value=1, once=1)
     assert node.page().call("login", **login)["resumed"] is True
-    assert first.protocol.session.closed
+    assert first.protocol.session.status.closed
 
 
 def test_a_first_write_of_a_dropped_session_is_not_repeated(

@@ -257,7 +257,7 @@ def test_who_is_gone_counts_for_nothing_whatever_comes_for_it_later() -> None:
         gone = slow.protocol.session
         slow.close()
         delivery.send(gone, b"x" * 50_000)
-        gone.paused = True
+        gone.output.set_paused(True)
         delivery.send(gone, b"x" * 50_000)
     assert not delivery._waiting_for
     quick = connect(node, "watch k")

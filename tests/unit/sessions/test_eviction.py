@@ -7,6 +7,7 @@ import pytest
 from nuntwist.base.limits import Limits
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
+from nuntwist.sessions.input import Reason
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.memory_nodes.busy_node import call, visitor_at
 from tests.support.memory_nodes.rules import Site
@@ -62,12 +63,12 @@ def test_long_requests_that_wait_for_their_turn_count_as_input() -> None:
     memory, request = site.node.policy.input_memory, client_frame(b" " * 100_000 + b"{}")
     pages = [visitor_at(site.node, "10.0.1.1", "eve") for _ in range(4)]
     for page in pages:
-        page.protocol.session.waiting = True
+        page.protocol.session.input.block(Reason.CALL)
         page.deliver(request[:-1])
         page.deliver(request[-1:])
     assert sum(page.closed for page in pages) == 2
     for page in pages:
-        page.protocol.session.waiting = False
+        page.protocol.session.input.unblock(Reason.CALL)
         site.node.node.pipeline.scheduler.enqueue(page.protocol.session)
     site.node.settle()
     assert memory.total == 0

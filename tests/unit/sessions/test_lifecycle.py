@@ -6,6 +6,7 @@ import pytest
 
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.input import Reason
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
 from nuntwist.testing import MemoryNode
@@ -70,12 +71,12 @@ def test_what_has_come_is_answered_before_the_end(one: One) -> None:
 
 
 def test_what_waits_holds_up_the_end(one: One) -> None:
-    one.session.waiting = True
+    one.session.input.block(Reason.CALL)
     one.send(b"ping")
     one.connections.finish(one.session)
     one.node.settle()
     assert "end" not in one.connection.told
-    one.session.waiting = False
+    one.session.input.unblock(Reason.CALL)
     one.pipeline._resume(one.session)
     one.node.settle()
     assert one.connection.told[-2:] == ["pong\nok \n", "end"]
@@ -96,22 +97,22 @@ def test_the_first_reason_is_the_one_that_is_told(one: One) -> None:
     one.connections.finish(one.session, b"first")
     one.connections.finish(one.session, b"second")
     one.connections.finish(one.session)
-    assert one.session.close_reason == b"first"
+    assert one.session.status.close_reason == b"first"
 
 
 def test_who_has_no_right_to_be_here_is_told_no_more(one: One) -> None:
     one.send(b"use-db d t", b"watch k")
     one.node.settle()
-    one.session.waiting = True
+    one.session.input.block(Reason.CALL)
     one.send(b"get k")
     one.connections.revoke(one.session)
     assert one.session.watches.watching == {}
-    assert not one.session.backlog
-    one.session.waiting = False
+    assert not one.session.input.backlog
+    one.session.input.unblock(Reason.CALL)
     one.pipeline._resume(one.session)
     one.node.settle()
     assert one.session.identity.database is None
-    assert one.session.close_reason == SIGNED_OUT
+    assert one.session.status.close_reason == SIGNED_OUT
     assert one.connection.told[-1] == "end"
     assert "value" not in "".join(one.connection.told)
 
@@ -119,7 +120,7 @@ def test_who_has_no_right_to_be_here_is_told_no_more(one: One) -> None:
 def test_who_takes_nothing_is_not_waited_for(one: One) -> None:
     one.connections.set_paused(one.session, True)
     one.connections.revoke(one.session)
-    assert one.connection.told == ["abort: signed out"]
+    assert one.connection.told == ["pause", "abort: signed out"]
 
 
 def test_who_stops_taking_while_it_goes_is_not_either(one: One) -> None:

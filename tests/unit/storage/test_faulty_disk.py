@@ -200,7 +200,7 @@ def test_a_connection_is_not_read_while_much_output_waits_for_the_disk() -> None
     for _ in range(50):
         client.deliver(b"get long\n")
     assert client.transport.producerState == "paused"
-    assert client.protocol.session.unsent < 15_000
+    assert client.protocol.session.output.unsent < 15_000
     node.flush()
     assert client.transport.producerState == "producing"
     # What has come meanwhile.

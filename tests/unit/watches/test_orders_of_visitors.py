@@ -101,14 +101,14 @@ def test_a_few_addresses_cannot_keep_all_orders() -> None:
     assert watch(guest, "0.0") == "window"
 
     def closed() -> list[str]:
-        return [room for room, page in hoarders.items() if page.protocol.session.revoked]
+        return [room for room, page in hoarders.items() if page.protocol.session.status.revoked]
 
     honest = visitor(site, 5)
     assert [watch(honest, room) for room in "abc"] == ["window", "window", "too_large"]
     assert closed() == ["0.1", "1.0"]
     assert watch(site.back_end, "d") == "window"
     assert (closed(), len(sizes(site))) == (["0.1", "1.0", "2.0"], 12)
-    assert not guest.protocol.session.revoked
+    assert not guest.protocol.session.status.revoked
 
 
 def test_closing_the_watchers_of_an_order_is_logged_once() -> None:
@@ -117,7 +117,7 @@ def test_closing_the_watchers_of_an_order_is_logged_once() -> None:
     assert {watch(page, room) for room, page in hoarders.items()} == {"window"}
     with capturedLogs() as events:
         assert [watch(site.back_end, room) for room in "ab"] == ["window", "window"]
-    assert sum(page.protocol.session.revoked for page in hoarders.values()) == 2
+    assert sum(page.protocol.session.status.revoked for page in hoarders.values()) == 2
     assert sum("its order was evicted" in formatEvent(event) for event in events) == 1
 
 
@@ -129,8 +129,10 @@ def test_a_hoarder_loses_its_own_orders_before_one_that_it_has_requested_for_oth
     hoarders = {f"{a}.{n}": visitor(site, a) for a in range(4) for n in range(a == 0, 3)}
     assert {watch(page, room) for room, page in hoarders.items()} == {"window"}
     assert watch(visitor(site, 5), "a") == "window"
-    assert not guest.protocol.session.revoked
-    assert [room for room, page in hoarders.items() if page.protocol.session.revoked] == ["0.1"]
+    assert not guest.protocol.session.status.revoked
+    assert [room for room, page in hoarders.items() if page.protocol.session.status.revoked] == [
+        "0.1"
+    ]
 
 
 def fill(site: Site, room: str, count: int) -> None:
@@ -146,7 +148,9 @@ def test_a_visitor_cannot_keep_the_memory_of_all_orders(is_visitor: bool) -> Non
     for room, count in ("small", 1), ("other", 5), ("large", 15):
         fill(site, room, count)
     assert watch(visitor(site, 3) if is_visitor else site.back_end, 1) == "window"
-    assert [room for room, page in pages.items() if page.protocol.session.revoked] == ["large"]
+    assert [room for room, page in pages.items() if page.protocol.session.status.revoked] == [
+        "large"
+    ]
 
 
 def test_a_visitor_takes_no_memory_from_one_that_has_about_as_much() -> None:
@@ -155,7 +159,7 @@ def test_a_visitor_takes_no_memory_from_one_that_has_about_as_much() -> None:
         fill(site, room, 12)
     first, second = visitor(site, 1), visitor(site, 2)
     assert (watch(first, "a"), watch(second, "b")) == ("window", "too_large")
-    assert not first.protocol.session.revoked
+    assert not first.protocol.session.status.revoked
 
 
 def test_a_broad_order_examines_only_the_rooms_at_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ import pytest
 from nuntwist.database.queries import window
 from nuntwist.database.queries.window import Window
 from nuntwist.sessions.accounts import level_above_now
-from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.delivery import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, send_changes
 from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
@@ -198,11 +198,11 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
             for key, value in new.items()
         ]
         writer = chance.choice(pages).page
-        if writer.protocol.session.waiting or writer.protocol.session.queued:
+        if writer.protocol.session.input.waiting or writer.protocol.session.input.queued:
             continue
         index = hall.node.node.journal.index
         send(writer, "transaction", operations=operations)
-        while hall.node.node.journal.index == index and writer.protocol.session.queued:
+        while hall.node.node.journal.index == index and writer.protocol.session.input.queued:
             hall.clock.step(hall.clock.now + MS)
         data = {key: value for key, value in (data | new).items() if value}
         states[hall.node.node.journal.index] = data

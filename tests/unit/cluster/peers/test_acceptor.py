@@ -85,7 +85,7 @@ class Caller(Connection):
         def seen(peer: PeerProtocol, data: bytes) -> None:
             client = self.protocol.session
             hand_over(peer, data)
-            assert client.closed
+            assert client.status.closed
             self.protocol = peer
 
         self.protocol._hand_over = seen

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from nuntwist.access.permissions import Permissions, matches
 from nuntwist.base.limits import Limits
+from nuntwist.sessions.input import Reason
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode, client_frame
 from tests.support.memory_sets.forwarding_set import answers, at, formed
 from tests.support.memory_sets.memory_set import MemorySet
@@ -171,11 +172,11 @@ def test_a_websocket_that_is_signed_out_is_told(node: MemoryNode) -> None:
 
 def test_a_stop_does_not_change_why_somebody_was_sent_away(node: MemoryNode) -> None:
     ana = framed(node)
-    ana.protocol.session.waiting = True
+    ana.protocol.session.input.block(Reason.CALL)
     assert change(node, "drop-user ana") == "ok \n"
     node.frames.finish_all()
     assert ana.received_frames() == []
-    ana.protocol.session.waiting = False
+    ana.protocol.session.input.unblock(Reason.CALL)
     node.node.pipeline._resume(ana.protocol.session)
     assert ana.received_frames() == [(8, b"\x03\xf0signed out")]
 

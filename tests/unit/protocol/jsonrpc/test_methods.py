@@ -136,7 +136,7 @@ def test_a_slow_reader_gets_the_last_value(node: MemoryNode) -> None:
     slow.protocol.pauseProducing()
     for number in range(1_000):
         writer.call("set", key="k", value="x" * 1000 + str(number))
-    assert slow.protocol.session.unsent < 100_000
+    assert slow.protocol.session.output.unsent < 100_000
     slow.protocol.resumeProducing()
     node.settle()
     changes = slow.changes()

@@ -1,0 +1,292 @@
+"""Sends the output of sessions: at once, in the next reactor iterations, or after a commit.
+
+A change of a key with 5,000 watchers takes 5,000 socket writes. So that these do not delay other
+sessions, the events of a batch for more than ``Limits.sends`` sessions are queued, and each turn of
+the reactor sends that many, in order. Answers that did not wait for the log are not queued.
+
+A session whose client reads too slowly is closed: the bytes that wait for one connection (held,
+ready or in a full transport) never exceed ``Limits.output_limit``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import Counters
+from nuntwist.sessions.eviction import holder_of, victims
+from nuntwist.sessions.input import Reason
+from nuntwist.sessions.output import Item, Kind, Output
+from nuntwist.sessions.session import Session
+
+
+class Delivery:
+    """Sends the output of all sessions of a node.
+
+    :param resume: is called with a session whose connection may be read again.
+    :ivar dirty: the sessions that the current batch sends something to.
+    """
+
+    _logger = Logger()
+
+    def __init__(
+        self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
+    ) -> None:
+        self._limits = limits
+        self._resume = resume
+        self._counters = counters
+        self._queue: deque[Session] = deque()
+        self._held: dict[Session, None] = {}
+        self._drained: dict[Session, Deferred[None]] = {}
+        self._waiting_for: dict[Session, None] = {}
+        self._grown = 0
+        self._check_above = limits.output_total >> 7
+        self.dirty: list[Session] = []
+
+    @property
+    def busy(self) -> bool:
+        """Whether output is queued for the next reactor iteration."""
+        return bool(self._queue)
+
+    @property
+    def pending(self) -> int:
+        """The total bytes of unsent output."""
+        return sum(session.output.unsent for session in self._waiting_for)
+
+    def add_event(self, sessions: Collection[Session], data: bytes, index: int) -> None:
+        """Add an event to the output of sessions. It is sent only if the caller then calls
+        ``Scheduler.open_turn``.
+
+        :param index: the log index that must be visible before the event is sent.
+        """
+        self._counters.deliveries += len(sessions)
+        Output.add_event(sessions, Item("event", data, index), self.dirty)
+
+    def add_answers(self, session: Session, kind: Kind, data: bytes, calls: int, cost: int) -> bool:
+        """Add answers to the batch; see :meth:`Output.add_answers`.
+
+        :return: whether the session is new in the batch. The caller must then call
+            ``Scheduler.open_turn``.
+        """
+        output = session.output
+        output.add_answers(kind, data, calls, 0, cost)
+        if output.dirty or not output.mark_dirty():
+            return False
+        self.dirty.append(session)
+        return True
+
+    def park(self, session: Session, data: bytes, calls: int, index: int) -> None:
+        """Keep answers back, and block the session's input, until it was sent its own changes.
+
+        :param index: the last log index on which the answers depend.
+        """
+        session.output.park(data, calls, index)
+        session.input.block(Reason.OWN_CHANGES)
+
+    def unpark(self, session: Session) -> None:
+        """Add the parked answers of a session, if any, to the batch, and resume its input."""
+        if session.output.parked and not session.status.closed:
+            session.output.unpark()
+            if session.output.mark_dirty():
+                self.dirty.append(session)
+            session.input.unblock(Reason.OWN_CHANGES)
+            self._resume(session)
+
+    def send_event(self, sessions: list[Session], data: bytes) -> list[Session]:
+        """Send an event at once, bypassing the batch. Its log entries must be visible already.
+
+        :return: the sessions that did not get it, because other output is ahead of it.
+        """
+        others: list[Session] = []
+        size = len(data)
+        self._counters.deliveries += len(sessions)
+        for session in sessions:
+            if session.output.dirty or not session.output.direct:
+                others.append(session)
+                continue
+            try:
+                taken = session.send(data)
+            except OSError:
+                taken = 0
+            if taken < size:
+                session.write(data[taken:])
+        self._counters.deliveries -= len(others)
+        return others
+
+    def send_batch(self, visible: int, last: int) -> None:
+        """Send the output of a batch, or hold it until its log entries are visible.
+
+        :param visible: the last log index that may be revealed to clients.
+        :param last: the index of the last log entry.
+        """
+        sessions, self.dirty = self.dirty, []
+        are_few = len(sessions) <= self._limits.sends
+        for session, outcome, data in Output.end_batches(sessions, visible, last, are_few):
+            if outcome == "ready":
+                output = session.output
+                if self._fits(session, len(data)) and output.ready == 1 and not output.streaming:
+                    self._queue.append(session)
+            elif outcome == "held":
+                self._note_held(session, len(data))
+            elif outcome == "due":
+                self.send(session, data)
+            else:
+                self._logger.failure(
+                    "closed {peer}: no memory for its answers",
+                    Failure(MemoryError()),
+                    peer=session.identity.peer,
+                )
+                session.connection.abort("out of memory")
+
+    def send(self, session: Session, data: bytes, at_once: bool = True) -> None:
+        """Send bytes to a client, after what it was sent before.
+
+        :param at_once: False queues the bytes for a later reactor iteration.
+        """
+        output = session.output
+        if output.ready or output.streaming or not at_once:
+            output.add_ready(data)
+            if self._fits(session, len(data)) and output.ready == 1 and not output.streaming:
+                self._queue.append(session)
+        elif output.paused:
+            output.count_buffered(len(data))
+            if self._fits(session, len(data)):
+                session.write(data)
+        elif not output.discarded:
+            session.write(data)
+
+    def pump(self) -> None:
+        """Send queued output to the next ``Limits.sends`` sessions; the others keep waiting."""
+        for _ in range(min(len(self._queue), self._limits.sends)):
+            session = self._queue.popleft()
+            output = session.output
+            is_blocked = output.streaming or output.held or output.paused
+            if is_blocked or not output.ready or session in self._drained:
+                self.send_ready(session)
+                continue
+            # This is the hot loop of a large fan-out, so it writes directly to the socket.
+            data = output.take_ready()
+            try:
+                taken = session.send(data)
+            except OSError:
+                taken = 0
+            if taken < len(data):
+                session.write(data[taken:])
+
+    def send_ready(self, session: Session) -> None:
+        """Send the output that was queued behind other sessions, or behind a long key listing."""
+        if session.output.streaming or session.status.closed:
+            return
+        if session.output.ready:
+            session.write(session.output.take_ready())
+        self.wake(session)
+
+    def hold_events(self, session: Session, events: list[Item]) -> None:
+        """Hold events from :meth:`take_held` again, until all their log entries are visible."""
+        self._note_held(session, session.output.hold_events(events))
+
+    def _note_held(self, session: Session, size: int) -> None:
+        if self._fits(session, size):
+            self._held[session] = None
+            if session.output.unsent > self._limits.output_high_water:
+                session.input.block(Reason.HELD_OUTPUT)
+
+    def release(self, visible: int) -> None:
+        """Send the held output whose log entries are visible now."""
+        waiting, self._held = self._held, {}
+        are_few = len(waiting) <= self._limits.sends
+        for session in waiting:
+            data = session.output.take_visible(visible)
+            if session.output.held:
+                self._held[session] = None
+            if data is not None:
+                self.send(session, data, are_few)
+                self.wake(session)
+
+    def holding(self) -> list[Session]:
+        """The sessions with output that waits for its log entries to become visible."""
+        return list(self._held)
+
+    def take_held(self, session: Session) -> list[Item]:
+        """Remove and return the held output of a session. The caller must call :meth:`wake`."""
+        self._held.pop(session, None)
+        return session.output.take_held()
+
+    def drained(self, session: Session) -> Deferred[None]:
+        """Return a Deferred that fires when a session's output is all sent, or it disconnects."""
+        return self._drained.setdefault(session, Deferred())
+
+    def forget(self, session: Session) -> None:
+        """Drop the output of a session that has disconnected."""
+        session.output.discard()
+        self._held.pop(session, None)
+        self._waiting_for.pop(session, None)
+        if (waiting := self._drained.pop(session, None)) is not None:
+            waiting.callback(None)
+
+    def wake(self, session: Session) -> None:
+        """Resume whatever was waiting for the output of a session to drain."""
+        is_blocked = session.input.reasons and session.input.is_blocked_by(Reason.HELD_OUTPUT)
+        if is_blocked and not session.output.held and not session.status.closed:
+            session.input.unblock(Reason.HELD_OUTPUT)
+            self._resume(session)
+        # A long listing waits only for the transport, because held and ready output is sent after
+        # the listing.
+        if session in self._drained and (
+            session.output.direct or (session.output.streaming and not session.output.paused)
+        ):
+            self._drained.pop(session).callback(None)
+
+    def _fits(self, session: Session, size: int) -> bool:
+        """Enforce the limits after a session's unsent output has grown by ``size`` bytes. Return
+        False if its output was discarded."""
+        output = session.output
+        if output.discarded or session.status.closed:
+            output.discard()
+        elif output.unsent > self._limits.output_limit:
+            self._cut_off(session, self._limits.output_limit)
+        else:
+            self._waiting_for[session] = None
+            self._grown += size
+            if self._grown > self._check_above:
+                self._limit_total()
+        return not output.discarded
+
+    def _limit_total(self) -> None:
+        """If the unsent output of all sessions together exceeds its limit, close some of them.
+
+        The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
+        keep up cost nothing, and only a few sessions are closed at a time.
+        """
+        self._grown = 0
+        sizes = {
+            session: session.output.unsent
+            for session in self._waiting_for
+            if session.output.unsent and not session.output.discarded
+        }
+        self._waiting_for = dict.fromkeys(sizes)
+        limit = self._limits.output_total
+        waits = sum(sizes.values())
+        if waits <= limit:
+            return
+        for session in victims(sizes, waits, limit, holder_of):
+            del self._waiting_for[session]
+            self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
+
+    def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
+        self._counters.watchers_closed += 1
+        self._logger.warn(
+            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
+            " reads too slowly for the keys it watches",
+            peer=session.identity.peer,
+            unsent=session.output.unsent,
+            limit=limit,
+            of_all=of_all,
+        )
+        session.output.discard()
+        session.connection.abort("output limit")

@@ -1,0 +1,195 @@
+"""The input of one session: the requests that have not run yet, and why they wait.
+
+A connection is not read in these cases:
+
+- It is blocked for ``TRANSPORT_FULL``, ``HELD_OUTPUT`` or ``RATE``.
+- Requests wait in its backlog, because it is blocked or other sessions go first. The other reasons
+  pause reading only in this way, so a client that does not pipeline costs no system calls for it.
+- The node is closing it, because it was revoked or the node stops.
+- A WebSocket has read more frames than it may parse in one turn. It then pauses its own transport
+  until the next :meth:`Input.resume_reading`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+
+if TYPE_CHECKING:
+    from nuntwist.protocol.calls.call import Call
+
+Requests: TypeAlias = "list[bytes] | tuple[Call, ...]"
+"""Requests that arrived together: a list of raw texts, or a tuple of calls. Any session may have
+calls, because forwarded writes that the primary did not run return to the backlog already parsed.
+The type of the container distinguishes the two, so the fast paths need only one check for a
+list."""
+
+
+class Reason(IntEnum):
+    """Why input is blocked. The values are bits; the operators of an IntFlag would be too slow."""
+
+    CALL = 1
+    """A call waits, for example for password hashing, the disk or a majority."""
+    FORWARDING = 2
+    """Writes were forwarded to the primary, and are not all answered."""
+    OWN_CHANGES = 4
+    """An answer is parked until the session was sent the changes that its write has caused."""
+    NEW_SESSION = 8
+    """A worker process does not yet have all writes from before the session opened."""
+    TRANSPORT_FULL = 16
+    """The client does not read its output."""
+    HELD_OUTPUT = 32
+    """Too much output waits for the log. Requests that were read already still run."""
+    RATE = 64
+    """The client is over its command rate. Requests that were read already still run."""
+
+
+_WAITS_FOR_NODE: Final = Reason.CALL | Reason.FORWARDING | Reason.OWN_CHANGES | Reason.NEW_SESSION
+_STOPS_RUNNING: Final = _WAITS_FOR_NODE | Reason.TRANSPORT_FULL
+_STOPS_READING: Final = Reason.TRANSPORT_FULL | Reason.HELD_OUTPUT | Reason.RATE
+
+
+class Reader(Protocol):
+    """The reading side of a transport. Either method may be called repeatedly."""
+
+    def pause_reading(self) -> None:
+        """Stop reading from the connection."""
+
+    def resume_reading(self) -> None:
+        """Read from the connection again."""
+
+
+@dataclass(slots=True)
+class ForwardedCommands:
+    """The commands of a session that were forwarded to the primary.
+
+    :ivar count: how many of them are not answered yet.
+    :ivar size: their bytes.
+    :ivar alone: whether the only one is a blocking call, which must not overlap with other calls.
+    """
+
+    count: int = 0
+    size: int = 0
+    alone: bool = False
+
+    def add(self, size: int, alone: bool) -> None:
+        """Count a command of ``size`` bytes."""
+        self.count += 1
+        self.size += size
+        self.alone = alone
+
+    def remove(self, size: int) -> None:
+        """Stop counting a command of ``size`` bytes."""
+        self.count -= 1
+        self.size -= size
+
+
+class Input:
+    """The input of one session. Only its methods change it.
+
+    Invariants:
+
+    - Requests run in the order of their arrival: a new one runs at once only if ``may_run`` is true
+      and the backlog is empty.
+    - Reasons are independent. Each is removed by the code that added it, and leaves the others.
+    - ``waiting`` and ``may_run`` follow from ``reasons``. They are stored for the fast paths.
+    - ``forwards`` is set exactly while ``FORWARDING`` is a reason.
+    - Reading resumes only when the backlog is empty and no reason forbids it.
+
+    :ivar backlog: input that has not run yet, as tuples: the requests, the index of the next one,
+        and whether the classic fast path may take them.
+    :ivar reasons: the sum of the reasons for which it is blocked.
+    :ivar waiting: whether the next request waits for the node, as opposed to the client.
+    :ivar may_run: whether no reason keeps requests from running.
+    :ivar forwards: the commands that were sent to the primary.
+    :ivar queued: whether the scheduler has a task that will run the backlog.
+    """
+
+    __slots__ = ("_reader", "backlog", "forwards", "may_run", "queued", "reasons", "waiting")
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader: Reader | None = reader
+        self.backlog: deque[tuple[Requests, int, bool]] = deque()
+        self.reasons = 0
+        self.waiting = False
+        self.may_run = True
+        self.forwards: ForwardedCommands | None = None
+        self.queued = False
+
+    # -- reasons -----------------------------------------------------------------------------
+
+    def block(self, reason: Reason) -> None:
+        """Add a reason, and pause reading if it requires that. A repeated call has no effect."""
+        if not self.reasons & reason:
+            self._set_reasons(self.reasons | reason)
+            if reason & _STOPS_READING:
+                self.pause_reading()
+
+    def unblock(self, reason: Reason) -> None:
+        """Remove a reason. The caller must then call ``Scheduler.enqueue``, whose task runs the
+        backlog and resumes reading."""
+        self._set_reasons(self.reasons & ~reason)
+
+    def is_blocked_by(self, reason: Reason) -> bool:
+        """Whether a reason applies."""
+        return self.reasons & reason != 0
+
+    def begin_forwarding(self) -> None:
+        """Block for ``FORWARDING``, and begin to count the forwarded commands."""
+        self.forwards = ForwardedCommands()
+        self.block(Reason.FORWARDING)
+
+    def end_forwarding(self) -> None:
+        """Remove the reason ``FORWARDING``; see :meth:`unblock`."""
+        self.forwards = None
+        self.unblock(Reason.FORWARDING)
+
+    def _set_reasons(self, reasons: int) -> None:
+        self.reasons = reasons
+        self.waiting = reasons & _WAITS_FOR_NODE != 0
+        self.may_run = not reasons & _STOPS_RUNNING
+
+    # -- the backlog -------------------------------------------------------------------------
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether requests are in the backlog, or the session waits for the node."""
+        return self.waiting or bool(self.backlog)
+
+    def add(self, requests: Requests, plain: bool = False) -> None:
+        """Queue requests behind all others."""
+        self.backlog.append((requests, 0, plain))
+
+    def take(self) -> tuple[Requests, int, bool]:
+        """Remove and return the first element of the backlog, which must not be empty."""
+        return self.backlog.popleft()
+
+    def put_back(self, requests: Requests, at: int = 0, plain: bool = False) -> None:
+        """Queue the requests from the index ``at`` ahead of all others."""
+        self.backlog.appendleft((requests, at, plain))
+
+    def clear(self) -> None:
+        """Drop the requests that have not run."""
+        self.backlog.clear()
+
+    def set_queued(self, queued: bool) -> None:
+        """Record that the scheduler has queued the session's task, or has begun it."""
+        self.queued = queued
+
+    # -- the transport -----------------------------------------------------------------------
+
+    def pause_reading(self) -> None:
+        """Stop reading, because requests stay in the backlog or the session is being closed."""
+        if self._reader is not None:
+            self._reader.pause_reading()
+
+    def resume_reading(self) -> None:
+        """Read again, unless the backlog or a reason forbids it."""
+        if self._reader is not None and not (self.backlog or self.reasons & _STOPS_READING):
+            self._reader.resume_reading()
+
+    def detach(self) -> None:
+        """Drop the reference to the transport."""
+        self._reader = None

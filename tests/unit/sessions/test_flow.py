@@ -1,0 +1,74 @@
+"""The invariants of a session's input and output, without a node."""
+
+from __future__ import annotations
+
+from itertools import permutations
+from unittest import mock
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import Counters
+from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.input import Input, Reason
+from nuntwist.sessions.session import Session
+
+
+def connected() -> tuple[Session, bytearray]:
+    sent = bytearray()
+    return Session(mock.Mock(write=sent.extend), LINES, Identity("somewhere")), sent
+
+
+def test_removing_a_reason_leaves_the_others_in_force() -> None:
+    for removed, left in permutations(Reason, 2):
+        reader = mock.Mock()
+        blocked = Input(reader)
+        blocked.block(removed)
+        blocked.block(left)
+        blocked.unblock(removed)
+        blocked.resume_reading()
+        assert blocked.may_run == (left in (Reason.HELD_OUTPUT, Reason.RATE))
+        is_paused = left in (Reason.TRANSPORT_FULL, Reason.HELD_OUTPUT, Reason.RATE)
+        assert reader.resume_reading.called != is_paused
+
+
+def test_output_keeps_its_order_with_all_parts_of_the_queue_in_use() -> None:
+    delivery = Delivery(Limits(), Counters(), mock.Mock())
+    session, sent = connected()
+    delivery.send(session, b"ready ", at_once=False)
+    delivery.park(session, b"parked", calls=1, index=1)
+    delivery.add_event([session], b"held ", index=1)
+    delivery.send_batch(visible=0, last=1)
+    delivery.add_event([session], b"current ", index=0)
+    delivery.pump()
+    assert sent == b"ready "
+    delivery.release(visible=1)
+    assert sent == b"ready held "
+    delivery.unpark(session)
+    delivery.send_batch(visible=1, last=1)
+    assert sent == b"ready held current parked"
+    assert session.output.direct
+    assert session.output.unsent == 0
+
+
+def test_sessions_with_the_same_batch_wait_for_their_own_indexes() -> None:
+    delivery = Delivery(Limits(), Counters(), mock.Mock())
+    early, sent_early = connected()
+    late, sent_late = connected()
+    late.output.depend_on(2)
+    delivery.add_event([early, late], b"event", index=1)
+    delivery.send_batch(visible=0, last=2)
+    delivery.release(visible=1)
+    assert sent_early == b"event"
+    assert sent_late == b""
+
+
+def test_nothing_follows_output_that_was_dropped() -> None:
+    delivery = Delivery(Limits(output_limit=10), Counters(), mock.Mock())
+    session, sent = connected()
+    delivery.add_event([session], b"more than the limit", index=1)
+    delivery.send_batch(visible=0, last=1)
+    delivery.add_event([session], b"short", index=1)
+    delivery.send_batch(visible=1, last=1)
+    delivery.release(visible=1)
+    assert sent == b""
