@@ -89,6 +89,17 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     return at + len(numbers)
 
 
+def _parse(line: bytes) -> tuple[int, bytes, bytes, _Params] | None:
+    """Return the id, key, value and parameters of a ``set`` of an ordinary key; else None."""
+    try:
+        message = _decode(line)
+        params = message.params
+        value = to_text(bytes(params.value))
+    except (MsgspecError, ValueError, RecursionError, MemoryError, CommandError):
+        return None
+    return (message.id, params.key.encode(), value, params) if _is_ordinary(params.key) else None
+
+
 def _sets(
     pipeline: Core, session: Session, database: Database, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
@@ -109,23 +120,16 @@ def _sets(
     if not journal.batch:
         stamps.catch_up()
     for line in lines:
-        try:
-            message = _decode(line)
-            params = message.params
-            value = to_text(bytes(params.value))
-        except (MsgspecError, ValueError, RecursionError, MemoryError, CommandError):
+        if (request := _parse(line)) is None:
             break
-        name = params.key
+        number, key, value, params = request
         once = params.once
-        if not _is_ordinary(name):
-            break
-        key = name.encode()
         version = 0
         shard = shards[hash(key) & MASK]
         if (old := shard.get(key)) is not None:
             version = old[VERSION] + 1
             key = old[KEY]
-        if version < 0 or key in expiring or len(key) > longest or not 0 < message.id < _IDS:
+        if version < 0 or key in expiring or len(key) > longest or not 0 < number < _IDS:
             break
         if policy.text is not None and not policy.allows(Action.WRITE, key):
             break
@@ -153,10 +157,9 @@ def _sets(
         if not version or database.order.followers:
             database.order.on_change(key, old, entry)
         grown += more
-        if held is None:
-            created += 1
+        created += held is None
         journal.batch.append(entry)
-        numbers.append(message.id)
+        numbers.append(number)
         versions.append(shown)
         if database.watchers or database.order.followers:
             pipeline.subscriptions.notify(database, entry)
