@@ -333,7 +333,7 @@ def decide_what_is_decided(patch: Patch) -> None:
             return usual(self, client, *arguments)
         except CommandError:
             _, _, key, version, value = arguments
-            self.writer.state.change(client.database, SET, key, value, version + 1)
+            self.writer.state.change(client.identity.database, SET, key, value, version + 1)
             return None
 
     patch.setattr(Conflicts, "resolve", resolve)

@@ -360,7 +360,7 @@ def take_each_answer(patch: Patch) -> None:
             return usual(self, client, *arguments)
         except Exception:
             _, _, key, version, value = arguments
-            self.writer.state.change(client.database, SET, key, value, version + 1)
+            self.writer.state.change(client.identity.database, SET, key, value, version + 1)
             raise
 
     patch.setattr(Conflicts, "resolve", resolve)
