@@ -10,12 +10,14 @@ the connections that own ephemeral keys, so that those clients reconnect and wri
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Principal
 from nuntwist.base.clock import cancel_timer
+from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.operations.common import selected
@@ -33,6 +35,7 @@ CROWD_SECONDS: Final = 120.0
 because the owner of the keys may be among them."""
 SWEEP_SECONDS: Final = 1.0
 NO_PRIMARY: Final = b"this node has no primary, so it cannot keep ephemeral keys"
+OTHER_CONNECTION: Final = b"the session has another connection"
 SLICE: Final = 2_000
 END_COST: Final = 400
 """One step of the periodic check looks at ``SLICE`` owners of ephemeral keys. Removing the keys of
@@ -67,12 +70,15 @@ class Presence:
         self._without_primary_since: float | None = None
         # The connected sessions, by the owner of their ephemeral keys.
         self._connected: dict[bytes, Session] = {}
+        # The sessions whose present connection has written an ephemeral key.
+        self._have_written: set[Session] = set()
         self._last_alive: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
         pipeline.connections.closed_listeners.append(self._left)
         pipeline.journal.reset_listeners.append(self.watch_all_owners)
         pipeline.state.feed.of_keys.append((LIFETIME_PREFIX, self._watch_owners))
+        pipeline.state.feed.of_keys.append((LIFETIME_PREFIX, self._close_if_moved))
 
     def watch_all_owners(self) -> None:
         """Check the owners of ephemeral keys every ``SWEEP_SECONDS``, while there are any."""
@@ -82,6 +88,27 @@ class Presence:
     def _watch_owners(self, database: Database, *_: object) -> None:
         if database.lifetimes.by_owner and self._timer is None and not self._has_stopped:
             self._timer = self._pipeline.scheduler.call_later(SWEEP_SECONDS, self._sweep)
+
+    def _close_if_moved(self, database: Database, entry: LogEntry) -> None:
+        """Close a connection whose session now writes its ephemeral keys through another node.
+
+        Either the client has left this connection, or a write of an earlier connection has arrived
+        late. The other node would then remove the key, so the client must reconnect and renew it.
+        """
+        lifetime = database.lifetimes.by_key.get(entry[KEY].removeprefix(LIFETIME_PREFIX))
+        if lifetime is None or not lifetime.owner:
+            return
+        name, _, node = lifetime.owner.partition(b"@")
+        session = self._connected.get(name + b"@" + self._address)
+        if session is None or session.identity.database is not database:
+            return
+        if node == self._address:
+            self._have_written.add(session)
+        elif session in self._have_written:
+            self._have_written.remove(session)
+            # Closing commits the batch, which must not happen in the middle of a transaction.
+            finish = partial(self._pipeline.connections.finish, session, OTHER_CONNECTION)
+            self._pipeline.scheduler.call_later(0, finish)
 
     def stop(self) -> None:
         """Stop checking owners. If this node stays down, the primary removes its sessions' keys."""
@@ -103,11 +130,12 @@ class Presence:
             if before is not None:
                 # Drop the old connection's queued writes; the client resends them on the new one.
                 before.input.clear()
-                self._pipeline.connections.finish(before, b"the session has another connection")
+                self._pipeline.connections.finish(before, OTHER_CONNECTION)
 
     def _left(self, session: Session) -> None:
         """Start a disconnected owner's grace period; after a clean close, remove its keys at
         once."""
+        self._have_written.discard(session)
         if self._connected.get(session.identity.owner) is not session:
             return
         del self._connected[session.identity.owner]

@@ -396,3 +396,22 @@ def test_a_renewal_of_a_closed_connection_does_not_take_a_key_from_the_next_one(
     assert forwarder(three, 3).pending == 0
     owners = three.nodes[1].node.catalogue.by_name[b"d"].lifetimes.by_owner
     assert list(owners) == [new.protocol.session.identity.owner]
+
+
+def test_a_client_must_reconnect_when_a_late_renewal_has_taken_its_key(three: MemorySet) -> None:
+    three.nodes[3].node.presence._address = b"node-3:3014"
+    old = three.nodes[3].page("d", "t", session="s" * 32)
+    new = three.nodes[1].page("d", "t", session="s" * 32)
+    old.call("set", key="here", value=1, ephemeral=True)
+    three.run(0.1)
+    # The new connection has not renewed the key yet, so this write takes nothing from it.
+    assert "<opcode 8>" not in new.received()
+    old.close()
+    new.call("set", key="here", value=1, ephemeral=True, renew=True)
+    three.run(0.1)
+    assert "<opcode 8>" not in new.received()
+
+    late = three.nodes[3].page("d", "t", session="s" * 32)
+    late.call("set", key="here", value=1, ephemeral=True, renew=True)
+    three.run(0.1)
+    assert any(b"another connection" in payload for _, payload in new.received_frames())
