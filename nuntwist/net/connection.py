@@ -193,10 +193,13 @@ class ClientConnection:
             self._policy.input_memory.set_size(self, self._partial_size + self._waiting_size)
         self.transport.pauseProducing()
 
-    def resume_reading(self) -> None:
+    def release_input(self) -> None:
         if self._waiting_size:
             self._waiting_size = 0
             self._policy.input_memory.set_size(self, self._partial_size)
+
+    def resume_reading(self) -> None:
+        self.release_input()
         if self._has_partial:
             # Restart the timeout: the client could not complete its command while reading was
             # paused.

@@ -41,7 +41,8 @@ class Reason(IntEnum):
     TRANSPORT_FULL = 16
     """The client does not read its output."""
     HELD_OUTPUT = 32
-    """Too much output waits for the log. Requests that were read already still run."""
+    """Output was held for the log while more than ``Limits.output_high_water`` bytes were unsent.
+    This lasts until nothing is held. Requests that were read already still run."""
     RATE = 64
     """The client is over its command rate. Requests that were read already still run."""
 
@@ -52,13 +53,16 @@ _STOPS_READING: Final = Reason.TRANSPORT_FULL | Reason.HELD_OUTPUT | Reason.RATE
 
 
 class Reader(Protocol):
-    """The reading side of a transport. Either method may be called repeatedly."""
+    """The reading side of a transport. Each method may be called repeatedly."""
 
     def pause_reading(self) -> None:
         """Stop reading from the connection."""
 
     def resume_reading(self) -> None:
         """Read from the connection again."""
+
+    def release_input(self) -> None:
+        """Stop counting the memory of the backlog, which is empty now."""
 
 
 @dataclass(slots=True)
@@ -187,7 +191,12 @@ class Input:
 
     def resume_reading(self) -> None:
         """Read again, unless the backlog or a reason forbids it."""
-        if self._reader is not None and not (self.backlog or self.reasons & _STOPS_READING):
+        if self._reader is None or self.backlog:
+            return
+        if self.reasons & _STOPS_READING:
+            # The pause may be long, and requests that have run must not get a connection evicted.
+            self._reader.release_input()
+        else:
             self._reader.resume_reading()
 
     def detach(self) -> None:

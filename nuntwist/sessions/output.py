@@ -6,7 +6,8 @@ The queue has four consecutive parts, each of which may be empty::
 
 - *Parked* answers wait until the session was sent the changes of its own writes. So events are
   added ahead of them.
-- The *current batch* waits until its log entries are written. It then becomes one item.
+- The *current batch* waits until ``Batches.commit`` writes its log entries, at the latest at the
+  end of the scheduler's turn. It then becomes one item.
 - *Held* batches wait until their log index is visible (durable and replicated as configured).
 - *Ready* batches wait for their turn in a large fan-out, or for the end of a long answer.
 
@@ -41,7 +42,8 @@ queue, and must be given to ``Delivery.send``."""
 class Item(Struct, frozen=True, eq=False, gc=False):
     """Encoded output. All sessions that get an event share one item.
 
-    :ivar index: the log index that must be visible before it is sent.
+    :ivar index: the log index that must be visible before it is sent. The parts of a batch wait for
+        the index of the batch; their own matter only if a stall takes the batch apart.
     :ivar calls: how many calls it answers.
     :ivar parts: the items of which a batch consists.
     """

@@ -69,7 +69,7 @@ class _Gone:
     def write(self, data: bytes) -> None:
         """Do nothing."""
 
-    pause_reading = resume_reading = end = lambda self: None
+    pause_reading = resume_reading = release_input = end = lambda self: None
 
     def abort(self, reason: str) -> None:
         """Do nothing."""

@@ -108,6 +108,9 @@ class CommandRequest:
     def pause_reading(self) -> None:
         """Do nothing, because the whole body has been read already."""
 
+    def release_input(self) -> None:
+        """Do nothing, because the commands are kept until the response is built."""
+
     def resume_reading(self) -> None:
         if not (self._is_running or self._done):
             self._run_parts()

@@ -97,6 +97,9 @@ class LocalSession:
     def pause_reading(self) -> None:
         """There is nothing to pause."""
 
+    def release_input(self) -> None:
+        """There is nothing to release."""
+
     def resume_reading(self) -> None:
         """There is nothing to resume."""
 

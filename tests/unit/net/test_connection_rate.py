@@ -91,3 +91,18 @@ def test_all_requests_of_a_connection_count_together(node: MemoryNode) -> None:
     other = Connection(node, node.site)
     other.deliver(request(RATE))
     assert other.taken().count(b"pong") == RATE
+
+
+def test_commands_that_have_run_take_no_input_memory_while_the_client_is_slowed(
+    node: MemoryNode,
+) -> None:
+    client = node.tcp()
+    memory = client.protocol.factory.policy.input_memory
+    client.protocol.pauseProducing()
+    client.protocol.dataReceived(b"ping\n" * 50 * RATE)
+    assert memory.total > 0
+    client.protocol.resumeProducing()
+    node.settle()
+    assert client.taken().count(b"pong") == 50 * RATE
+    assert client.transport.producerState == "paused"
+    assert memory.total == 0

@@ -24,6 +24,9 @@ class Connection:
     def pause_reading(self) -> None:
         self.told.append("pause")
 
+    def release_input(self) -> None:
+        pass
+
     def resume_reading(self) -> None:
         self.told.append("resume")
 
