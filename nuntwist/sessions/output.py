@@ -79,10 +79,17 @@ def _batch_of(parts: list[Item], index: int) -> Item:
         return Item("batch", part.data, index, part.calls, [part])
     pieces = []
     calls = 0
+    only_answers = True
     for part in parts:
         pieces.append(part.data)
         calls += part.calls
-    return Item("batch", b"".join(pieces), index, calls, parts.copy())
+        if part.kind != "answer":
+            only_answers = False
+    data = b"".join(pieces)
+    if calls and only_answers:
+        # A stall treats these alike. An item for each would take memory that no limit counts.
+        return Item("batch", data, index, calls, [Item("answer", data, index, calls)])
+    return Item("batch", data, index, calls, parts.copy())
 
 
 def _joined(items: Sequence[Item]) -> bytes:

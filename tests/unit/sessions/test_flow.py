@@ -72,3 +72,15 @@ def test_nothing_follows_output_that_was_dropped() -> None:
     delivery.send_batch(visible=1, last=1)
     delivery.release(visible=1)
     assert sent == b""
+
+
+def test_held_answers_to_pipelined_writes_are_stored_once() -> None:
+    delivery = Delivery(Limits(), Counters(), mock.Mock())
+    session, _ = connected()
+    session.output.depend_on(1)
+    for _number in range(100):
+        delivery.add_answers(session, "answer", b"ok \n", calls=1, cost=0)
+    delivery.send_batch(visible=0, last=1)
+    (batch,) = session.output.held_batches()
+    assert [(part.kind, part.calls) for part in batch.parts] == [("answer", 100)]
+    assert batch.parts[0].data is batch.data
