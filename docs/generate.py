@@ -70,16 +70,16 @@ def commands() -> Iterator[str]:
 
 def methods() -> Iterator[str]:
     yield head("Methods", ["method", "parameters", "result", "what it does"])
-    for name, one in REGISTRY.methods.items():
-        yield row(code([name]), code(one.takes.split()), code(one.gives.split()), one.help)
+    for name, method in REGISTRY.methods.items():
+        yield row(code([name]), code(method.takes.split()), code(method.gives.split()), method.help)
 
 
 def settings() -> Iterator[str]:
-    for one in SETTINGS:
-        if one.variable in SECTIONS:
-            yield head(SECTIONS[one.variable], ["variable, option", "default", "what it sets"])
-        options = one.option and f"--{one.option}", one.short and f"-{one.short}"
-        yield row(code([one.variable, *options]), code([one.default]), one.help)
+    for setting in SETTINGS:
+        if setting.variable in SECTIONS:
+            yield head(SECTIONS[setting.variable], ["variable, option", "default", "what it sets"])
+        options = setting.option and f"--{setting.option}", setting.short and f"-{setting.short}"
+        yield row(code([setting.variable, *options]), code([setting.default]), setting.help)
 
 
 TABLES = {"commands": commands, "methods": methods, "settings": settings}

@@ -58,7 +58,9 @@ def read_updates(values: Mapping[str, Any], doc: Doc[Any]) -> dict[tuple[str, ..
                 continue
             keys = tuple(f"{part[1]}.{index}.{part[3]}" for index in range(int(part[3])))
         try:
-            update = base64.b64decode("".join(values[one] for one in keys), validate=True)
+            update = base64.b64decode(
+                "".join(values[update_key] for update_key in keys), validate=True
+            )
             doc.apply_update(update)
         except (KeyboardInterrupt, SystemExit):
             raise

@@ -106,7 +106,7 @@ def _turn(
         for watcher in watchers:
             ask(watcher, b"watch done\n", 1)
         channels = [
-            Channel(one, ring, at * each, each, paced=paced) for at, one in enumerate(writers)
+            Channel(writer, ring, at * each, each, paced=paced) for at, writer in enumerate(writers)
         ]
 
         def work() -> None:
@@ -160,7 +160,7 @@ def _delay_rows(bench: Bench, name: str, url: str, bully: Sequence[Node]) -> Ite
             delays = [_delays(bench, nodes[place], nodes[2]) for nodes in (two, bully)]
             for rank, share in (("p50", 0.5), ("p99", 0.99)):
                 title = f"{name}: write at a {kind} to event elsewhere, {rank}, beside Bully"
-                sides = [Side([percentile(one, share)]) for one in delays]
+                sides = [Side([percentile(round_delays, share)]) for round_delays in delays]
                 yield Row(f"engines-{name.lower()}-{kind}-{rank}", title, "ms", *sides)
 
 

@@ -145,7 +145,7 @@ class Pair(NamedTuple):
 def _is_current(admin: socket.socket) -> bool:
     answer = ask(admin, b"link-state %b\n" % DATABASE, 2)
     links = json.loads(answer.partition(b"\n")[0].partition(b" ")[2])["links"]
-    return bool(links) and all(one["connected"] and not one["lag"] for one in links)
+    return bool(links) and all(link["connected"] and not link["lag"] for link in links)
 
 
 @contextmanager
@@ -224,14 +224,20 @@ def _delay(bench: Bench) -> Iterator[Row]:
     with pair(bench, SMALL) as sites:
         nodes = sites.source, sites.receiver
         sites.link(sites.source.http_url)
-        with closing_all([one for node in nodes for one in node.connect(1)]) as (writer, watcher):
+        with closing_all([connection for node in nodes for connection in node.connect(1)]) as (
+            writer,
+            watcher,
+        ):
             # A sync carries only the last value of a key, so a key is written once a second.
             keys = [key_of(at) for at in range(RATE)]
             ask(watcher, b"".join(b"watch %b\n" % key for key in keys), len(keys))
             before = [processor_seconds(node) for node in nodes]
             times = lag.moments(writer, watcher, RATE, bench.settings.seconds * 5, keys)
             delays = [event - sent for sent, _, event in times]
-            used = [processor_seconds(node) - one for node, one in zip(nodes, before, strict=True)]
+            used = [
+                processor_seconds(node) - used_before
+                for node, used_before in zip(nodes, before, strict=True)
+            ]
     for name, share in (("p50", 0.5), ("p99", 0.99)):
         title = f"Write to event at the other site, {RATE} writes/s, {name}"
         yield Row(f"links-event-{name}", title, "ms", Side([percentile(delays, share) * 1e3]))
@@ -307,7 +313,7 @@ def _first_sync(bench: Bench, sites: Pair) -> Iterator[Row]:
         yield Row(f"{name}-cost", f"  processor time, {end}", "s", Side([used]))
         yield Row(f"{name}-wait", f"  longest wait, {end}", "ms", Side([waits[at].work]))
         yield Row(f"{name}-clock", "  the same by the clock", "ms", Side([waits[at].clock]))
-    grown = [one.memory - memory for one, (memory, _) in zip(waits, before, strict=True)]
+    grown = [wait.memory - memory for wait, (memory, _) in zip(waits, before, strict=True)]
     yield Row("links-first-memory", "  memory on top, source", "MB", Side([grown[0] / 1e6]))
     yield Row("links-first-key", "  memory of a key, receiver", "B", Side([grown[1] / keys]))
     read_some(bench, sites.receiver)
@@ -324,8 +330,11 @@ def _catch_up(bench: Bench, sites: Pair, keys: int, costs: list[float]) -> Turn:
 
     def turn() -> float:
         sites.line.cut()
-        changed = [key_of(one) for one in chance.sample(range(keys), CHANGES)]
-        with closing_all([one for node in nodes for one in node.connect(1)]) as (writer, watcher):
+        changed = [key_of(key_number) for key_number in chance.sample(range(keys), CHANGES)]
+        with closing_all([connection for node in nodes for connection in node.connect(1)]) as (
+            writer,
+            watcher,
+        ):
             ask(watcher, b"".join(b"watch %b\n" % key for key in changed), CHANGES)
             ask(writer, b"".join(b"set %b %d\n" % (key, len(costs)) for key in changed), CHANGES)
             until_idle(*nodes)

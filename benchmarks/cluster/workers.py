@@ -37,7 +37,9 @@ def _turns(bench: Bench, node: Node, workers: int) -> Iterator[tuple[Turn, Turn]
     watchers = [json_dialect.connect(node, "fan/*") for _ in range(WATCHERS)]
     with closing_all([*node.connect(1), *watchers]) as (writer, *_):
         channels = [Channel(writer, once(node.dialect.set(b"fan/1", value_of(1))))]
-        channels += [Channel(one, Ring([], 0, 3, 0, json_dialect.HYPHEN)) for one in watchers]
+        channels += [
+            Channel(watcher, Ring([], 0, 3, 0, json_dialect.HYPHEN)) for watcher in watchers
+        ]
 
         def deliver() -> tuple[float, float]:
             for watcher in watchers:

@@ -49,7 +49,11 @@ def follows(primary: Node, node: Node) -> bool:
         state, theirs = primary.state(), node.state()
     except (OSError, ServerError):
         return False
-    members = {one["address"] for one in state["replicas"] if one["member"] and one["connected"]}
+    members = {
+        replica["address"]
+        for replica in state["replicas"]
+        if replica["member"] and replica["connected"]
+    }
     same = all(state[name] == theirs[name] for name in ("set_id", "epoch", "primary"))
     return node.address in members and same and theirs["last"] >= state["last"]
 

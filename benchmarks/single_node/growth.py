@@ -58,7 +58,7 @@ def _sets(places: Sequence[tuple[int, int]], depth: int, chance: random.Random) 
 def _drive(bench: Bench, writers: Sequence[socket.socket], batches: Ring) -> None:
     """Send each batch once."""
     each = len(batches.batches) // len(writers)
-    channels = [Channel(one, batches, at * each, each) for at, one in enumerate(writers)]
+    channels = [Channel(writer, batches, at * each, each) for at, writer in enumerate(writers)]
     bench.engine.drive(channels, 3600.0)
 
 
@@ -244,7 +244,9 @@ def _starts(bench: Bench, large: Sequence[_Filled]) -> Iterator[Row]:
         ("stopped", "a stop", signal.SIGTERM),
     ):
         bench.say(f"growth: start after {words}")
-        rounds = [[_restart(one.node, number) for one in reversed(large)] for _ in range(STARTS)]
+        rounds = [
+            [_restart(filled.node, number) for filled in reversed(large)] for _ in range(STARTS)
+        ]
         sides = [Side(seconds) for seconds in zip(*rounds, strict=True)]
         yield Row(f"growth-start-{name}", f"Start after {words}", "s", *reversed(sides))
     query = {"pattern": "rooms/*", "limit": 1}
@@ -355,7 +357,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         small = fill(SMALL, trees)
         large = fill(bench.settings.keys, trees)
         plain, *middle = fill(MIDDLE, [None, *trees])
-        yield Row("growth-memory", "Memory of a key", "B", *(one.memory() for one in large))
+        yield Row("growth-memory", "Memory of a key", "B", *(filled.memory() for filled in large))
         yield from _build(large[0].node, "order", "The order by votes is built", TOP)
         yield Row("growth-memory-order", "  memory of a key with it", "B", large[0].memory())
         ours, *theirs = zip(small, middle, large, strict=True)

@@ -164,7 +164,10 @@ def _commands(
         def turn() -> float:
             # A number that comes again is refused, so each turn has new sessions.
             with closing_all(connect(nodes[-1], clients)) as opened:
-                channels = [Channel(one, batches, at * each, each) for at, one in enumerate(opened)]
+                channels = [
+                    Channel(connection, batches, at * each, each)
+                    for at, connection in enumerate(opened)
+                ]
                 return cost(nodes, partial(bench.engine.drive, channels, 3600.0), len(requests))
 
         yield turn

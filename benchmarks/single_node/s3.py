@@ -76,7 +76,7 @@ def _waits(bench: Bench, client: Any, bucket: str) -> Iterator[Row]:
                 rounds[names].append([_seconds(request) * 1e3 for _ in range(REQUESTS)])
     for (name, title), waits in rounds.items():
         for rank in (50, 99):
-            side = Side([percentile(one, rank / 100) for one in waits])
+            side = Side([percentile(round_waits, rank / 100) for round_waits in waits])
             yield Row(f"s3-{name}-p{rank}", f"{title}, p{rank}", "ms", side)
 
 
@@ -113,13 +113,13 @@ def _copy(node: Node, sizes: Callable[[], dict[str, int]], name: str, title: str
 def _sizes(client: Any, bucket: str) -> dict[str, int]:
     """Give the size of each object of the node, by its key and entity tag."""
     listed = client.list_objects_v2(Bucket=bucket, Prefix=PREFIX + "/").get("Contents", ())
-    return {one["Key"] + one["ETag"]: one["Size"] for one in listed}
+    return {item["Key"] + item["ETag"]: item["Size"] for item in listed}
 
 
 def _log_bytes(node: Node) -> float:
     with urlopen(node.http_url + "/metrics") as answer:
         lines = answer.read().splitlines()
-    (line,) = (one for one in lines if one.startswith(b"nuntwist_log_size_bytes "))
+    (line,) = (metric for metric in lines if metric.startswith(b"nuntwist_log_size_bytes "))
     return float(line.split()[1])
 
 

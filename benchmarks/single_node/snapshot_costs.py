@@ -84,8 +84,8 @@ def _after_changes(bench: Bench, nodes: Sequence[Node], place: str) -> Iterator[
         _snapshot(node)
         until_idle(node)
         rounds = [_change_and_save(bench, node, chance) for _ in range(ROUNDS)]
-        seconds.append(Side([one for one, _ in rounds]))
-        sizes.append(Side([one for _, one in rounds]))
+        seconds.append(Side([round_seconds for round_seconds, _ in rounds]))
+        sizes.append(Side([round_size for _, round_size in rounds]))
     title = f"A snapshot after {CHANGED} changed keys, {place}"
     yield Row(f"snapshot-{place.lower()}-seconds", title, "ms", *seconds)
     yield Row(f"snapshot-{place.lower()}-bytes", "  its new files", "kB", *sizes)
@@ -102,7 +102,7 @@ def _change_and_save(bench: Bench, node: Node, chance: random.Random) -> tuple[f
 
 def _files(node: Node) -> set[tuple[str, int, int]]:
     paths = (node.directory / "dbs").glob("database-*")
-    return {(one.name, one.stat().st_mtime_ns, one.stat().st_size) for one in paths}
+    return {(path.name, path.stat().st_mtime_ns, path.stat().st_size) for path in paths}
 
 
 def _first_watch(node: Node) -> float:

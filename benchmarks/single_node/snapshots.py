@@ -109,7 +109,7 @@ def _bytes_written(bench: Bench, node: Node, changed: int) -> Row:
 
 def _files(node: Node) -> dict[str, int]:
     place = node.directory / "dbs"
-    return {one.name: one.stat().st_size for one in place.glob("database-*")}
+    return {path.name: path.stat().st_size for path in place.glob("database-*")}
 
 
 def _backup(bench: Bench, node: Node) -> Iterator[Row]:

@@ -184,7 +184,7 @@ def _bounds(bench: Bench) -> Iterator[Row]:
                 "token": partial(board.connect, HONEST, token=TOKEN.decode()),
                 "visitor": partial(board.connect, HONEST),
             }
-            refused = {name: float(not attacks.can_watch(one)) for name, one in logins.items()}
+            refused = {name: float(not attacks.can_watch(login)) for name, login in logins.items()}
             memory = board.nodes[0].memory()
     bench.say(f"the attack got {dict(outcomes)}")
     what = "of the admin, a token and a visitor, cannot watch"

@@ -45,7 +45,9 @@ def _fill(node: Node, owners: int) -> None:
 
 def _ask(node: Node, requests: Sequence[bytes], end: bytes = b'"result"') -> float:
     with connect(node) as page:
-        return cost([node], lambda: [call(page, one, end) for one in requests], len(requests))
+        return cost(
+            [node], lambda: [call(page, request, end) for request in requests], len(requests)
+        )
 
 
 def _write(node: Node, owners: range, pages: Sequence[socket.socket]) -> float:
@@ -81,7 +83,7 @@ def _windows(bench: Bench, name: str, owners: int) -> Iterator[Row]:
     query = WINDOWS[name]
     rounds = bench.settings.rounds
     with ExitStack() as running:
-        many, one, none = nodes = [running.enter_context(bench.node()) for _ in range(3)]
+        many, one_window, none = nodes = [running.enter_context(bench.node()) for _ in range(3)]
         for node in nodes:
             _fill(node, owners + 1)
             _ask(node, [framed("get", **query(0))])
@@ -91,12 +93,12 @@ def _windows(bench: Bench, name: str, owners: int) -> Iterator[Row]:
             call(pages[-1], framed("watch", query=query(owner)))
             if owner % 500 == 499:
                 _keep_open(pages)
-        only = running.enter_context(connect(one))
+        only = running.enter_context(connect(one_window))
         call(only, framed("watch", query=query(0)))
         turns = [
             partial(_write, many, range(owners), pages),
             partial(_write, many, range(owners, owners + 1), pages),
-            partial(_write, one, range(1), [only]),
+            partial(_write, one_window, range(1), [only]),
             partial(_write, none, range(owners), []),
         ]
         hit, missed, alone, plain = take_turns(turns, rounds)
@@ -112,7 +114,9 @@ def _queries(bench: Bench, owners: int) -> Row:
     with bench.node() as node:
         _fill(node, owners)
         turns = [
-            partial(_ask, node, [framed("get", **one) for one in queries], b'"position":')
+            partial(
+                _ask, node, [framed("get", **parameters) for parameters in queries], b'"position":'
+            )
             for queries in (filtered, [PLAIN] * REQUESTS)
         ]
         title = "A query with where on two fields, beside one with only order_by"

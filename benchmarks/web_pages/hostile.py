@@ -57,12 +57,12 @@ def run(bench: Bench) -> Iterator[Row]:
     memory = Side([most / 1e6], notes={"count": float(len(waits)), "closed": float(closed)})
     yield Row("hostile-memory", f"{title}: memory of the node", "MB", memory)
     first = ARRIVAL * EXCHANGES
-    for name, what, some, share in (
+    for name, what, samples, share in (
         ("p99", "p99", waits[first:], 0.99),
         ("worst", "worst", waits[first:], 1.0),
         ("arrival", f"p99 while they come ({ARRIVAL} s)", waits[:first], 0.99),
     ):
-        side = Side([percentile(some, share) * 1000])
+        side = Side([percentile(samples, share) * 1000])
         yield Row(f"hostile-{name}", f"{title}: wait of a client, {what}", "ms", side)
     alone = Side([percentile(before, 0.99) * 1000])
     yield Row("hostile-alone", "The same client alone, p99", "ms", alone)
@@ -74,18 +74,18 @@ class _Hostile:
     def __init__(self, node: Node, each: int) -> None:
         self._node = node
         self.half_open = [node.open_web() for _ in range(each)]
-        for one in self.half_open:
-            one.sendall(BEGUN)
+        for peer_socket in self.half_open:
+            peer_socket.sendall(BEGUN)
         self.deaf = node.connect(each)
-        for one in self.deaf:
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            one.sendall(b"watch hostile\n")
+        for peer_socket in self.deaf:
+            peer_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            peer_socket.sendall(b"watch hostile\n")
         self.slow = node.connect(each)
         self.giant = node.connect_web(each)
         head = bytes((0x81, 0x80 | 127)) + struct.pack(">Q", MESSAGE) + bytes(4)
-        for one in self.giant:
+        for peer_socket in self.giant:
             with contextlib.suppress(OSError):
-                one.sendall(head + bytes(SENT))
+                peer_socket.sendall(head + bytes(SENT))
         self._next = 0
 
     def go_on(self, count: int) -> None:
@@ -105,8 +105,8 @@ class _Hostile:
         return sum(map(_is_gone, (*self.giant, *self.slow)))
 
     def close(self) -> None:
-        for one in (*self.half_open, *self.deaf, *self.slow, *self.giant):
-            one.close()
+        for peer_socket in (*self.half_open, *self.deaf, *self.slow, *self.giant):
+            peer_socket.close()
 
 
 def _is_gone(connection: socket.socket) -> bool:

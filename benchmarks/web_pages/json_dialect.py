@@ -140,7 +140,7 @@ def _sets(bench: Bench, node: Node) -> Iterator[Row]:
 
     for depth in bench.settings.web_depths:
         lines = random_sets(node.web_dialect, depth, KEY_SPACE, throughput.COMMANDS, chance)
-        turns = [partial(ours, sets(depth, one)) for one in (False, True)]
+        turns = [partial(ours, sets(depth, is_numbered)) for is_numbered in (False, True)]
         plain, numbered, other = bench.turns([(node, t) for t in (*turns, partial(classic, lines))])
         yield Row(f"json-{depth}", f"JSON set beside classic, depth {depth}", "/s", plain, other)
         yield Row(f"json-once-{depth}", "  numbered, as the module sends it", "/s", numbered, other)
@@ -184,8 +184,10 @@ def _fan_out(bench: Bench, node: Node) -> Iterator[Row]:
         publish = once(Request(resp(b"PUBLISH", b"fan", value_of(1)), 1, 0))
         change = Ring([], 0, 3, 0, HYPHEN)
         published = Ring([], 0, fanout.MESSAGE_LINES, 0)
-        ours = [Channel(one, change if at else write) for at, one in enumerate(pages)]
-        theirs = [Channel(one, published if at else publish) for at, one in enumerate(rest)]
+        ours = [Channel(page, change if at else write) for at, page in enumerate(pages)]
+        theirs = [
+            Channel(connection, published if at else publish) for at, connection in enumerate(rest)
+        ]
         for is_paced, name, title, unit in (
             (False, "patterns-fanout", "Fan-out, 1,000 watchers of a pattern", "/s"),
             (True, "patterns-latency", "  write to last delivery, 100 writes/s", "ms"),
@@ -214,7 +216,9 @@ def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
         closing_all([connect(node, f"room/{at % 100}/*") for at in range(WATCHERS)]) as pages,
         closing_all(node.connect(1)) as (writer,),
     ):
-        without, stalled = bench.turns([(node, partial(turn, one)) for one in (False, True)])
+        without, stalled = bench.turns(
+            [(node, partial(turn, has_stalled_reader)) for has_stalled_reader in (False, True)]
+        )
     yield Row(
         "patterns-stalled-p99", "p99 of watchers, one stalled beside none", "ms", stalled, without
     )
@@ -237,7 +241,7 @@ def _delays(writer: socket.socket, pages: list[socket.socket], seconds: float) -
                     raise ServerError("a change did not arrive")
                 for ready, _ in poller.select(1.0):
                     sent = _SENT.findall(ready.data.recv(1 << 16))
-                    delays += [time.monotonic() - float(one) for one in sent]
+                    delays += [time.monotonic() - float(sent_at) for sent_at in sent]
     return delays
 
 
@@ -256,7 +260,7 @@ def _beside(bench: Bench, node: Node, work: Callable[[], object]) -> tuple[float
         begin = time.monotonic()
         done = thread.submit(work)
         while not waits or not done.done():
-            waits += [one * 1000 for one in bench.engine.drive([probe], 0.05, 0.002).times]
+            waits += [wait * 1000 for wait in bench.engine.drive([probe], 0.05, 0.002).times]
             most = max(most, node.memory())
         done.result()
     return time.monotonic() - begin, waits, most - before
@@ -274,7 +278,7 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
             ask(writer, b"set other 1\n" * 100 + b"set cards/%d new\n" % at, 101)
     node.stop(signal.SIGKILL)
     node.start()
-    watches = [framed("watch", patterns=["cards/*"], since=one) for one in positions]
+    watches = [framed("watch", patterns=["cards/*"], since=position) for position in positions]
     requests = [login(session=str(at)) + watches[at % 20] for at in range(count)]
     with closing_all([]) as sockets:
         come = partial(reconnect.come_back, node, requests, sockets, b"/v1/ws", b'"reset":false}}')

@@ -131,7 +131,10 @@ def _writes(
                 )
         batches = replace(ring(requests, 1), mark=json_dialect.HYPHEN)
         with closing_all([connect(node, client) for client in range(CLIENTS)]) as opened:
-            channels = [Channel(one, batches, at * each, each) for at, one in enumerate(opened)]
+            channels = [
+                Channel(connection, batches, at * each, each)
+                for at, connection in enumerate(opened)
+            ]
             return cost([node], partial(bench.engine.drive, channels, 3600.0), len(requests))
 
     return turn

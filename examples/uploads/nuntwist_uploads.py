@@ -62,7 +62,7 @@ def read_settings() -> Settings:
         os.environ.get("UPLOADS_MAX_BYTES", "10000000"),
         os.environ.get("UPLOADS_SECONDS", "600"),
     )
-    if not all(one.isdecimal() and int(one) for one in numbers):
+    if not all(number.isdecimal() and int(number) for number in numbers):
         raise StartError("UPLOADS_MAX_BYTES and UPLOADS_SECONDS must be whole numbers above 0.")
     config = Config(
         signature_version="s3v4",
@@ -235,7 +235,7 @@ class Uploads:
     def _unused(self, used: set[str]) -> set[str]:
         lister = self.settings.s3.get_paginator("list_objects_v2")
         pages = lister.paginate(Bucket=self.settings.bucket, Prefix=f"{self._folder}/")
-        names = (one["Key"] for page in pages for one in page.get("Contents", ()))
+        names = (item["Key"] for page in pages for item in page.get("Contents", ()))
         return set(islice((name for name in names if name not in used), MAX_SWEPT))
 
     async def _delete(self, names: set[str]) -> None:

@@ -70,13 +70,13 @@ def bodies(database: str, changes: Changes) -> Iterator[bytes]:
     # cause another.
     keys = [key for key in (*changes.values, *changes.removed) if key != POSITION_KEY]
     for start in range(0, max(len(keys), changes.reset), MAX_KEYS):
-        some = keys[start : start + MAX_KEYS]
+        batch = keys[start : start + MAX_KEYS]
         data = {
             "database": database,
             "position": changes.position,
             "reset": changes.reset and start == 0,
-            "values": {key: changes.values[key] for key in some if key in changes.values},
-            "removed": [key for key in some if key not in changes.values],
+            "values": {key: changes.values[key] for key in batch if key in changes.values},
+            "removed": [key for key in batch if key not in changes.values],
         }
         yield json.dumps({"type": "keys.changed", "data": data}).encode()
 

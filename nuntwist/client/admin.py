@@ -69,7 +69,7 @@ class Admin:
         """Run classic commands; return the answer of the last one without its first word."""
         driver = self._new_driver(replace(self._settings, database=database))
         async with await Database.start(driver, wait=True) as db:
-            answers = [await db.command(one) for one in commands]
+            answers = [await db.command(command) for command in commands]
         return "\n".join(answers[-1]).partition(" ")[2]
 
     async def _call(self, database: str, method: str, kind: Kind, **params: object) -> Body:
@@ -103,7 +103,7 @@ class Admin:
         """Return the databases by name, each with its ``keys``, ``bytes``, ``connections`` and the
         other fields of ``debug list-dbs json``. This makes the node count all keys."""
         listed = json.decode(await self._run("$admin", "debug list-dbs json"))
-        return {one["name"]: one for one in listed if one["name"] != "$admin"}
+        return {database["name"]: database for database in listed if database["name"] != "$admin"}
 
     async def status(self) -> dict[str, Any]:
         """Return the status of the node and its replica set, as ``cluster-state json`` does."""
@@ -239,11 +239,12 @@ class Admin:
         command = _command("conflicts", database) + (f" {after}" if after else "")
         answer = json.decode(await self._run("$admin", command), type=_Conflicts)
         for conflict in answer.conflicts:
-            for one in (conflict.winner, *conflict.losers):
-                one.value = decode(conflict.key, one.value, type)
+            for sibling in (conflict.winner, *conflict.losers):
+                sibling.value = decode(conflict.key, sibling.value, type)
         found = [
-            asdict(one) | {"winner": asdict(one.winner), "losers": [*map(asdict, one.losers)]}
-            for one in answer.conflicts
+            asdict(conflict)
+            | {"winner": asdict(conflict.winner), "losers": [*map(asdict, conflict.losers)]}
+            for conflict in answer.conflicts
         ]
         return asdict(answer) | {"conflicts": found}
 

@@ -240,9 +240,9 @@ def _private_loop() -> Iterator[None]:
 
 def _switched(hidden: _Loops, previous: Any, event: str, greenlets: tuple[object, ...]) -> None:
     """The trace function of greenlet; ``previous`` is the one that it has replaced."""
-    for one in greenlets:
-        if one in hidden:
-            _exchange_loop(hidden, one)
+    for switched in greenlets:
+        if switched in hidden:
+            _exchange_loop(hidden, switched)
     if previous is not None:
         previous(event, greenlets)
 

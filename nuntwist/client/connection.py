@@ -93,7 +93,7 @@ class Settings:
     logs: bool = True
 
     def __post_init__(self) -> None:
-        if not [websocket_url(one) for one in self.urls]:
+        if not [websocket_url(url) for url in self.urls]:
             raise Invalid("give the URL of at least one node")
         if self.token and self.get_token is not None:
             raise Invalid("give either `token` or `get_token`, not both")
@@ -106,7 +106,7 @@ class Settings:
     @property
     def uses_tls(self) -> bool:
         """Whether some node is reached over TLS."""
-        return any(websocket_url(one).startswith("wss:") for one in self.urls)
+        return any(websocket_url(url).startswith("wss:") for url in self.urls)
 
 
 def proxies_of(settings: Settings) -> dict[str, Proxy | None]:
@@ -114,7 +114,7 @@ def proxies_of(settings: Settings) -> dict[str, Proxy | None]:
 
     :raise Invalid: if the environment names a proxy that cannot be used.
     """
-    return {websocket_url(one): proxy_for(one) for one in settings.urls}
+    return {websocket_url(url): proxy_for(url) for url in settings.urls}
 
 
 def websocket_url(url: str) -> str:

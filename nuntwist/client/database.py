@@ -164,7 +164,7 @@ class _KeyLocks:
 
     def leave(self, key: str, ticket: object) -> None:
         queue = self._queues.get(key, deque())
-        place = next((at for at, (one, _) in enumerate(queue) if one is ticket), None)
+        place = next((at for at, (queued, _) in enumerate(queue) if queued is ticket), None)
         if place is None:
             return
         del queue[place]
@@ -292,8 +292,10 @@ class Database:
         entries: Entries[T] = Entries()
         while True:
             answer = await self._call("get", params, query, Kind.READ)
-            entries.update((one.key, decode(one.key, one.value, type)) for one in answer.entries)
-            entries.prefixes.update((one.prefix, one.count) for one in answer.prefixes)
+            entries.update(
+                (entry.key, decode(entry.key, entry.value, type)) for entry in answer.entries
+            )
+            entries.prefixes.update((level.prefix, level.count) for level in answer.prefixes)
             entries.next = answer.next
             found = len(entries) + len(entries.prefixes)
             if answer.next is None or (limit is not None and found >= limit):
@@ -323,8 +325,8 @@ class Database:
         with the ``key`` in its ``data``; the keys before it are set, and up to 999 after it may be.
         """
         pairs = values.items() if isinstance(values, Mapping) else values
-        for some in _batches(pairs, params_of(options)):
-            await self._driver.wait(partial(self._set_all, some), self._timeout(options))
+        for batch in _batches(pairs, params_of(options)):
+            await self._driver.wait(partial(self._set_all, batch), self._timeout(options))
 
     def _set_all(self, writes: list[dict[str, Any]], reply: Reply) -> GiveUp:
         errors: list[NuntwistError] = []
@@ -339,9 +341,9 @@ class Database:
                 reply(errors[0] if errors else None)
 
         requests = [
-            Request("set", one, Kind.WRITE, partial(answered, one["key"])) for one in writes
+            Request("set", write, Kind.WRITE, partial(answered, write["key"])) for write in writes
         ]
-        give_ups = [self._connection.submit(one) for one in requests]
+        give_ups = [self._connection.submit(request) for request in requests]
         # Withdraw in reverse order, or each withdrawal would let the next write be sent. Return the
         # first write's error, which says whether anything was sent.
         return lambda: [give_up() for give_up in reversed(give_ups)][-1]
@@ -392,9 +394,9 @@ class Database:
         self, operations: Iterable[Operation], **options: Unpack[Timed]
     ) -> Written:
         """Apply up to 1,000 operations atomically."""
-        params = {"operations": [operation_params_of(one) for one in operations]}
+        params = {"operations": [operation_params_of(operation) for operation in operations]}
         answer = await self._call("transaction", params, options)
-        return Written(answer.version, [json.decode(one) for one in answer.values])
+        return Written(answer.version, [json.decode(value) for value in answer.values])
 
     async def update(
         self,

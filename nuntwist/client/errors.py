@@ -100,7 +100,7 @@ class Closed(NuntwistError):
 TEMPORARY: Final = (Unavailable, RateLimited, OutcomeUnknown, Internal)
 """The errors that are about the state of a node, not about the request."""
 _REFUSALS: Final = (Invalid, Unauthorized, Forbidden, NotFound, Conflict, TooLarge)
-_BY_KIND: Final = {one.kind: one for one in (*_REFUSALS, *TEMPORARY)}
+_BY_KIND: Final = {error_class.kind: error_class for error_class in (*_REFUSALS, *TEMPORARY)}
 
 
 def error_of(message: str, data: dict[str, Any]) -> NuntwistError:

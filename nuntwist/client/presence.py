@@ -95,9 +95,9 @@ class Presence:
         """Set the keys marked for renewal again, except those with an unanswered write."""
         if not self._unrenewed:
             return
-        writes = (one for one in self._requests if one.kind is Kind.WRITE)
-        busy = {operation.get("key") for one in writes for operation in one.operations}
-        for key in [one for one in self._unrenewed if one not in busy]:
+        writes = (request for request in self._requests if request.kind is Kind.WRITE)
+        busy = {operation.get("key") for request in writes for operation in request.operations}
+        for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in busy]:
             del self._unrenewed[key]
             own = self._own.get(key)
             if own is None:

@@ -110,7 +110,7 @@ def _is_excepted(host: str, port: int, no_proxy: str) -> bool:
                 return True
         suffix = f".{entry.lstrip('*.')}"
         if entry == "*" or any(
-            f".{one}".endswith(suffix) for one in (host, _authority(host, port))
+            f".{candidate}".endswith(suffix) for candidate in (host, _authority(host, port))
         ):
             return True
     return False

@@ -95,7 +95,7 @@ class Request:
         """The operations of a transaction, or else the request as one operation; each has an
         ``op``."""
         if self.method == "transaction":
-            return [{"op": "set", **one} for one in self.params["operations"]]
+            return [{"op": "set", **operation} for operation in self.params["operations"]]
         return [{**self.params, "op": self.method}]
 
 
@@ -124,13 +124,13 @@ class Requests:
 
     def __iter__(self) -> Iterator[Request]:
         yield from self._sent.values()
-        yield from (one for one in self._waiting if not one.id)
+        yield from (request for request in self._waiting if not request.id)
 
     @property
     def has_backlog(self) -> bool:
         """Whether the last unanswered write belongs to a backlog."""
         latest = chain(reversed(self._waiting), reversed(self._sent.values()))
-        return next((one.is_backlog for one in latest if one.kind is Kind.WRITE), False)
+        return next((request.is_backlog for request in latest if request.kind is Kind.WRITE), False)
 
     def add(self, request: Request) -> None:
         """Append a request to the queue, or fail it if the queue is full."""
@@ -192,9 +192,9 @@ class Requests:
 
     def _follows_write_of_its_key(self, request: Request) -> bool:
         key = request.params["key"]
-        earlier = takewhile(lambda one: one is not request, self)
-        writes = (one for one in earlier if one.kind is Kind.WRITE)
-        return any(change.get("key") == key for one in writes for change in one.operations)
+        earlier = takewhile(lambda queued: queued is not request, self)
+        writes = (queued for queued in earlier if queued.kind is Kind.WRITE)
+        return any(change.get("key") == key for write in writes for change in write.operations)
 
     def _dequeue(self, request: Request) -> None:
         self._waiting.pop(request, None)
@@ -202,9 +202,9 @@ class Requests:
 
     def _requeue(self, requests: list[Request]) -> None:
         """Put requests that were sent back into the queue, each at its place."""
-        last = max((one.place for one in requests), default=0)
-        earlier = takewhile(lambda one: one.place < last, self._waiting)
-        for request in sorted({*requests, *earlier}, key=lambda one: -one.place):
+        last = max((request.place for request in requests), default=0)
+        earlier = takewhile(lambda waiting: waiting.place < last, self._waiting)
+        for request in sorted({*requests, *earlier}, key=lambda queued: -queued.place):
             self._waiting[request] = None
             self._waiting.move_to_end(request, last=False)
 
@@ -301,7 +301,7 @@ class Requests:
             elif request.kind is not Kind.OF_CONNECTION:
                 repeated.append(request)
         self._requeue(repeated)
-        self._skipping = {one: None for one in self._waiting if one.may_skip_pause}
+        self._skipping = {request: None for request in self._waiting if request.may_skip_pause}
         for request in self._waiting:
             request.is_backlog = True
         for request in unknown:
@@ -309,7 +309,7 @@ class Requests:
 
     def fail(self, error: NuntwistError) -> None:
         """Fail all requests, because there will be no further connection."""
-        failed = [one for one in self if one.kind is not Kind.OF_CONNECTION]
+        failed = [request for request in self if request.kind is not Kind.OF_CONNECTION]
         self._waiting = OrderedDict()
         self._skipping = {}
         self._sent = {}

@@ -105,7 +105,7 @@ class Watch(Subscription):
         """
         self._has_news |= not self.has_begun or (reset and not self._knows_all)
         if reset and self.query is None:
-            for key in [one for one in self._versions if one not in sent]:
+            for key in [known for known in self._versions if known not in sent]:
                 self._drop(key)
         self._is_reset |= reset
         self._knows_all |= reset
@@ -225,7 +225,13 @@ class State:
         self._moves: list[Move] = []
 
     def __iter__(self) -> Iterator[Subscription]:
-        return iter([one for some in self._by_pattern.values() for one in some])
+        return iter(
+            [
+                subscription
+                for subscriptions in self._by_pattern.values()
+                for subscription in subscriptions
+            ]
+        )
 
     def add(self, subscription: Subscription) -> None:
         """Begin a subscription, now or on the next connection."""
@@ -250,7 +256,7 @@ class State:
             del self._by_pattern[pattern]
         if pattern.endswith("*"):
             self._prefix_lengths -= Counter([len(pattern) - 1])
-        if self._is_connected and all(one.query != query for one in others):
+        if self._is_connected and all(other.query != query for other in others):
             params = {"patterns": [pattern]} if query is None else {"query": query}
             self._requests.ask("unwatch", params, lambda _: None)
         subscription.wake()
@@ -272,16 +278,16 @@ class State:
         self._is_connected = True
         by_position: dict[str, list[Subscription]] = {}
         others = []
-        for one in self:
-            if isinstance(one, Watch) and one.query is None and one.has_begun:
-                by_position.setdefault(one.position, []).append(one)
+        for other in self:
+            if isinstance(other, Watch) and other.query is None and other.has_begun:
+                by_position.setdefault(other.position, []).append(other)
             else:
-                others.append(one)
-        for position, some in by_position.items():
-            for start in range(0, len(some), MAX_PATTERNS):
-                self._ask(some[start : start + MAX_PATTERNS], position)
-        for one in others:
-            self._request(one)
+                others.append(other)
+        for position, group in by_position.items():
+            for start in range(0, len(group), MAX_PATTERNS):
+                self._ask(group[start : start + MAX_PATTERNS], position)
+        for other in others:
+            self._request(other)
 
     def lost(self) -> None:
         """Discard the changes received since the last position, and suspend all subscriptions."""
@@ -312,40 +318,49 @@ class State:
             # there, so that the node does not send them all.
             self._ask([], "", then=subscription)
 
-    def _ask(self, some: list[Subscription], since: str, then: Subscription | None = None) -> None:
+    def _ask(
+        self, subscriptions: list[Subscription], since: str, then: Subscription | None = None
+    ) -> None:
         """Send a ``watch`` request for several patterns, or for one live query.
 
         :param then: a subscription to request next, from the position in the response.
         """
-        params: dict[str, Any] = {"patterns": [one.pattern for one in some]}
-        if some and some[0].query is not None:
-            params = {"query": some[0].query}
-        if some:
+        params: dict[str, Any] = {
+            "patterns": [subscription.pattern for subscription in subscriptions]
+        }
+        if subscriptions and subscriptions[0].query is not None:
+            params = {"query": subscriptions[0].query}
+        if subscriptions:
             params["since"] = since
         self._asking += 1
-        self._requests.ask("watch", params, partial(self._answered, some, then))
+        self._requests.ask("watch", params, partial(self._answered, subscriptions, then))
 
     def _answered(
-        self, some: list[Subscription], then: Subscription | None, outcome: Body | NuntwistError
+        self,
+        subscriptions: list[Subscription],
+        then: Subscription | None,
+        outcome: Body | NuntwistError,
     ) -> None:
         self._asking -= 1
-        wanted = [one for one in some if one.error is None]
+        wanted = [subscription for subscription in subscriptions if subscription.error is None]
         if isinstance(outcome, Body):
-            for one in wanted:
-                self._begin(one, outcome)
+            for subscription in wanted:
+                self._begin(subscription, outcome)
             self._complete(outcome.position, dict.fromkeys(wanted))
             if then is not None and then.error is None and self._is_connected:
                 self._ask([then], outcome.position)
-        elif not some or (isinstance(outcome, TEMPORARY) and not isinstance(outcome, RateLimited)):
+        elif not subscriptions or (
+            isinstance(outcome, TEMPORARY) and not isinstance(outcome, RateLimited)
+        ):
             # Try another node after a temporary error. A rate limit is the exception: the node is
             # healthy, and only refuses to build the sort index of a new live query now.
             self._leave(str(outcome))
-        elif len(some) == 1:
-            self.end(some[0], outcome)
+        elif len(subscriptions) == 1:
+            self.end(subscriptions[0], outcome)
         else:
             # The error does not say which pattern was refused, so request each separately.
-            for one in wanted:
-                self._request(one)
+            for subscription in wanted:
+                self._request(subscription)
         if self._is_connected and not self._asking:
             self._settled()
 
@@ -381,23 +396,23 @@ class State:
                 watch.move(move)
                 touched[watch] = None
         for key, entry in changes.items():
-            for one in self._matching(key):
-                if one.is_live and isinstance(one, Watch):
-                    one.put(entry)
-                    touched[one] = None
-        for one in touched:
-            if isinstance(one, Watch) and one.is_too_far_behind:
+            for subscription in self._matching(key):
+                if subscription.is_live and isinstance(subscription, Watch):
+                    subscription.put(entry)
+                    touched[subscription] = None
+        for subscription in touched:
+            if isinstance(subscription, Watch) and subscription.is_too_far_behind:
                 why = "the reader of this watch is too far behind; watch again from its position"
-                self.end(one, TooLarge(why))
+                self.end(subscription, TooLarge(why))
             else:
-                one.wake()
+                subscription.wake()
 
     def heard(self, message: Body) -> None:
         """Handle a ``message`` notification."""
-        for one in self._matching(message.key):
-            if isinstance(one, Listener):
-                one.hear(message)
-                one.wake()
+        for subscription in self._matching(message.key):
+            if isinstance(subscription, Listener):
+                subscription.hear(message)
+                subscription.wake()
 
     def _matching(self, key: str) -> list[Subscription]:
         """Find the subscriptions whose pattern matches a key, with one look-up per prefix

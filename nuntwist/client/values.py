@@ -184,7 +184,7 @@ def _restored(dumped: Any, original: Any) -> Any:
 
 def _normalised(value: object) -> object:
     if isinstance(value, dict):
-        return {name: _normalised(one) for name, one in value.items()}
+        return {name: _normalised(item) for name, item in value.items()}
     if isinstance(value, list | tuple):
         return list(map(_normalised, value))
     if isinstance(value, float) and not math.isfinite(value):

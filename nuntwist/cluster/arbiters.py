@@ -41,19 +41,17 @@ class ArbitersOfSet:
 
     def follow(self) -> None:
         """Discard the reports, and report again: this node has found or lost a primary."""
-        peers = self._peers
         self._sent = None
-        self._assume_until = peers.clock.seconds() + WAIT_SECONDS
+        self._assume_until = self._peers.clock.seconds() + WAIT_SECONDS
         self._reported.clear()
         self._report()
-        if peers.in_sync_with is not None:
+        if self._peers.in_sync_with is not None:
             self._arbitration.send_again()
 
     def has_arbiter(self, database: int) -> bool:
         """Whether another node has, or may have, an arbiter for the database with this id."""
-        peers = self._peers
-        if peers.clock.seconds() < self._assume_until:
-            expected = peers.expected()
+        if self._peers.clock.seconds() < self._assume_until:
+            expected = self._peers.expected()
             if expected is None or not expected <= self._reported.keys():
                 return True
         return any(database in databases for databases in self._reported.values())

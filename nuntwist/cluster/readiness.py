@@ -66,13 +66,12 @@ class Readiness:
 
         :param stale: why the data of this node is stale; None if it is current.
         """
-        peers = self._peers
         refusal = self._journal.oplog.refusal
         if found := self._imposed or self._of_log() or stale:
             return found
-        if peers.in_sync_with is None:
+        if self._peers.in_sync_with is None:
             return NOT_IN_SYNC
-        if peers.in_sync_with == peers.me:
+        if self._peers.in_sync_with == self._peers.me:
             return self._as_primary()
         return self._reported or (None if refusal is None else Obstacle(OWN_DISK, refusal))
 

@@ -188,14 +188,13 @@ class Replica:
 
         :return: the index of the new entry.
         """
-        journal = self.journal
         self.batches.commit()
         admin = self.catalogue.admin
         entry = admin.find(MEMBERS_KEY)
         version = 0 if entry is None else entry[VERSION] + 1
         # Log the change even while writes of clients are refused, because a change of membership
         # may remove the cause of the refusal.
-        journal.refusal = None
+        self.journal.refusal = None
         index = self.state.change(admin, SET, MEMBERS_KEY, members, version)[INDEX]
         self.batches.commit()
         return index
@@ -231,10 +230,9 @@ class Replica:
 
     def commit(self, index: int) -> None:
         """Advance the commit index, and apply the entries up to it."""
-        journal = self.journal
         self.committed = max(self.committed, index)
-        journal.committed = max(journal.committed, index)
-        self._apply(min(journal.committed, self.last.index))
+        self.journal.committed = max(self.journal.committed, index)
+        self._apply(min(self.journal.committed, self.last.index))
         self.batches.progress()
 
     def _apply(self, last: int) -> None:
@@ -288,13 +286,12 @@ class Replica:
         :raise CorruptData: the log is damaged. Nothing has changed.
         """
         self.batches.commit()
-        journal = self.journal
-        oplog = journal.oplog
+        oplog = self.journal.oplog
         if index >= oplog.last.index:
             return
-        if index < journal.index:
+        if index < self.journal.index:
             raise NeedsFullSync(
-                f"it has applied the entries from {index + 1} to {journal.index}, which the"
+                f"it has applied the entries from {index + 1} to {self.journal.index}, which the"
                 " primary does not have"
             )
         epoch = oplog.epoch_at(index + 1) or NO_EPOCH
@@ -303,9 +300,8 @@ class Replica:
         while self._waiting and self._waiting[-1][INDEX] > index:
             self._waiting.pop()
         self._members = [entry for entry in self._members if entry[INDEX] <= index]
-        counters = self.counters
-        counters.tails_cut += 1
-        counters.entries_cut += count
+        self.counters.tails_cut += 1
+        self.counters.entries_cut += count
         self._logger.warn(
             "{count} entries after {index} were removed from the log, because the primary does"
             " not have them; nun-db oplog dump {file}, in the data directory, shows them, and"

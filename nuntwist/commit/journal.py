@@ -150,14 +150,13 @@ class Journal:
 
     def update(self) -> None:
         """Recompute the last index that clients may see, and whether writes are refused."""
-        oplog = self.oplog
-        refusal = oplog.refusal or self.congestion
+        refusal = self.oplog.refusal or self.congestion
         self.refusal = self.not_primary
         if refusal is not None and self.refusal is None:
             # The write may be a retry of one that is queued in the congested log and will still be
             # committed. A final error would wrongly tell the client that it had failed.
             self.refusal = storage_unavailable(refusal, retry=self.congestion is not None)
-        reached = self.committed if self.majority else max(oplog.durable, self.committed)
+        reached = self.committed if self.majority else max(self.oplog.durable, self.committed)
         self.visible = max(self.visible, min(reached, self.index))
         if self._tombstones:
             self._purge()

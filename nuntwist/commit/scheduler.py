@@ -136,8 +136,7 @@ class Scheduler:
     @property
     def is_busy(self) -> bool:
         """Whether many requests are queued, not counting those of paused heavy CPU users."""
-        visitors = self._visitors
-        return len(self._trusted) + visitors.size - visitors.paused_size > SHORT_QUEUE
+        return len(self._trusted) + self._visitors.size - self._visitors.paused_size > SHORT_QUEUE
 
     @property
     def keeps_clients_waiting(self) -> bool:

@@ -145,7 +145,14 @@ class Links:
                 user, _, sealed = stored.partition(b" ")
                 status = self._status(database, name, user.decode())
                 token = self.unseal(sealed)
-                linked.dialers[name] = Dialer(self.parts, self.dial, site, status, stored, token)
+                linked.dialers[name] = Dialer(
+                    parts=self.parts,
+                    dial=self.dial,
+                    site=site,
+                    status=status,
+                    stored=stored,
+                    token=token,
+                )
         for name in sorted(links.peers.keys() - linked.callers.keys()):
             linked.callers[name] = self._status(database, name, site.peer(name).user)
         self._store_lags(linked)

@@ -124,7 +124,9 @@ class Watches:
         self.subscriptions.open_window(session, database, selection)
         self.subscriptions.guard(session, query.name, query.pattern)
         self._check_memory(session)
-        sent = self.changes.catch_up.send(session, None, None, True, query.name)
+        sent = self.changes.catch_up.send(
+            session, keys=None, ready=None, are_few=True, window=query.name
+        )
         return sent.addCallback(self._answer, session, True, [query.pattern], query.name)
 
     def _watch_patterns(

@@ -124,16 +124,15 @@ class Batches:
     def commit(self) -> None:
         """Write the batch to the log, then send the output that depends on it."""
         journal = self._journal
-        delivery = self._delivery
         if journal.batch:
             journal.write()
             if journal.committed < journal.index:
                 journal.log.acknowledge()
         if self._subscriptions.suspect_guards:
             self._changes.notifications.review()
-        served = delivery.dirty
+        served = self._delivery.dirty
         if served:
-            delivery.send_batch(journal.visible, journal.index)
+            self._delivery.send_batch(journal.visible, journal.index)
         if journal.majority and journal.visible < journal.index:
             self.stalls.expect_commit()
             if journal.is_stalled:

@@ -83,15 +83,15 @@ class Pipeline:
             journal, scheduler, delivery, watches, changes, counters, registry.operations
         )
         self.connections = Connections(
-            counters,
-            watches,
-            delivery,
-            scheduler.enqueue,
-            scheduler.assign_account,
-            batches.commit,
-            scheduler.work,
-            batches.notify,
-            clock,
+            counters=counters,
+            subscriptions=watches,
+            delivery=delivery,
+            enqueue=scheduler.enqueue,
+            assign_account=scheduler.assign_account,
+            commit=batches.commit,
+            work=scheduler.work,
+            notify=batches.notify,
+            clock=clock,
         )
         self.state = StateMachine(
             catalogue, journal, scheduler, batches, changes, watches, self.connections

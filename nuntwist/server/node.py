@@ -153,22 +153,30 @@ class Node:
 
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build the parts that exchange writes with linked sites."""
-        pipeline = self.pipeline
-        journal = self.journal
-        state = self.state
-        counters = self.counters
-        self._history = ChangeHistory(journal, counters)
-        sites = Sites(state, journal, self.secrets.random_bytes)
+        self._history = ChangeHistory(self.journal, self.counters)
+        sites = Sites(self.state, self.journal, self.secrets.random_bytes)
         parts = Parts(
-            sites, journal, self._history, self.orders, pipeline.scheduler, self.limits.line
+            sites,
+            self.journal,
+            self._history,
+            self.orders,
+            self.pipeline.scheduler,
+            self.limits.line,
         )
-        batches = pipeline.batches
+        batches = self.pipeline.batches
         unseal = self.secrets.unseal
         self.links = Links(
-            parts, self.catalogue, state, batches, counters, dial, unseal, self.clock
+            parts=parts,
+            catalogue=self.catalogue,
+            state=self.state,
+            batches=batches,
+            counters=self.counters,
+            dial=dial,
+            unseal=unseal,
+            clock=self.clock,
         )
-        state.feed.of_drops.append(sites.forget)
-        pipeline.connections.left_listeners.append(self.links.session_left)
+        self.state.feed.of_drops.append(sites.forget)
+        self.pipeline.connections.left_listeners.append(self.links.session_left)
 
     def _add_services(self, validators: Validators) -> None:
         """Build the parts that write keys or react to applied log entries."""
@@ -200,8 +208,19 @@ class Node:
         )
         state.feed.of_drops.append(self.snapshots.drop)
         self.buckets = TokenBuckets(clock)
-        parts = state, self.links.parts.sites, self.arbitration, validators, self.buckets
-        self.writer = Writer(catalogue, *parts, stamps, limits, counters, clock, journal=journal)
+        self.writer = Writer(
+            catalogue=catalogue,
+            state=state,
+            sites=self.links.parts.sites,
+            arbitration=self.arbitration,
+            validators=validators,
+            buckets=self.buckets,
+            stamps=stamps,
+            limits=limits,
+            counters=counters,
+            clock=clock,
+            journal=journal,
+        )
         self.rules = RuleOperations(catalogue, self.writer, self.orders, journal, scheduler)
         self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, clock)
         address = self.info.address.encode()
@@ -226,25 +245,24 @@ class Node:
 
     def _add_local_access(self) -> None:
         """Build the parts that serve plugins and an embedding program."""
-        pipeline = self.pipeline
         catalogue = self.catalogue
         journal = self.journal
-        scheduler = pipeline.scheduler
+        scheduler = self.pipeline.scheduler
         limits = self.limits
         info = self.info
-        own = partial(NodeSession, pipeline)
+        own = partial(NodeSession, self.pipeline)
         self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
         calls = self.plugin_calls
         self._listening = [
             Listening(
-                plugin,
-                self.database(plugin.database),
-                own,
-                catalogue,
-                journal,
-                scheduler,
-                info,
-                calls,
+                listener=plugin,
+                database=self.database(plugin.database),
+                open_session=own,
+                catalogue=catalogue,
+                journal=journal,
+                scheduler=scheduler,
+                info=info,
+                calls=calls,
             )
             for plugin in filter(IChangeListener.providedBy, self.plugins)
         ]
@@ -255,23 +273,10 @@ class Node:
 
     def _add_operations(self) -> None:
         """Register the built-in operations, then the commands of plugins."""
-        pipeline = self.pipeline
-        catalogue = self.catalogue
-        journal = self.journal
-        scheduler = pipeline.scheduler
-        batches = pipeline.batches
-        writer = self.writer
-        limits = self.limits
-        counters = self.counters
-        snapshots = self.snapshots
         signing_keys = SigningKeys(self.secrets)
-        hashing = Hashing(self.secrets, catalogue, batches.commit)
-        reads = Reads(journal, self.orders, limits, self.clock)
-        writes = Writes(writer, catalogue, self.state, hashing, self.orders)
-        history = self._history
-        subscriptions = pipeline.subscriptions
-        changes = pipeline.changes
-        orders = self.orders
+        hashing = Hashing(self.secrets, self.catalogue, self.pipeline.batches.commit)
+        reads = Reads(self.journal, self.orders, self.limits, self.clock)
+        writes = Writes(self.writer, self.catalogue, self.state, hashing, self.orders)
 
         def replica_set() -> ReplicaSet:
             return self.replica_set
@@ -285,42 +290,65 @@ class Node:
             self.archives,
             self.presence,
             self.rules,
-            Watches(subscriptions, changes, history, orders, journal, scheduler, batches, limits),
-            Conflicts(catalogue, self.arbitration, writer, journal, limits),
-            Connection(self.registry, batches.concerns),
+            Watches(
+                subscriptions=self.pipeline.subscriptions,
+                changes=self.pipeline.changes,
+                history=self._history,
+                orders=self.orders,
+                journal=self.journal,
+                scheduler=self.pipeline.scheduler,
+                batches=self.pipeline.batches,
+                limits=self.limits,
+            ),
+            Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
+            Connection(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),
-            LinkOperations(catalogue, self.links, self.secrets),
-            Databases(limits, catalogue, self.state, hashing, snapshots, orders),
-            Sessions(pipeline.connections, self.info, self.clock),
+            LinkOperations(self.catalogue, self.links, self.secrets),
+            Databases(
+                self.limits, self.catalogue, self.state, hashing, self.snapshots, self.orders
+            ),
+            Sessions(self.pipeline.connections, self.info, self.clock),
             self.refusals,
             self.sampler,
             Status(
-                replica_set, catalogue, journal, scheduler, snapshots, counters, self.info, workers
+                replica_set=replica_set,
+                catalogue=self.catalogue,
+                journal=self.journal,
+                scheduler=self.pipeline.scheduler,
+                snapshots=self.snapshots,
+                counters=self.counters,
+                info=self.info,
+                workers=workers,
             ),
-            Users(catalogue, writes, writer, hashing, signing_keys, orders, limits),
-            Logins(
-                catalogue,
-                self.info,
-                self.secrets,
-                signing_keys,
-                self.provider_keys,
-                self.access,
-                self.login_throttle,
-                self.presence,
-                Visitors(self.access, self.buckets, self.secrets.random_bytes),
-                pipeline.idempotency,
-                journal,
-                scheduler,
-                batches,
-                limits,
-                counters,
+            Users(
+                self.catalogue, writes, self.writer, hashing, signing_keys, self.orders, self.limits
             ),
+            self._logins(signing_keys),
         )
         add_methods(self.registry.methods)
         self.registry.write_kinds.update(KINDS)
-        commands = PluginCommands(self.registry, reads, writer, self.plugin_calls)
+        commands = PluginCommands(self.registry, reads, self.writer, self.plugin_calls)
         for provider in filter(ICommandProvider.providedBy, self.plugins):
             commands.add(provider)
+
+    def _logins(self, signing_keys: SigningKeys) -> Logins:
+        return Logins(
+            catalogue=self.catalogue,
+            info=self.info,
+            secrets=self.secrets,
+            signing_keys=signing_keys,
+            provider_keys=self.provider_keys,
+            access=self.access,
+            throttle=self.login_throttle,
+            presence=self.presence,
+            visitors=Visitors(self.access, self.buckets, self.secrets.random_bytes),
+            idempotency=self.pipeline.idempotency,
+            journal=self.journal,
+            scheduler=self.pipeline.scheduler,
+            batches=self.pipeline.batches,
+            limits=self.limits,
+            counters=self.counters,
+        )
 
     # -- the start ---------------------------------------------------------------------------
 

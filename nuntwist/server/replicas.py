@@ -81,14 +81,14 @@ def real_world(config: NodeConfig, reactor: Any, in_thread: InThread) -> World:
 def replica_of(node: Node) -> Replica:
     """Return the view of a node's log and state that its replica set uses."""
     return Replica(
-        node.journal,
-        node.pipeline.batches,
-        node.counters,
-        node.state,
-        node.catalogue,
-        node.foreign_stamps,
-        node.info,
-        node.lead,
+        journal=node.journal,
+        batches=node.pipeline.batches,
+        counters=node.counters,
+        state=node.state,
+        catalogue=node.catalogue,
+        foreign_stamps=node.foreign_stamps,
+        info=node.info,
+        on_lead=node.lead,
     )
 
 
@@ -108,7 +108,14 @@ def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
         node.orders,
     )
     return Installer(
-        swap, journal, batches.commit, node.limits, node.counters, node.snapshots, files, in_thread
+        swap=swap,
+        journal=journal,
+        commit=batches.commit,
+        limits=node.limits,
+        counters=node.counters,
+        snapshots=node.snapshots,
+        files=files,
+        in_thread=in_thread,
     )
 
 
@@ -259,13 +266,13 @@ class BullyReplicas(Replicas):
         identity.record_role(config.role == "reader")
         identity.record_start(world.boot, config.durability == "disk", is_alone)
         self.member = member = Member(
-            identity,
-            self._parts,
-            _set_options(config, node, world, is_alone),
-            find_election("fixed" if config.fixed_primary else config.election),
-            reactor,
-            world.chance,
-            self,
+            identity=identity,
+            parts=self._parts,
+            options=_set_options(config, node, world, is_alone),
+            kind=find_election("fixed" if config.fixed_primary else config.election),
+            clock=reactor,
+            chance=world.chance,
+            connector=self,
         )
         node.replica_set = member.status
         self._make_connections(member.run)
@@ -320,15 +327,17 @@ class SharedLogReplicas(Replicas):
         super().__init__(node, identity, files, world, Concern(True, int(WRITE_SECONDS * 1000)))
         node.pipeline.batches.concerns.allows_primary = False
         self.member = member = SharedLogMember(
-            identity,
-            self._parts,
-            _set_options(config, node, world, is_alone=False),
-            engine,
-            SetSecret(config.peer_secret, config.previous_cluster_secret.encode(), world.log_n),
-            reactor,
-            world.chance,
-            lambda addresses: self._manager.set_addresses(addresses),
-            lambda address: self._manager.is_refused(address),
+            identity=identity,
+            parts=self._parts,
+            options=_set_options(config, node, world, is_alone=False),
+            engine=engine,
+            secret=SetSecret(
+                config.peer_secret, config.previous_cluster_secret.encode(), world.log_n
+            ),
+            clock=reactor,
+            chance=world.chance,
+            dial=lambda addresses: self._manager.set_addresses(addresses),
+            is_refused=lambda address: self._manager.is_refused(address),
         )
         node.replica_set = SharedLogStatus(member)
         self.expelled = member.expelled

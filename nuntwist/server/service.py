@@ -439,14 +439,14 @@ class NodeService(Service):
             theirs = replace(theirs, election_timeout_ms=WORKER_TIMEOUT_MS)
         theirs = replace(theirs, max_memory=node.limits.memory)
         self._workers = Workers(
-            config.workers - 1,
-            Plan(theirs, node.info.address, self._replicas.worker_key),
-            [share_port(port) for port in self._shared_ports],
-            partial(run_relayed, node),
-            partial(summarize, node),
-            self._monitoring.families,
-            self._reactor,
-            self._clock,
+            count=config.workers - 1,
+            plan=Plan(theirs, node.info.address, self._replicas.worker_key),
+            sockets=[share_port(port) for port in self._shared_ports],
+            run_operation=partial(run_relayed, node),
+            summarize=partial(summarize, node),
+            own_metrics=self._monitoring.families,
+            reactor=self._reactor,
+            clock=self._clock,
         )
         self._monitoring.gather = self._workers.metrics
         node.workers = self._workers.views

@@ -13,7 +13,8 @@ The queue has four consecutive parts, each of which may be empty::
 
 An item skips each part in which it has nothing to wait for. Usually that is all but the current
 batch, which :meth:`Output.end_batches` then writes directly to the socket.
-:mod:`nuntwist.sessions.delivery` sends everything else, and enforces the limits.
+:mod:`nuntwist.sessions.delivery` sends everything else, and enforces the limits. While the queue is
+empty, a visible event and the answer to a fast ``get`` are written without entering it.
 """
 
 from __future__ import annotations

@@ -206,13 +206,12 @@ class Recovery:
     # -- the log -----------------------------------------------------------------------------
 
     def _replay(self, covered: int) -> int:
-        catalogue = self._catalogue
         replayed = 0
-        by_id = catalogue.by_id
+        by_id = self._catalogue.by_id
         self._check_begin(covered)
         known = max(self._held_to, self._oplog.base, self._oplog.committed)
         self.applied = last = min(self._oplog.last.index, max(known, self._last_drop(known)))
-        apply = catalogue.apply
+        apply = self._catalogue.apply
         for entries in self._oplog.read(covered):
             if entries[0][INDEX] > last:
                 break
@@ -239,7 +238,7 @@ class Recovery:
                     if held is None or held[INDEX] < entry[INDEX]:
                         apply(entry)
                         replayed += 1
-        catalogue.loaded()
+        self._catalogue.loaded()
         return replayed
 
     def _last_drop(self, after: int) -> int:

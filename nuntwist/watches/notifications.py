@@ -52,8 +52,7 @@ class Notifications:
         :param has_position: whether to include the current log position, which promises the
             receivers that they have all changes up to it.
         """
-        journal = self._journal
-        position = position_of(journal, scope, journal.index) if has_position else b""
+        position = position_of(self._journal, scope, self._journal.index) if has_position else b""
         fields = b'"changes":[%b]' % b",".join(entries)
         if windows:
             fields += b',"windows":[%b]' % b",".join(windows)

@@ -195,11 +195,10 @@ class ChangeHistory:
     def is_ahead(self, position: str) -> bool:
         """Whether a client's log position is later than the last visible entry of this node."""
         found = _POSITION.fullmatch(position)
-        journal = self._journal
-        epoch = journal.oplog.epoch_at(journal.visible) or NO_EPOCH
+        epoch = self._journal.oplog.epoch_at(self._journal.visible) or NO_EPOCH
         return found is not None and (int(found[1]), int(found[2])) > (
             epoch.number,
-            journal.visible,
+            self._journal.visible,
         )
 
     def find(self, scope: ReadScope, position: str) -> int | None:

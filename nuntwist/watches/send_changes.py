@@ -304,15 +304,14 @@ class ChangeSender:
 
     def _send(self, message: _Message) -> None:
         journal = self._journal
-        delivery = self._delivery
         text, sequence, sessions = message
         for session in sessions:
             session.watches.advance(sequence)
         if text and journal.visible == journal.index:
-            sessions = delivery.send_event(sessions, text)
+            sessions = self._delivery.send_event(sessions, text)
         if text and sessions:
-            delivery.add_event(sessions, text, journal.index)
-            delivery.send_batch(journal.visible, journal.index)
+            self._delivery.add_event(sessions, text, journal.index)
+            self._delivery.send_batch(journal.visible, journal.index)
 
     # -- messages ----------------------------------------------------------------------------
 
@@ -326,15 +325,14 @@ class ChangeSender:
             needs no separate limit.
         :param is_shared: whether a new message is likely to serve many sessions.
         """
-        tracker = self._tracker
         scheduler = self._scheduler
         known = session.watches.known
-        looked_at = min(session.watches.count, len(tracker.key_topics))
+        looked_at = min(session.watches.count, len(self._tracker.key_topics))
         if looked_at > FEW_TOPICS and not is_own_turn:
             return None
         windows: Collection[WindowTopic] = session.watches.windows.values()
         if len(windows) > FEW_WINDOWS:
-            if (scheduled := tracker.scheduled_windows(FEW_WINDOWS)) is None:
+            if (scheduled := self._tracker.scheduled_windows(FEW_WINDOWS)) is None:
                 return None
             windows = [window for window in scheduled if session in window.sessions]
         topics: list[Topic] = [*self._subscriptions.changed_for(session)] if looked_at else []

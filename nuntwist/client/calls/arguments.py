@@ -30,7 +30,7 @@ class _Parameter:
         self._name = name
         self._choices = get_args(hint) if get_origin(hint) in _UNIONS else (hint,)
         self._takes_all = object in self._choices or Any in self._choices
-        self._scalars = {one for one in self._choices if one in _SCALARS}
+        self._scalars = {choice for choice in self._choices if choice in _SCALARS}
         if float in self._scalars:
             self._scalars.add(int)
 
@@ -41,7 +41,7 @@ class _Parameter:
         value = plain_scalar(value)
         if isinstance(value, float) and math.isnan(value):
             raise WrongType(f"`{self._name}` does not take NaN")
-        if type(value) in self._scalars or any(_fits(value, one) for one in self._choices):
+        if type(value) in self._scalars or any(_fits(value, choice) for choice in self._choices):
             return value
         # The message does not show the value, which may be a secret.
         wanted = " or ".join(map(_name_of, self._choices))
@@ -58,7 +58,7 @@ def _fits(value: object, hint: Any) -> bool:
     if kind in _SCALARS or isinstance(value, str | bytes) or not isinstance(value, kind):
         return False
     return not (kind is Sequence and isinstance(value, Sequence)) or all(
-        isinstance(one, get_args(hint)) for one in value
+        isinstance(item, get_args(hint)) for item in value
     )
 
 

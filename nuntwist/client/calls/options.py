@@ -132,9 +132,9 @@ def live_params_of(query: Mapping[str, object]) -> dict[str, Any]:
     node treats equivalent live queries as one, so the client must too, or it would unwatch a query
     that is still in use."""
     return {
-        name: one
-        for name, one in params_of(query).items()
-        if one or name not in ("reverse", "shallow", "after")
+        name: option
+        for name, option in params_of(query).items()
+        if option or name not in ("reverse", "shallow", "after")
     }
 
 

@@ -27,7 +27,7 @@ _items: Final = json.Decoder(list[Raw]).decode
 
 def has_floats(text: Raw) -> bool:
     """Whether a JSON text has a number that is not an integer, which decoding may round."""
-    return not all(one.lstrip(b"-").isdigit() for one in _numbers(text))
+    return not all(number.lstrip(b"-").isdigit() for number in _numbers(text))
 
 
 def keep_unchanged(key: str, stored: Raw, base: Raw, new: Raw, kind: Any) -> Raw:
@@ -48,7 +48,7 @@ def keep_unchanged(key: str, stored: Raw, base: Raw, new: Raw, kind: Any) -> Raw
         if not _decodes_as(key, text, new, kind) and _is_stable(key, new, kind):
             why = f"the update of {key} would be lost, because its type renames a stored field"
             raise Invalid(f"{why}; use `set` with `if_version`", {"key": key})
-    before, after = (Counter(_numbers(one)) for one in (stored, text))
+    before, after = (Counter(_numbers(source)) for source in (stored, text))
     added = after - before
     for number in before - after:
         rounded = json.encode(float(number))
@@ -59,12 +59,12 @@ def keep_unchanged(key: str, stored: Raw, base: Raw, new: Raw, kind: Any) -> Raw
 
 
 def _numbers(text: Raw) -> list[bytes]:
-    return [one for one in _STRING_OR_NUMBER.findall(bytes(text)) if one]
+    return [number for number in _STRING_OR_NUMBER.findall(bytes(text)) if number]
 
 
 def _decodes_as(key: str, text: Raw, new: Raw, kind: Any) -> bool:
     with suppress(Invalid):
-        first, second = (decode(key, one, kind) for one in (text, new))
+        first, second = (decode(key, source, kind) for source in (text, new))
         if _exact(encode(first)) == _exact(encode(second)):
             return True
         # Equal sets may be encoded in different orders. Arrays of NumPy refuse this comparison.
@@ -93,7 +93,7 @@ _exact: Final = json.Decoder(float_hook=_exact_number).decode
 def _merge(key: str, stored: Raw, base: Raw, new: Raw, in_lists: bool) -> Raw:
     if stored == base:
         return new
-    brackets = {bytes(memoryview(one)[:1]) for one in (stored, base, new)}
+    brackets = {bytes(memoryview(source)[:1]) for source in (stored, base, new)}
     if brackets == {b"{"}:
         old = _fields(stored)
         known = _fields(base)
@@ -102,7 +102,7 @@ def _merge(key: str, stored: Raw, base: Raw, new: Raw, in_lists: bool) -> Raw:
             fields[name] = _merge(key, old[name], known[name], fields[name], in_lists)
         if old.keys() - known.keys():
             removed = known.keys() - fields.keys()
-            fields = {name: one for name, one in old.items() if name not in removed} | fields
+            fields = {name: field for name, field in old.items() if name not in removed} | fields
         return Raw(json.encode(fields))
     if brackets == {b"["} and in_lists and len(_items(stored)) == len(_items(base)):
         return Raw(json.encode(_merge_items(key, _items(stored), _items(base), _items(new))))
@@ -127,7 +127,7 @@ def _merge_items(key: str, stored: list[Raw], base: list[Raw], new: list[Raw]) -
     left = {place for places in unused.values() for place in places}
     for place in left:
         others = moved.get(bytes(base[place]), set()) - {bytes(stored[place])}
-        if any(_exact(one) != _exact(stored[place]) for one in others):
+        if any(_exact(other) != _exact(stored[place]) for other in others):
             why = f"the update of {key} cannot tell apart two items of a list that decode equally"
             raise Invalid(why, {"key": key})
     for place, origin in _resemblances(base, new, left, origins):
@@ -166,4 +166,4 @@ def _resemblances(
 
 def _marks(item: Raw) -> list[tuple[str, bytes]]:
     fields = _fields(item) if bytes(item).startswith(b"{") else {}
-    return [(name, bytes(one)) for name, one in fields.items()]
+    return [(name, bytes(field)) for name, field in fields.items()]

@@ -79,9 +79,8 @@ class HandOver:
 
     def check_log(self) -> None:
         """Hand over if the log of this primary refuses writes: the disk is full or has failed."""
-        voter = self._voter
         peers = self._voter.peers
-        if voter.can_write or not self._primary.leads:
+        if self._voter.can_write or not self._primary.leads:
             self._refused_since = None
             return
         now = peers.clock.seconds()
@@ -95,4 +94,4 @@ class HandOver:
                 address=peers.names(found[0]),
                 missing=found[1],
             )
-            voter.election.step_down(found[0])
+            self._voter.election.step_down(found[0])

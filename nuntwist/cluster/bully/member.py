@@ -81,7 +81,15 @@ class Member:
         self.peers = peers = BullyPeers(
             identity.node_id, options, clock, decode_members(replica.members), self._in_sync_changed
         )
-        self.voter = voter = Voter(peers, identity, oplog, chance, started, self.update, self._fail)
+        self.voter = voter = Voter(
+            peers=peers,
+            identity=identity,
+            oplog=oplog,
+            chance=chance,
+            started=started,
+            updated=self.update,
+            on_failed=self._fail,
+        )
         voter.election = Unopposed(voter) if peers.is_alone else kind.make(voter)
         self.state_check = StateCheck(peers, replica, scheduler)
         self.services = services = Services(parts, peers, self, self.state_check.forget)
@@ -92,7 +100,13 @@ class Member:
         self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
         self.status = ClusterStatus(
-            voter, replica, primary, secondary, self.discovery, self.hand_over, services.readiness
+            voter=voter,
+            replica=replica,
+            primary=primary,
+            secondary=secondary,
+            discovery=self.discovery,
+            hand_over=self.hand_over,
+            readiness=services.readiness,
         )
         self._waiting = WaitingMessages(voter, secondary, self.discovery)
         self._loop = LoopingCall(self._tick)

@@ -64,19 +64,18 @@ class ForwardingService:
     def follow(self) -> None:
         """Redirect the forwarding after a change of the primary. The new primary may be this node,
         or there may be none."""
-        peers = self._peers
         primary = self._peers.in_sync_with
         self._executor.stop()
         if primary is None:
             self.forwarder.lost()
             return
-        number = peers.number
+        number = self._peers.number
 
         def send(session: int, request: int, lowest: int, items: Items, is_heavy: bool) -> None:
             message = Forward(number, session, request, lowest, items, is_heavy=is_heavy)
             self._send(primary, self._cipher.encrypt(message))
 
-        self.forwarder.found(peers.address_of(primary), send)
+        self.forwarder.found(self._peers.address_of(primary), send)
 
     def hold(self, error: Error | None) -> None:
         """Suspend or resume the forwarding. It is suspended while the primary cannot commit.
@@ -88,9 +87,8 @@ class ForwardingService:
 
     def _obstacle(self) -> Error | None:
         """Why this node forwards nothing, although there may be a primary."""
-        peers = self._peers
         trouble = self._trouble()
-        if peers.failed is not None:
+        if self._peers.failed is not None:
             return NO_PART
         if trouble is not None:
             return storage_unavailable(trouble)

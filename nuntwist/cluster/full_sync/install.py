@@ -106,11 +106,10 @@ class Installer:
 
     async def _keep_end(self, common: int | None) -> int:
         """Copy the entries that may exist only in this log to a file; return their number."""
-        journal = self.journal
-        oplog = journal.oplog
+        oplog = self.journal.oplog
         self.commit()
         begin = oplog.first - 1
-        after = max(begin, journal.committed if common is None else common)
+        after = max(begin, self.journal.committed if common is None else common)
         for index in dict.fromkeys((after, begin)):
             if index >= oplog.last.index:
                 return 0

@@ -129,8 +129,7 @@ class SyncSender:
             return
         self.end(node)
         self.commit()
-        journal = self.journal
-        begin, backup = whole_state(self.catalogue, journal, message.number)
+        begin, backup = whole_state(self.catalogue, self.journal, message.number)
         timer = self.clock.callLater(TIMEOUT, self._expired, node)
         transfer = self._transfers[node] = _Transfer(backup, timer)
         steps = self._steps(node, transfer, begin)
@@ -173,9 +172,7 @@ class SyncSender:
 
         :return: the index after which the log must keep all entries; None without a full sync.
         """
-        journal = self.journal
-        limits = self.limits
-        if self._transfers and journal.oplog.size > LONG_LOG * limits.replay:
+        if self._transfers and self.journal.oplog.size > LONG_LOG * self.limits.replay:
             self._logger.warn(
                 "full syncs to {count} nodes begin again, because the log grew too long meanwhile:"
                 " raise NUN_MAX_OP_LOG_SIZE",

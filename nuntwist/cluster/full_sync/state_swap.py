@@ -100,8 +100,7 @@ class StateSwap:
             self._connections.database_gone(database, replaced)
         self._foreign_stamps.observe(staged.begin.stamp)
         # The received state may include uncommitted entries, so the commit index stays.
-        journal = self._journal
-        journal.reset(staged.begin.position.index, journal.committed)
+        self._journal.reset(staged.begin.position.index, self._journal.committed)
         left = [*gone, *(content for _, content in pairs)]
         self._scheduler.work(chain.from_iterable(database.free() for database in left))
         self._orders.sort_all(catalogue)

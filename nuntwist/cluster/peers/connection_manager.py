@@ -198,14 +198,14 @@ class ConnectionManager:
         gone: Callable[[PeerProtocol], object],
     ) -> PeerProtocol:
         connection = PeerProtocol(
-            Handshake(self.me, self.key, self.chance, connecting),
-            self.handler,
-            self.clock,
-            self.beat,
-            self.silence,
-            settled,
-            gone,
-            self.secrets,
+            handshake=Handshake(self.me, self.key, self.chance, connecting),
+            handler=self.handler,
+            clock=self.clock,
+            beat=self.beat,
+            silence=self.silence,
+            settled=settled,
+            gone=gone,
+            secrets=self.secrets,
         )
         self._open[connection] = None
         return connection

@@ -85,14 +85,13 @@ class CatchUp:
         A node becomes current when it has read the engine's log to its end. It stays current for
         ``WRITE_SECONDS`` after that, which is longer than a failover of the engine takes.
         """
-        follower = self._follower
         last = self._replica.last.index
         # An empty local log proves nothing, and records that the engine lacks may never commit.
-        if follower.lacks is not None or not 0 < last <= follower.end.index:
+        if self._follower.lacks is not None or not 0 < last <= self._follower.end.index:
             return False
         if self._replica.journal.staleness is Staleness.CURRENT:
             return self._was_at_end_within(WRITE_SECONDS)
-        return follower.is_at_end and self._was_at_end_within(POLL_SECONDS)
+        return self._follower.is_at_end and self._was_at_end_within(POLL_SECONDS)
 
     def _was_at_end_within(self, seconds: float) -> bool:
         return bool(self._peers.clock.seconds() < self.at_end_at + seconds)

@@ -204,10 +204,9 @@ class Follower:
         return last[0], entry
 
     async def _locate(self) -> None:
-        replica = self._replica
         last = await self._look_at_end()
-        committed = replica.journal.committed
-        if (0 if last is None else last[1].end.index) < max(committed, replica.committed):
+        committed = self._replica.journal.committed
+        if (0 if last is None else last[1].end.index) < max(committed, self._replica.committed):
             raise self._shortfall(0 if last is None else last[0])
         self.number = 0
         self.head = None
@@ -227,7 +226,7 @@ class Follower:
                 self.head = found[1]
                 self._checksum = checksum_of(found[2])
                 self._size = len(found[2])
-        epoch = replica.journal.oplog.epoch_at(self.end.index)
+        epoch = self._replica.journal.oplog.epoch_at(self.end.index)
         if self.end.index and epoch not in (None, self.end.epoch):
             raise Contradiction(f"its epoch at index {self.end.index} differs from this node's")
         self._is_located = True

@@ -280,7 +280,6 @@ class SharedLogMember:
                 await self._sleep
 
     async def _step(self) -> None:
-        follower = self.follower
         appender = self.appender
         self._polled_at = self._clock.seconds()
         if appender is not None:
@@ -289,10 +288,10 @@ class SharedLogMember:
             if self.appender is appender and not await appender.step():
                 self._end_epoch("another node has claimed")
             return
-        await follower.step()
-        self._disk_trouble = None if follower.is_at_end else self._disk_trouble
+        await self.follower.step()
+        self._disk_trouble = None if self.follower.is_at_end else self._disk_trouble
         self._update()
-        if follower.lacks is not None:
+        if self.follower.lacks is not None:
             if await self._catch_up.replace_state(self._is_primary_gone):
                 self.state_installed()
         elif self._is_due_to_claim():
@@ -389,7 +388,12 @@ class SharedLogMember:
             return
         self._has_claimed = True
         self.appender = Appender(
-            self._entries, follower, self.replica, number, self._me, self._clock
+            log=self._entries,
+            follower=follower,
+            replica=self.replica,
+            epoch=number,
+            claimant=self._me,
+            clock=self._clock,
         )
         self._update_primary()
         try:
@@ -489,14 +493,13 @@ class SharedLogMember:
     def _observe_primary(self) -> None:
         peers = self.peers
         newest = self.follower.newest
-        takeover = self._takeover
         if self.follower.known != self._heard_number:
             self._heard_number = self.follower.known
-            takeover.entry_appeared()
+            self._takeover.entry_appeared()
         if peers.primary is not None:
-            takeover.heard_over_connection(peers.connections[peers.primary].heard)
+            self._takeover.heard_over_connection(peers.connections[peers.primary].heard)
         if newest is not None and newest.claimant != self._me:
-            takeover.observe(newest.epoch, newest.reach, peers.primary is not None)
+            self._takeover.observe(newest.epoch, newest.reach, peers.primary is not None)
             if self._has_claimed or not self._is_own(newest.claimant):
                 self._heartbeats.note_candidate(newest.claimant.address)
 

@@ -325,7 +325,6 @@ class _Download:
 
     def send_piece(self) -> None:
         """Send the next chunk, then finish the response or queue this download again."""
-        request = self._request
         piece = self._unsent[:PIECE]
         self._unsent = self._unsent[PIECE:]
         try:
@@ -333,10 +332,10 @@ class _Download:
         except OSError as error:
             self._fail(error)
             return
-        request.write(data)
+        self._request.write(data)
         if not self._unsent:
-            request.unregisterProducer()
-            request.finish()
+            self._request.unregisterProducer()
+            self._request.finish()
         elif not (self._is_paused or self._is_stopped):
             self._queue.add(self)
 

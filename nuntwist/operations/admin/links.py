@@ -108,11 +108,11 @@ class LinkOperations:
         size = 0
         depends_on_all(session, database)
         if database.links is None or not database.links.lineage_id:
-            return ConflictList(0, [], None)
+            return ConflictList(total=0, conflicts=[], next=None)
         keys = database.links.conflicts
         for key in islice(keys.irange(after, None, (False, False)), LISTED + 1):
             if len(found) == LISTED or size > LISTED_BYTES:
-                return ConflictList(len(keys), found, found[-1].key)
+                return ConflictList(total=len(keys), conflicts=found, next=found[-1].key)
             values = ranked(record_of(database, key).entries)
             entry = database.find(key)
             assert entry is not None
@@ -120,7 +120,7 @@ class LinkOperations:
             version = json_values.version_of(entry).decode()
             found.append(Conflict(key.decode(), version, winner, siblings))
             size += sum(len(value.value or b"") for value in values)
-        return ConflictList(len(keys), found, None)
+        return ConflictList(total=len(keys), conflicts=found, next=None)
 
     @operation(Needs.DATABASE, reads=False)
     def link_frame(self, session: Session, text: str) -> None:

@@ -91,7 +91,11 @@ KINDS: Final = {
         Action.INCREMENT, _increment, "Adds to a whole number.", "key [by]", shows_value=True
     ),
     "remove": WriteKind(
-        Action.REMOVE, None, "Removes a key, or keys of a pattern.", "[key] [pattern]", True
+        right=Action.REMOVE,
+        compute=None,
+        help="Removes a key, or keys of a pattern.",
+        takes="[key] [pattern]",
+        replaces=True,
     ),
     "check": WriteKind(Action.READ, None, takes="key"),
 }

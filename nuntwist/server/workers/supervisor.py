@@ -288,7 +288,16 @@ class Workers:
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))
             address = worker_address(plan.address, number)
             own = Plan(replace(plan.config, dbs_dir=directory), address, plan.key)
-            self._processes.append(WorkerProcess(number, own, sockets, handlers, reactor, clock))
+            self._processes.append(
+                WorkerProcess(
+                    number=number,
+                    plan=own,
+                    sockets=sockets,
+                    handlers=handlers,
+                    reactor=reactor,
+                    clock=clock,
+                )
+            )
 
     def start(self) -> None:
         """Start the workers; each accepts clients when it has caught up."""

@@ -140,7 +140,7 @@ class Conversion:
         :raise WrongExport: if the tree is too deep, or has a path twice.
         """
         try:
-            yield from self._visit(export, (), (), self.templates, False)
+            yield from self._visit(export, path=(), place=(), matching=self.templates, in_key=False)
         except RecursionError:
             raise WrongExport("it is nested too deeply") from None
 

@@ -241,13 +241,12 @@ class Restore:
 
         :raise CommandError: if it exists.
         """
-        catalogue = self._catalogue
         if name == ADMIN_NAME:
             if self._admin_keys():
                 raise CommandError(
                     b"database already exists: $admin holds keys", ErrorKind.CONFLICT
                 )
-        elif name in catalogue.by_name:
+        elif name in self._catalogue.by_name:
             raise CommandError(b"database already exists: " + shorten(name), ErrorKind.CONFLICT)
 
     def _admin_keys(self) -> list[bytes]:

@@ -117,7 +117,6 @@ class SnapshotChecks:
         await self.list_files()
         if clock.seconds() < self._due:
             return
-        storage = self._storage
         bucket = self._bucket()
         failures = self._counters.snapshot_checks_failed
         self._due = clock.seconds() + VERIFY_SECONDS
@@ -129,7 +128,7 @@ class SnapshotChecks:
             # After damage, the node may end before the repair, so the next start verifies again.
             if self._timer.running and failures == self._counters.snapshot_checks_failed:
                 now = b"%d\n" % clock.wall()
-                await storage.in_thread(replace_durably, storage.files, VERIFIED, now)
+                await self._storage.in_thread(replace_durably, self._storage.files, VERIFIED, now)
         except (OSError, StorageUnavailable) as error:
             self._due = clock.seconds() + RETRY_SECONDS
             if self._timer.running:

@@ -259,7 +259,6 @@ class Snapshotter:
 
     async def _round(self, databases: Sequence[Database], whole: bool) -> None:
         began = self._scheduler.seconds()
-        counters = self._counters
         if self.checks is not None:
             await self.checks.list_files()
             await self.checks.repair(self._write_bases)
@@ -269,9 +268,9 @@ class Snapshotter:
             await self.checks.list_bucket()
             await self.checks.repair(self._write_bases)
         await self._storage.finish_round()
-        counters.snapshots_taken += 1
-        counters.snapshot_seconds = self._scheduler.seconds() - began
-        counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
+        self._counters.snapshots_taken += 1
+        self._counters.snapshot_seconds = self._scheduler.seconds() - began
+        self._counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
 
     async def _write_bases(self, numbers: set[int]) -> None:
         by_id = self._catalogue.by_id
@@ -333,7 +332,6 @@ class Snapshotter:
 
     def _header(self, database: Database) -> SnapshotHeader:
         """Describe a database as it is now. Every applied write must be in the log."""
-        journal = self._journal
         names = None
         if database is self._catalogue.admin:
             databases = self._catalogue.by_id.values()
@@ -342,9 +340,9 @@ class Snapshotter:
             database_id=database.number,
             name=database.name,
             strategy=database.strategy,
-            index=journal.index,
-            epoch=journal.epoch,
-            stamp=journal.stamps.catch_up(),
+            index=self._journal.index,
+            epoch=self._journal.epoch,
+            stamp=self._journal.stamps.catch_up(),
             databases=names,
         )
 
@@ -352,14 +350,13 @@ class Snapshotter:
         """Return the bytes that the next delta of a database may have; 0 if it needs a base."""
         held = self._storage.held.get(database.number)
         size = database.saved_size
-        limits = self._limits
         # The keys of $admin that list the databases change without log entries of their own.
         if held is None or held.index != database.saved_index or database is self._catalogue.admin:
             return 0
-        if not size.is_sorted or held.partitions >= limits.partitions + MAX_DELTAS:
+        if not size.is_sorted or held.partitions >= self._limits.partitions + MAX_DELTAS:
             return 0
-        used: int = size.delta_bytes + held.partitions * limits.delta_file
-        return max(0, size.base_bytes * limits.deltas - used)
+        used: int = size.delta_bytes + held.partitions * self._limits.delta_file
+        return max(0, size.base_bytes * self._limits.deltas - used)
 
     async def _find_changed(self, databases: Iterable[Database]) -> dict[int, ChangedKeys]:
         """Read the log once, to find the changed keys of those databases that can take a delta.
@@ -451,11 +448,10 @@ class Snapshotter:
         return replace(size, delta_bytes=size.delta_bytes + cost)
 
     async def _write(self, writer: ISnapshotWriter, view: View, steps: Iterator[None]) -> None:
-        journal = self._journal
         try:
             await self._scheduler.work(steps)
             view.close()
-            await journal.oplog.sync()
+            await self._journal.oplog.sync()
             await self._committed(view.index)
         except Exception:
             writer.abort()

@@ -38,10 +38,9 @@ class Observer:
 
     def update(self) -> None:
         """Choose the primary again, because a ``Hello`` or a connection may have changed."""
-        voter = self._voter
         peers = self._voter.peers
         # Ignore the epoch of the local log if that log still belongs to another set.
-        least = max(self.number, voter.last.epoch.number if peers.is_logged else 0)
+        least = max(self.number, self._voter.last.epoch.number if peers.is_logged else 0)
         serving = [
             (hello.number, node)
             for node in peers.connected
@@ -51,8 +50,8 @@ class Observer:
         if self._is_started and found != (self.number, self.primary):
             self.number, self.primary = found
             name = "no primary" if self.primary is None else peers.names(self.primary)
-            voter.record(f"this reader follows {name}; epoch {self.number}")
-            voter.updated()
+            self._voter.record(f"this reader follows {name}; epoch {self.number}")
+            self._voter.updated()
 
     def log_received(self, node: int, number: int) -> None:
         """Do nothing, because the connection itself notices a silent primary."""

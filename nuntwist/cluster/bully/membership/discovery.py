@@ -219,11 +219,10 @@ class Discovery:
             self._change_set(decode_members(self._seen_members), self._voter.started, True)
 
     def _join(self, node: int, hello: Hello) -> None:
-        peers = self._peers
         if self._keeps_its_data(node, hello):
             return
         self._voter.save(own_data=False)
-        if peers.failed is not None:
+        if self._peers.failed is not None:
             return
         self._logger.info(
             "this node joins the replica set {set_id:016x}{loss}",
@@ -232,7 +231,7 @@ class Discovery:
             if self._replica.holds_data
             else "",
         )
-        self._due = peers.clock.seconds()
+        self._due = self._peers.clock.seconds()
         self._change_set(Membership(hello.set_id), hello.since, False)
 
     def _invited(self, node: int, message: Invitation) -> None:
@@ -276,13 +275,12 @@ class Discovery:
     def update(self) -> None:
         """Apply a new list of members from the log, and create or ask to join a set when it is
         time."""
-        peers = self._peers
         if self.has_new_members:
             self._read_members()
         if 0 < self._changed_at <= self._replica.committed:
             self._committed()
         # Allow a millisecond, because the periodic timer may fire slightly early.
-        if peers.clock.seconds() + 0.001 >= self._due:
+        if self._peers.clock.seconds() + 0.001 >= self._due:
             self._settle()
 
     def _read_members(self) -> None:

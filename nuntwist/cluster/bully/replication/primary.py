@@ -250,7 +250,6 @@ class Primary:
         acknowledged earlier. If it has lost entries without noticing, send it ``LogShortened``."""
         if hello.reader:
             return
-        peers = self._peers
         progress = self._peers.progress[node]
         progress.incomplete = not hello.complete
         had = progress.acknowledged
@@ -260,11 +259,11 @@ class Primary:
                 "the log of the node at {address} ends at {last}, but the node had acknowledged all"
                 " entries up to {had}: its data directory was probably restored from an old backup."
                 " It does not vote or count for a majority until it has these entries again",
-                address=peers.names(node),
+                address=self._peers.names(node),
                 last=hello.position.index,
                 had=had.index,
             )
-            peers.send(node, LogShortened(peers.number, had))
+            self._peers.send(node, LogShortened(self._peers.number, had))
         # Check now, because a node that has caught up already sends no further acknowledgement.
         self._tell_recovered(node)
         self.count()

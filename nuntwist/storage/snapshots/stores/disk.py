@@ -282,12 +282,11 @@ class _DiskWriter:
         return Deferred.fromCoroutine(self._commit())
 
     async def _commit(self) -> None:
-        storage = self._storage
         try:
             if self._failed is not None:
                 raise self._failed
-            await storage.in_thread(self._flush)
-            await storage.changing.run(self._replace)
+            await self._storage.in_thread(self._flush)
+            await self._storage.changing.run(self._replace)
         except (OSError, StorageUnavailable) as error:
             self.abort()
             raise _unavailable(error) from None
