@@ -80,6 +80,8 @@ class _Context:
         policy = self._session.identity.policy
         name = key_of(key)
         policy.check(_RIGHTS[action], name)
+        # The answer may reveal whether the key exists, so it must wait as that of a read does.
+        self._reads.get(self._session, name)
         exists = selected(self._session).value(name) is not None
         is_allowed = action != ("create" if exists else "update")
         if not is_allowed and policy.allows(Action.READ, name):

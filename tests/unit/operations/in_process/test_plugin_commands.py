@@ -14,6 +14,7 @@ from zope.interface import implementer
 from nuntwist.errors import StartError
 from nuntwist.interfaces import ICommandProvider
 from nuntwist.plugins import Command, CommandContext, Refused
+from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT
 from tests.support.memory_nodes.plugins import (
@@ -25,6 +26,7 @@ from tests.support.memory_nodes.plugins import (
     set_with,
 )
 from tests.support.memory_nodes.rules import Site
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def test_a_command_works_in_both_dialects_over_rest_and_in_the_process() -> None:
@@ -198,3 +200,18 @@ def test_a_long_result_is_sent_and_is_not_kept_in_the_log() -> None:
     assert len(page.call("long", key="a", once=1)["value"]) == 100_000
     assert page.call("long", key="a", once=1, again=True)["data"]["kind"] == "too_large"
     assert node.oplog.size - logged < 1_000
+
+
+def test_require_does_not_reveal_a_key_before_it_is_committed() -> None:
+    check = Command("check", lambda context, key, _: context.require("create", key), "r", "Checks.")
+    nodes = MemorySet(concern=Concern(True, 1000), plugins=lambda _: [Commands(check)])
+    nodes.run(2.0)
+    primary = nodes.nodes[1]
+    primary.admin("create-db d tok")
+    nodes.run(0.2)
+    reader = primary.admin("use-db d tok")
+    writer = primary.admin("use-db d tok")
+    writer.send("set a 1")
+    assert reader.ask("check a") == ""
+    nodes.run(0.2)
+    assert "the key exists already" in reader.received()
