@@ -80,17 +80,18 @@ def _batch_of(parts: list[Item], index: int) -> Item:
         return Item("batch", part.data, index, part.calls, [part])
     pieces = []
     calls = 0
-    only_answers = True
     for part in parts:
         pieces.append(part.data)
         calls += part.calls
-        if part.kind != "answer":
-            only_answers = False
-    data = b"".join(pieces)
-    if calls and only_answers:
-        # A stall treats these alike. An item for each would take memory that no limit counts.
-        return Item("batch", data, index, calls, [Item("answer", data, index, calls)])
-    return Item("batch", data, index, calls, parts.copy())
+    return Item("batch", b"".join(pieces), index, calls, parts.copy())
+
+
+def _compacted(batch: Item) -> Item:
+    """Merge the parts of a batch if all are answers, which a stall treats alike. An item for each
+    would take memory that no limit counts."""
+    if any(part.kind != "answer" for part in batch.parts):
+        return batch
+    return structs.replace(batch, parts=[Item("answer", batch.data, batch.index, batch.calls)])
 
 
 def _joined(items: Sequence[Item]) -> bytes:
@@ -261,6 +262,8 @@ class Output:
 
     def _delay(self, batch: Item, visible: int, events_at_once: bool) -> Outcome:
         """End a batch that cannot be written directly."""
+        if batch.calls > 1 and len(batch.parts) > 1:
+            batch = _compacted(batch)
         start = self.ready + self.held
         self.items[start : len(self.items) - self.parked] = (batch,)
         if batch.index > visible or self.held:
