@@ -466,7 +466,8 @@ class Connection:
         if self._has_logged_in and outcome.user != self.user:
             self._end("refused", Unauthorized("the token is of another user: connect again"))
             return
-        self._has_logged_in, self.user = True, outcome.user
+        self._has_logged_in = True
+        self.user = outcome.user
         self.roles = outcome.roles or ()
         self.anonymous_token = outcome.token or self.anonymous_token
         self._ahead_ms = outcome.time - self._host.seconds() * 1000

@@ -270,7 +270,8 @@ class Requests:
         self.take(number)
         # This attempt was not applied, but an attempt on an earlier connection still may be, so a
         # retried write continues to count as sent.
-        request.id, request.sent_at = 0, self._seconds() if request.is_repeated else None
+        request.id = 0
+        request.sent_at = self._seconds() if request.is_repeated else None
         self._requeue([request])
         if request.once:
             self._window = 1
@@ -291,7 +292,8 @@ class Requests:
 
     def lost(self, reason: str) -> None:
         """Requeue the requests of a lost connection, and fail those that cannot be retried."""
-        sent, self._sent, self._numbers = self._sent, {}, {}
+        sent, self._sent = self._sent, {}
+        self._numbers = {}
         unknown = []
         repeated = []
         for request in reversed(sent.values()):

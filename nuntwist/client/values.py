@@ -165,7 +165,7 @@ def _convert(value: Any) -> object:
 
 def _restored(dumped: Any, original: Any) -> Any:
     """Put times and floats back into the JSON form of a Pydantic model, so that they are treated as
-    in any other value. What a custom serializer has written stays.
+    in any other value. The output of a custom serializer is left unchanged.
 
     :param original: the same model, dumped as Python objects.
     """
@@ -205,7 +205,7 @@ def _is_model(kind: Any) -> bool:
 
 
 def _decode_other(kind: Any, value: object) -> object:
-    """Decode a type that msgspec does not know. It refuses a result that is not of that type."""
+    """Decode a type that msgspec does not know. msgspec then checks the type of the result."""
     if _is_model(kind):
         return decoder(kind)(json.encode(value))
     bases: tuple[Any, ...] = (str, int, float)

@@ -139,7 +139,8 @@ class Picture(Mapping[str, T]):
             self._order = [key for key in delta.order if key in values]
         elif has_other_keys:
             self._order = None
-        self.changed, self.prefixes = frozenset(delta.changes), dict(delta.prefixes)
+        self.changed = frozenset(delta.changes)
+        self.prefixes = dict(delta.prefixes)
         self.position = delta.position
         self.reset = delta.reset
         self.count = len(values) if delta.total is None else delta.total

@@ -159,7 +159,7 @@ def require_object(name: str, value: object, text: Raw) -> None:
 
 
 def _filter(where: Any) -> dict[str, Raw]:
-    """Check and encode the values of ``where``, which follow the rules of ``equal``."""
+    """Check and encode the values of ``where``, which take the same types as ``equal``."""
     fields = {}
     for given, value in where.items():
         if not isinstance(path := plain_scalar(given), str):

@@ -74,7 +74,7 @@ def _decodes_as(key: str, text: Raw, new: Raw, kind: Any) -> bool:
 
 
 def _is_stable(key: str, text: Raw, kind: Any) -> bool:
-    """Whether a text has the type, and decoding does not alter it, as a validator may."""
+    """Whether JSON text decodes as ``kind``, and no validator of that type changes its value."""
     with suppress(Invalid):
         return bool(_exact(encode(decode(key, text, kind))) == _exact(text))
     return False
