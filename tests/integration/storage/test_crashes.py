@@ -136,6 +136,8 @@ def test_the_check_of_a_node_goes_red(tamper: Callable[[Path, Path], None]) -> N
         campaign.begin()
         campaign.round(_quiet_plan())
         node = campaign.node
+        # With an empty log, the next write starts neither a new segment nor a snapshot.
+        node.admin("oplog-clean")
         earlier = campaign.directory / "earlier"
         shutil.copytree(node.data, earlier)
         # No more than one command, acknowledged, so that no other may be lost.
