@@ -14,6 +14,7 @@ A storage that a plugin provides is not checked.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import takewhile
@@ -214,6 +215,6 @@ class SnapshotChecks:
 
 def _evict(files: Files, name: str) -> None:
     """Remove a file from the page cache, which would hide damage on the disk until a reboot."""
-    if hasattr(os, "posix_fadvise"):
+    if sys.platform == "linux" and hasattr(os, "posix_fadvise"):
         with suppress(OSError), files.open_read(name) as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
