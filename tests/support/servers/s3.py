@@ -105,7 +105,8 @@ class Seaweed:
                 client.exceptions.BucketAlreadyExists, client.exceptions.BucketAlreadyOwnedByYou
             ):
                 client.create_bucket(Bucket=BUCKET)
-            client.put_object(Bucket=BUCKET, Key="probe", Body=b"x")
+            # A small object needs no volume, and the volumes are ready some seconds later.
+            client.put_object(Bucket=BUCKET, Key="probe", Body=bytes(2 << 20))
         except Exception:
             # Whatever it is: it is not ready yet.
             time.sleep(0.2)
