@@ -54,6 +54,7 @@ from nuntwist.operations.visitors import Visitors
 from nuntwist.operations.watches import Watches
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.operations.writes.expiry import Expiry
+from nuntwist.operations.writes.growth import GrowthLimit
 from nuntwist.operations.writes.validators import PluginCalls, Validators
 from nuntwist.operations.writes.write_calls import Writes
 from nuntwist.operations.writes.write_kinds import KINDS, add_methods
@@ -215,6 +216,7 @@ class Node:
             arbitration=self.arbitration,
             validators=validators,
             buckets=self.buckets,
+            growth=GrowthLimit(clock, counters),
             stamps=stamps,
             limits=limits,
             counters=counters,

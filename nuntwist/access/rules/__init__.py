@@ -16,5 +16,5 @@ action, and may name *node fields*: fields of the value that only the node write
 - ``schemas``         compiles JSON Schemas, and bounds their validation time
 - ``schema_keywords`` finds the parts of a schema that would have no effect
 - ``field_paths``     sets and removes node fields by their dotted paths
-- ``rate_limits``     the token buckets for ``rate``, ``upload`` and ``anonymous``
+- ``rate_limits``     the token buckets for ``rate``, ``upload``, ``growth`` and ``anonymous``
 """

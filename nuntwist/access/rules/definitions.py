@@ -33,6 +33,7 @@ class Rate(NamedTuple):
 
 DEFAULT_RATE: Final = Rate(50, 1, "50/second")
 DEFAULT_UPLOAD: Final = Rate(1 << 20, 60, "1MiB/minute")
+DEFAULT_GROWTH: Final = Rate(64 << 20, 3_600, "64MiB/hour")
 DEFAULT_MAX_BYTES: Final = 64 << 10
 
 
@@ -159,6 +160,8 @@ class Rules:
     :param anonymous: the rate at which one address may create anonymous users; None if anonymous
         users are disabled.
     :param upload: the rate at which one user may write bytes.
+    :param growth: the rate at which the visitors of one address may add bytes to the memory; None
+        for no limit.
     :param superusers: a visitor who meets one of these conditions may do every action.
     :param banned: a visitor who meets one of these conditions may do none.
     :param claims: the names of the claims of a token that requirements can see.
@@ -180,6 +183,7 @@ class Rules:
         upload: Rate = DEFAULT_UPLOAD,
         providers: Sequence[Provider] = (),
         *,
+        growth: Rate | None = DEFAULT_GROWTH,
         superusers: tuple[Condition, ...] = (),
         banned: tuple[Condition, ...] = (),
         claims: Sequence[str] = (),
@@ -188,6 +192,7 @@ class Rules:
         self.keys = keys
         self.anonymous = anonymous
         self.upload = upload
+        self.growth = growth
         self.providers = providers
         self.claims = claims
         self.has_node_fields = any(rule.node_fields for rule in keys)

@@ -11,12 +11,13 @@ from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from itertools import combinations, pairwise
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, Literal, NoReturn, TypeVar
 
 from twisted.logger import Logger
 
 from nuntwist.access.rules.definitions import (
     ACTIONS,
+    DEFAULT_GROWTH,
     DEFAULT_MAX_BYTES,
     DEFAULT_RATE,
     DEFAULT_UPLOAD,
@@ -125,6 +126,7 @@ def parse(text: str, is_stored: bool = False) -> Rules:
     top.finish()
     anonymous = auth.get("anonymous", _rate)
     upload = auth.get("upload", _byte_rate)
+    growth = auth.get("growth", _growth) or DEFAULT_GROWTH
     providers = [
         _provider(*named_table, is_stored)
         for named_table in auth.table("providers").tables(16).items()
@@ -150,7 +152,14 @@ def parse(text: str, is_stored: bool = False) -> Rules:
             keys[rule.template.text].fail("require", f'[auth] claims does not list "{name}"')
     digest = sha256(text.encode()).hexdigest()[:16].encode()
     return Rules(
-        digest, rules, anonymous, upload or DEFAULT_UPLOAD, providers, claims=claims, **for_all
+        digest,
+        rules,
+        anonymous=anonymous,
+        upload=upload or DEFAULT_UPLOAD,
+        providers=providers,
+        growth=None if growth == "off" else growth,
+        claims=claims,
+        **for_all,
     )
 
 
@@ -235,6 +244,13 @@ def _rate(value: object, example: str = "5/minute") -> Rate:
 
 def _byte_rate(value: object) -> Rate:
     return _rate(value, DEFAULT_UPLOAD.text)
+
+
+def _growth(value: object) -> Rate | Literal["off"]:
+    try:
+        return "off" if value == "off" else _rate(value, DEFAULT_GROWTH.text)
+    except ValueError as error:
+        raise ValueError(f'{error}; or "off"') from None
 
 
 # -- providers -------------------------------------------------------------------------------------

@@ -21,8 +21,10 @@ from nuntwist.errors import CommandError, Error, ErrorKind
 
 REMEMBERED: Final = 200_000
 """The maximum number of buckets. The least recently used one is dropped, which refills it."""
-_NEVER_FITS: Final = "never_fits"
+NEVER_FITS: Final = "never_fits"
 """The code of the error for a request that needs more tokens than a full bucket has."""
+_MARGIN: Final = 1e-6
+"""Without these seconds, a rounding error could refuse the last request of a full burst."""
 
 
 class TokenBuckets:
@@ -48,14 +50,28 @@ class TokenBuckets:
         for name, (rate, amount) in costs.items():
             full_at = max(now, self._full_at.get((name, rate), now))
             after[name, rate] = full_at = full_at + amount * rate.seconds / rate.amount
-            # Without the margin, a rounding error could refuse the last request of a full burst.
-            if (wait := full_at - rate.seconds - now) > 1e-6:
+            if (wait := full_at - rate.seconds - now) > _MARGIN:
                 waits[name] = math.ceil(min(wait, rate.seconds) * 1000)
         if waits:
             return max(waits.items(), key=lambda wait: wait[1])
         for name_and_rate, full_at in () if dry_run else after.items():
             self._full_at[name_and_rate] = full_at
         return None
+
+    def wait(self, name: Hashable, rate: Rate, amount: int) -> int:
+        """Return the milliseconds until a bucket has ``amount`` tokens; 0 if it has them now."""
+        now = self._clock.seconds()
+        used = max(0.0, self._full_at.get((name, rate), now) - now)
+        wait = used + (amount - rate.amount) * rate.seconds / rate.amount
+        return math.ceil(wait * 1000) if wait > _MARGIN else 0
+
+    def adjust(self, name: Hashable, rate: Rate, amount: int) -> None:
+        """Take tokens from a bucket without a check, or return them if ``amount`` is negative. The
+        bucket becomes neither less than empty nor more than full."""
+        now = self._clock.seconds()
+        bucket = name, rate
+        full_at = max(now, self._full_at.get(bucket, now)) + amount * rate.seconds / rate.amount
+        self._full_at[bucket] = min(full_at, now + rate.seconds)
 
     def spend_refused(
         self, database: int, rules: Rules, visitor: Principal, error: Error, size: int
@@ -66,13 +82,9 @@ class TokenBuckets:
 
         :param database: the id of the database.
         """
-        if error.kind is ErrorKind.RATE_LIMITED or error.code == _NEVER_FITS or error.retry:
+        if error.kind is ErrorKind.RATE_LIMITED or error.code == NEVER_FITS or error.retry:
             return
-        rate = rules.upload
-        now = self._clock.seconds()
-        name = (database, visitor.user), rate
-        full_at = max(now, self._full_at.get(name, now)) + size * rate.seconds / rate.amount
-        self._full_at[name] = min(full_at, now + rate.seconds)
+        self.adjust((database, visitor.user), rules.upload, size)
 
     def spend_writes(
         self,
@@ -120,4 +132,4 @@ class TokenBuckets:
         unit = "bytes" if rule is None else "such keys"
         why += f", so one request cannot write {amount:,} {unit}: the limit is {rate.amount:,}"
         error = rule_error(about, action, why, ErrorKind.TOO_LARGE)
-        raise CommandError(structs.replace(error, code=_NEVER_FITS))
+        raise CommandError(structs.replace(error, code=NEVER_FITS))

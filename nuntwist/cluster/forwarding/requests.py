@@ -34,12 +34,15 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     :ivar database: the id of the selected database.
     :ivar name: the name that the client has given its session at the login.
     :ivar owner: the id under which the session owns its ephemeral keys.
+    :ivar address: the address of a visitor, for ``growth``. Release 1.1.0 ignores it, and sends
+        none.
     """
 
     database: int | None
     principal: Principal
     name: bytes = b""
     owner: bytes = b""
+    address: str = ""
 
 
 _Argument: TypeAlias = bytes | int | Write | Transaction | None
@@ -161,7 +164,11 @@ def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -
 
 def identity_of(session: Session) -> ClientIdentity:
     """Return the identity of a client of this node."""
-    number = None if session.identity.database is None else session.identity.database.number
+    identity = session.identity
     return ClientIdentity(
-        number, session.identity.principal, session.identity.name, session.identity.owner
+        database=None if identity.database is None else identity.database.number,
+        principal=identity.principal,
+        name=identity.name,
+        owner=identity.owner,
+        address=identity.address if identity.principal.is_visitor else "",
     )

@@ -8,6 +8,7 @@
 - ``write_kinds``  ``set``, ``merge``, ``increment``, ``remove``: their rights and new values
 - ``conventions``  where the dialects differ on purpose
 - ``rule_checks``  the checks that the rules of a database add
+- ``growth``       limits the memory that the visitors of one address add
 - ``validators``   the checks that plugins add
 - ``write_calls``  the operations that call the writer, and ``publish``
 - ``pattern_removal`` chooses the keys when a visitor removes a pattern

@@ -21,12 +21,14 @@ class Author(Struct, frozen=True, gc=False):
 
     :ivar name: the public name of the session; empty if it has none.
     :ivar owner: the owner that is stored with the session's ephemeral keys.
+    :ivar address: the client's address as ``growth`` counts it; empty if it is not known.
     """
 
     principal: Principal
     policy: Policy
     name: bytes = b""
     owner: bytes = b""
+    address: str = ""
 
     @classmethod
     def of(cls, session: Session) -> Author:
@@ -36,6 +38,7 @@ class Author(Struct, frozen=True, gc=False):
             session.identity.policy,
             session.identity.name,
             session.identity.owner,
+            session.identity.address,
         )
 
     def rules_in(self, database: Database) -> Rules | None:

@@ -38,7 +38,6 @@ from nuntwist.base.limits import (
     TELL_SECONDS,
     VISITOR_PERCENT,
     Limits,
-    memory_growth,
 )
 from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, LogEntry, StampClock
 from nuntwist.base.metrics import Counters
@@ -61,6 +60,7 @@ from nuntwist.links.registry import Sites
 from nuntwist.operations.writes import rule_checks
 from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
 from nuntwist.operations.writes.plan import NODE, Author, Change, Plan
 from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
@@ -91,6 +91,7 @@ class Writer:
     arbitration: Arbitration
     validators: Validators
     buckets: TokenBuckets
+    growth: GrowthLimit
     stamps: StampClock
     limits: Limits
     counters: Counters
@@ -143,10 +144,15 @@ class Writer:
             return structs.replace(error.error, index=plan.position)
         if refusal is None and writes and not CONVENTIONS[writes[-1].source].is_decided:
             refusal = self._lack_of_room(author, database, plan.changes.values())
+        cost = cost_of(author, database, plan.rules, plan.changes.values())
+        if refusal is None and cost is not None:
+            refusal = self.growth.refusal(cost)
         if refusal is None and is_limited:
             refusal = self._visitor_refusal(author, database, writes, plan)
         if refusal is not None:
             return refusal
+        if cost is not None:
+            self.growth.charge(cost)
         self._apply_all(database, plan)
         if writes and not CONVENTIONS[writes[-1].source].shows_result:
             return Written(None)
@@ -363,6 +369,10 @@ class Writer:
         refusal = self._lack_of_room(author, database, changes)
         if refusal is not None:
             return refusal
+        if (cost := cost_of(author, database, author.rules_in(database), changes)) is not None:
+            if (refusal := self.growth.refusal(cost)) is not None:
+                return refusal
+            self.growth.charge(cost)
         for change in changes:
             self._apply(database, change)
         return Error(ErrorKind.CONFLICT, b"$$conflitct unresolved " + conflict)
@@ -499,17 +509,9 @@ class Writer:
 
 def _growth(database: Database, changes: Iterable[Change]) -> int:
     """Return the bytes that changes add to the estimated memory."""
-    more = 0
-    for change in changes:
-        key = change.key
-        growth = memory_growth(change.old, key, change.value)
-        is_timed = change.lifetime != (0, b"") and change.value is not None
-        if is_timed and key not in database.lifetimes.by_key:
-            growth += INTERNAL_KEY_MEMORY + len(key)
-        # `$$` keys are exempt, so that an admin can still manage a full node.
-        if key[:2] != b"$$":
-            more += growth
-    return more
+    # `$$` keys are exempt, so that an admin can still manage a full node.
+    counted = (change for change in changes if change.key[:2] != b"$$")
+    return sum(memory_after(change) - memory_before(database, change) for change in counted)
 
 
 def _added(change: Change) -> int | None:

@@ -40,6 +40,12 @@ function brokenLimit({ kind, reason }) {
 async function advice({ db, link }, refusal) {
   const { request, standing, user, kind, database, template } = refusal;
   const users = h("a", { href: link("access", { tab: "users" }) }, "Users and tokens");
+  if (refusal.reason.startsWith("the growth")) {
+    return [
+      "The visitors of this address have added as much data as growth in [auth] allows. ",
+      "If the address is your proxy, add it to NUN_TRUSTED_PROXIES.",
+    ];
+  }
   if (template !== null) {
     const [text, setting] = brokenLimit(refusal);
     return [text, " ", h("a", { href: link("access", { template, setting }) }, "Show the rule")];

@@ -1,0 +1,158 @@
+"""``[auth] growth``: limits the memory that the visitors of one address add to a database.
+
+Each address has a token bucket of bytes on the primary. A visitor's request takes what it adds to
+the estimated memory, or returns what it frees. When the node or a back end removes a key, the bytes
+return to the address that was charged for it. That covers ephemeral keys, TTLs, and the updates of
+a shared text that a back end folds. Freed memory is returned to only one bucket, so addresses gain
+nothing by removing each other's keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct, structs
+from twisted.logger import Logger
+
+from nuntwist.access.policy import Action
+from nuntwist.access.rules.definitions import Rate, Rules
+from nuntwist.access.rules.rate_limits import NEVER_FITS, TokenBuckets
+from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.access.tokens.secrets import Recent
+from nuntwist.base.clock import IClock
+from nuntwist.base.limits import INTERNAL_KEY_MEMORY, KEY_MEMORY, TELL_SECONDS
+from nuntwist.base.log_entry import VALUE
+from nuntwist.base.metrics import Counters
+from nuntwist.database.database import Database
+from nuntwist.errors import Error, ErrorKind
+from nuntwist.operations.writes.plan import Author, Change
+
+REMEMBERED_KEYS: Final = 50_000
+"""For how many keys the charged address is known. The key that was charged longest ago is dropped
+first; its bytes then return only if a visitor removes it."""
+LIFETIME_MEMORY: Final = INTERNAL_KEY_MEMORY + 100
+"""The bytes of the record of a lifetime, with its prefix and a typical value, without the key."""
+_READ: Final = Action.READ
+_logger = Logger()
+
+
+def memory_before(database: Database, change: Change) -> int:
+    """Return the estimated memory of the key of a change that is not applied yet."""
+    if change.old is None:
+        return 0
+    key = change.key
+    size = KEY_MEMORY + len(key) + len(change.old[VALUE] or b"")
+    return size + LIFETIME_MEMORY + len(key) if key in database.lifetimes.by_key else size
+
+
+def memory_after(change: Change) -> int:
+    """Return the estimated memory that a key has after a change."""
+    if change.value is None:
+        return 0
+    size = KEY_MEMORY + len(change.key) + len(change.value)
+    return size if change.lifetime == (0, b"") else size + LIFETIME_MEMORY + len(change.key)
+
+
+class Cost(Struct, gc=False):
+    """What one request means for the buckets of a database.
+
+    :ivar address: the address of the visitor; empty if the author is not limited.
+    :ivar total: the bytes to take from the bucket of that address; negative to return them.
+    :ivar charges: the keys that make up the total, each with its part.
+    :ivar refunds: the keys whose bytes return to the address that was charged for them, each with
+        the memory that it frees.
+    """
+
+    database: Database
+    rules: Rules
+    rate: Rate
+    address: str
+    total: int = 0
+    charges: list[tuple[bytes, int]] = []
+    refunds: list[tuple[bytes, int]] = []
+
+
+def cost_of(
+    author: Author, database: Database, rules: Rules | None, changes: Iterable[Change]
+) -> Cost | None:
+    """Measure changes before they are applied; return None if they affect no bucket."""
+    if rules is None or rules.growth is None:
+        return None
+    address = author.address if author.principal.is_visitor else ""
+    cost = Cost(database, rules, rate=rules.growth, address=address)
+    for change in changes:
+        if not address:
+            if change.value is None:
+                cost.refunds.append((change.key, memory_before(database, change)))
+            continue
+        before = memory_before(database, change)
+        if before and not author.policy.allows(_READ, change.key):
+            # Charge an unreadable key like a new one, or `retry_after_ms` would reveal its size.
+            cost.refunds.append((change.key, before))
+            before = 0
+        if added := memory_after(change) - before:
+            cost.charges.append((change.key, added))
+            cost.total += added
+    return cost if cost.charges or cost.refunds else None
+
+
+class GrowthLimit:
+    """The ``growth`` buckets of all databases of a node."""
+
+    def __init__(self, clock: IClock, counters: Counters) -> None:
+        self._clock = clock
+        self._counters = counters
+        # In a table shared with `rate`, an address could push out its bucket by creating users.
+        self._buckets = TokenBuckets(clock)
+        # The address and the bytes that were charged, by a hash of the database and the key,
+        # because keys may be long.
+        self._charged = Recent[int, tuple[str, int]](REMEMBERED_KEYS)
+        self._told_at: float | None = None
+
+    def refusal(self, cost: Cost) -> Error | None:
+        """Return an error if a cost exceeds what its address has left. Nothing is charged."""
+        if cost.total <= 0:
+            return None
+        wait = self._buckets.wait((cost.database.number, cost.address), cost.rate, cost.total)
+        if not wait:
+            return None
+        self._report(cost)
+        rule = cost.rules.of_key(next(key for key, added in cost.charges if added > 0))
+        why = f"the growth for the visitors of one address is {cost.rate.text}"
+        if cost.total <= cost.rate.amount:
+            return rule_error(rule, "write", why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+        why += f", so one request cannot add {cost.total:,} bytes"
+        return structs.replace(rule_error(rule, "write", why, ErrorKind.TOO_LARGE), code=NEVER_FITS)
+
+    def charge(self, cost: Cost) -> None:
+        """Update the buckets for a request that has passed all checks."""
+        number = cost.database.number
+        for key, freed in cost.refunds:
+            address, charged = self._charged.pop(hash((number, key)), ("", 0))
+            if charged:
+                self._buckets.adjust((number, address), cost.rate, -min(charged, freed))
+        for key, added in cost.charges:
+            name = hash((number, key))
+            address, charged = self._charged.pop(name, ("", 0))
+            if added > 0 and address != cost.address:
+                self._charged[name] = cost.address, added
+            elif charged + added > 0:
+                self._charged[name] = address, charged + added
+        if cost.total:
+            self._buckets.adjust((number, cost.address), cost.rate, cost.total)
+
+    def _report(self, cost: Cost) -> None:
+        """Count a refusal; warn at most once a minute."""
+        self._counters.growth_refusals += 1
+        now = self._clock.seconds()
+        if self._told_at is None or now >= self._told_at + TELL_SECONDS:
+            self._told_at = now
+            _logger.warn(
+                "writes from {address} that add data to the database {name} are refused: its"
+                ' visitors have reached [auth] growth = "{rate}". If it is your proxy, add it to'
+                " NUN_TRUSTED_PROXIES; otherwise block the address, or raise growth in the rules",
+                address=cost.address,
+                name=cost.database.name.decode(),
+                rate=cost.rate.text,
+            )
