@@ -15,6 +15,7 @@ the same state.
 - ``lifetimes``              the TTLs and owners of expiring and ephemeral keys
 - ``link_state``             a database's replication state with linked sites
 - ``patterns``               the patterns of the classic dialect
+- ``prefixes``               finds the watched prefixes of a key
 - ``key_order``, ``ranges``  the keys in sorted order, and key ranges
 - ``queries/``               queries, live queries and long listings
 - ``view``                   point-in-time views for snapshots and backups, and the state checksum

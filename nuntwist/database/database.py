@@ -23,6 +23,7 @@ from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.link_state import DIAL_PREFIX, LINK_PREFIX, LinkState
+from nuntwist.database.prefixes import PrefixLengths
 
 SHARDS = 64
 MASK = SHARDS - 1
@@ -118,7 +119,7 @@ class Database:
 
     :ivar order: its keys in sorted order, for range scans.
     :ivar watchers: the watching sessions by key, grouped so that each group is sent the same bytes.
-    :ivar pattern_lengths: the number of watched prefix patterns (``x*``) of each length.
+    :ivar pattern_lengths: the lengths of the watched patterns (``x*``), without the ``*``.
     :ivar selected: the sessions that have selected this database, oldest first.
     :ivar permissions: the permission lists, by user name.
     :ivar rules: None if the database has no rules. Otherwise the stored text, until
@@ -149,7 +150,7 @@ class Database:
     strategy: bytes
     shards: list[dict[bytes, LogEntry]] = field(default_factory=lambda: permanent_dicts(SHARDS))
     watchers: dict[bytes, dict[Any, dict[Session, None]]] = field(default_factory=dict)
-    pattern_lengths: dict[int, int] = field(default_factory=dict)
+    pattern_lengths: PrefixLengths = field(default_factory=PrefixLengths)
     selected: dict[Session, None] = field(default_factory=dict)
     permissions: dict[bytes, bytes] = field(default_factory=dict)
     rules: Any = None

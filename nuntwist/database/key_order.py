@@ -21,6 +21,7 @@ from sortedcontainers import SortedList
 
 from nuntwist.base.heap import freeze_heap
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.database.prefixes import PrefixLengths
 from nuntwist.database.ranges import NEXT, Ranges
 
 BATCH: Final = 500
@@ -76,7 +77,7 @@ class Order:
     def __init__(self) -> None:
         self._items = _Items()
         self._frozen_size = 0
-        self._lengths: dict[int, int] = {}
+        self._lengths = PrefixLengths()
         self.followers: dict[bytes, dict[Follower, None]] = {}
         self.is_complete = False
 
@@ -123,24 +124,24 @@ class Order:
                 self._items.pop()
             yield None
 
-    def follow(self, prefix: bytes, follower: Follower) -> None:
-        """Notify a follower of each write to a key whose item begins with a prefix."""
-        self.followers.setdefault(prefix, {})[follower] = None
-        self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
+    def follow(self, prefix: bytes, follower: Follower, *, is_whole_key: bool = False) -> None:
+        """Notify a follower of each write to a key whose item begins with a prefix.
 
-    def unfollow(self, prefix: bytes, follower: Follower) -> None:
+        :param is_whole_key: whether the writes to longer items may be left out.
+        """
+        self.followers.setdefault(prefix, {})[follower] = None
+        self._lengths.adjust(prefix, 1, is_whole_key=is_whole_key)
+
+    def unfollow(self, prefix: bytes, follower: Follower, *, is_whole_key: bool = False) -> None:
         """Undo :meth:`follow`."""
         del self.followers[prefix][follower]
         if not self.followers[prefix]:
             del self.followers[prefix]
-        self._lengths[len(prefix)] -= 1
-        if not self._lengths[len(prefix)]:
-            del self._lengths[len(prefix)]
+        self._lengths.adjust(prefix, -1, is_whole_key=is_whole_key)
 
     def _notify(self, item: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        lengths = self._lengths
-        for length in lengths if len(lengths) <= len(item) else range(len(item) + 1):
-            if length <= len(item) and length in lengths:
+        for length in self._lengths.candidates(item):
+            if length <= len(item):
                 for follower in self.followers.get(item[:length], ()):
                     follower.on_change(item, old, new)
 

@@ -110,6 +110,7 @@ class Watches:
             for pattern in wanted:
                 check_pattern(self.limits, session, pattern)
         self.batches.commit()
+        self.subscriptions.finish_end(session)
         # Send pending changes first, or the new watch would report changes from before it began.
         self.changes.update(session)
         if isinstance(wanted, Query):

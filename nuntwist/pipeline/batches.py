@@ -107,8 +107,7 @@ class Batches:
     def cut_off(self, session: Session) -> None:
         """End all watches of a session of the JSON dialect, and notify it that this node is cut off
         from the primary."""
-        for database in tuple(session.watches.watching):
-            self._subscriptions.unsubscribe_all(session, database)
+        self._subscriptions.release(session)
         # A catch-up in progress compares the scope by identity, so a copy cancels it.
         session.watches.renew_scope()
         self.send_notice(session, CutOff())

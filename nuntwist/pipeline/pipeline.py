@@ -253,13 +253,14 @@ class Pipeline:
             )
 
     def _end_turn(self) -> bool:
+        self.changes.notifications.end_turn()
         self.batches.commit()
         if self.journal.log.forwarder.pending:
             self.journal.log.forwarder.start()
         # Answers were sent first, so that a writer does not wait for a fan-out to its watchers.
         has_passes = self.changes.run_passes()
         self.delivery.pump()
-        return has_passes or self.delivery.busy
+        return has_passes or self.delivery.busy or bool(self.subscriptions.suspended)
 
     def _log_progressed(self) -> None:
         self.batches.progress()

@@ -7,10 +7,8 @@ session whose permissions shrink loses the subscriptions that are no longer allo
 a separate write, to a key that begins with ``$$signed_out_``, because changing a token does not by
 itself disconnect the sessions that used the old one.
 
-Whether a key may be read is decided once for all sessions of a user. So the cost of a change
-depends on the number of watched keys, not on the number of watchers, except for those that lose a
-subscription. A session whose signed token contains a permission list is not affected by the
-permissions of its user.
+Whether a key may be read is decided once for all sessions of a user. A session whose signed token
+contains a permission list is not affected by the permissions of its user.
 
 A signed token belongs to a session and a database. It stays when the session selects another
 database and still watches keys of this one. Some time before it expires the client is sent
@@ -25,6 +23,8 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from functools import cache, partial
+from itertools import filterfalse
 from typing import Final
 
 from msgspec import structs
@@ -56,7 +56,7 @@ from nuntwist.protocol.classic.encoding import MARKED
 from nuntwist.sessions.identity import SignedToken
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Session
-from nuntwist.sessions.subscriptions import Subscriptions, all_watchers
+from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.watch_set import ReadScope
 
 CHECK_SECONDS: Final = 60.0
@@ -103,6 +103,7 @@ class Access:
         database.selected_at = self.clock.wall()
         if session.status.closed:
             return
+        self._subscriptions.finish_end(session)
         was_signed = database in session.identity.tokens
         self._connections.select(
             session, database, structs.replace(principal, admin=session.identity.admin)
@@ -125,6 +126,7 @@ class Access:
 
     def make_admin(self, session: Session) -> None:
         """Give a session admin rights, after it has presented the admin's credentials."""
+        self._subscriptions.finish_end(session)
         session.identity.authenticate(structs.replace(session.identity.principal, admin=True))
         self._connections.assign_account(session)
         for database, principal in session.watches.watched_as.items():
@@ -175,12 +177,14 @@ class Access:
         """Notify the visitors that they must log in again, because the new rules may give them
         other roles. Until they do, the dispatcher refuses their calls."""
         rules = rules_of(database)
-        for session in all_watchers(database) | database.selected:
+        for session in self._subscriptions.sessions_of(database) | database.selected:
             principal = session.watches.watched_as.get(database, session.identity.principal)
             # In a database with rules, a signed token without a permission list makes a visitor, so
             # a session that used one before there were rules must log in again.
             is_signed = principal.expires is not None and principal.rights is None
             if principal.is_visitor and (rules is None or rules.digest != principal.rules):
+                if self._subscriptions.defer_end(session, notice_index=0):
+                    continue
                 self._batches.send_notice(
                     session, RightsChanged(self._subscriptions.end_all(session))
                 )
@@ -209,7 +213,8 @@ class Access:
             for session in tuple(database.selected):
                 self._update_read_scope(session)
             for user in {
-                session.watches.watched_as[database].user for session in all_watchers(database)
+                session.watches.watched_as[database].user
+                for session in self._subscriptions.sessions_of(database)
             }:
                 self._end_watches(database, user)
         self._arbitration.send_again()
@@ -220,7 +225,10 @@ class Access:
         :param before: the database as it was before the full sync.
         """
         users = {session.identity.principal.user for session in database.selected}
-        users |= {session.watches.watched_as[database].user for session in all_watchers(database)}
+        users |= {
+            session.watches.watched_as[database].user
+            for session in self._subscriptions.sessions_of(database)
+        }
         for user in (*users, SIGNED):
             key = SIGNED_OUT_PREFIX + (user or b"")
             value = database.value(key)
@@ -244,13 +252,13 @@ class Access:
             if session.identity.principal.user == user:
                 self._recheck_arbiter(database, session)
         policy = policy_of(Principal(user), database.permissions)
-        refused = [key for key in database.watchers if not policy.allows(Action.READ, key)]
-        for key in refused:
-            for session in [c for group in database.watchers[key].values() for c in group]:
-                # The user's permissions do not apply to an admin, or to a token with its own list.
-                watcher = session.watches.watched_as[database]
-                is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
-                if is_affected and not session.speaks_json:
+        may_read = cache(partial(policy.allows, Action.READ))
+        for session in self._subscriptions.sessions_of(database):
+            # The user's permissions do not apply to an admin, or to a token with its own list.
+            watcher = session.watches.watched_as[database]
+            is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
+            if is_affected and not session.speaks_json:
+                for key in sorted(filterfalse(may_read, session.watches.watching[database])):
                     self._end_watch(database, session, key)
 
     def _recheck_session(self, database: Database, session: Session) -> None:
@@ -288,7 +296,7 @@ class Access:
             ):
                 self._counters.signed_out += 1
                 self._connections.revoke(session)
-        for session in all_watchers(database):
+        for session in self._subscriptions.sessions_of(database):
             # This session has since selected another database, so it loses only these watches.
             if not session.identity.admin and _is_signed_out(
                 session, database, session.watches.watched_as[database].user, user
@@ -330,7 +338,8 @@ class Access:
 
     def _expire(self, session: Session, database: Database) -> None:
         self._counters.tokens_expired += 1
-        self._subscriptions.unsubscribe_all(session, database)
+        if not self._subscriptions.defer_end(session):
+            self._subscriptions.unsubscribe_all(session, database)
         if session.encoding is not MARKED:
             self._batches.send_notice(session, TokenExpired(database.name))
         session.identity.drop_token(database)

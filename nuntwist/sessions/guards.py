@@ -16,6 +16,7 @@ from collections.abc import Callable
 from nuntwist.access.rules.lookups import Lookup, Path, State, state_of
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import Database
+from nuntwist.database.prefixes import adjust_count
 from nuntwist.errors import CommandError
 from nuntwist.sessions.session import Session
 
@@ -35,47 +36,50 @@ class Guard:
         self._on_change = on_change
         # The number of watches, by field and outcome, then by expected state, then by session.
         self._watches: dict[tuple[Path, bool], dict[State, dict[Session, int]]] = {}
+        self._count = 0
         self._field_watches = 0
         self._order = database.order
-        self._order.follow(wanted.removesuffix(b"*"), self)
+        self._prefix = wanted.removesuffix(b"*")
+        self._order.follow(self._prefix, self, is_whole_key=self._prefix == wanted)
 
     def add(self, session: Session, lookup: Lookup, outcome: bool) -> None:
         """Note that a watch was allowed while a term had an outcome."""
         by_state = self._watches.setdefault((lookup.path, outcome), {})
         sessions = by_state.setdefault(lookup.expected, {})
         sessions[session] = sessions.get(session, 0) + 1
+        self._count += 1
         self._field_watches += bool(lookup.path)
 
     def remove(self, session: Session, lookup: Lookup, outcome: bool) -> bool:
         """Undo :meth:`add`. After the last watch, stop monitoring the key and return True."""
-        by_state = self._watches[lookup.path, outcome]
-        sessions = by_state[lookup.expected]
-        sessions[session] -= 1
+        self._count -= 1
         self._field_watches -= bool(lookup.path)
-        if not sessions[session]:
-            del sessions[session]
-        if not sessions:
-            del by_state[lookup.expected]
-        if not by_state:
-            del self._watches[lookup.path, outcome]
-        if not self._watches:
-            self._order.unfollow(self.wanted.removesuffix(b"*"), self)
-        return not self._watches
+        by_state = self._watches[lookup.path, outcome]
+        # The session is absent if `take_affected` has returned it.
+        if session in (sessions := by_state.get(lookup.expected, {})):
+            adjust_count(sessions, session, -1)
+            if not sessions:
+                del by_state[lookup.expected]
+        if not self._count:
+            self._order.unfollow(self._prefix, self, is_whole_key=self._prefix == self.wanted)
+        return not self._count
 
-    def affected(self) -> dict[Session, None]:
-        """Return the sessions for which a term no longer has the outcome that it had."""
+    def take_affected(self) -> list[dict[Session, int]]:
+        """Return the groups of sessions for which a term no longer has the outcome that it had.
+        They are returned only once, so the caller must end their watches."""
         groups: list[dict[Session, int]] = []
         for (path, outcome), by_state in self._watches.items():
             try:
                 state = state_of(self.database, self.wanted, path)
             except CommandError:
                 groups += by_state.values()
+                by_state.clear()
                 continue
             if outcome:
-                groups += (group for expected, group in by_state.items() if expected != state)
+                groups += map(by_state.pop, [other for other in by_state if other != state])
             elif state in by_state:
-                groups.append(by_state[state])
-        return {session: None for sessions in groups for session in sessions}
+                groups.append(by_state.pop(state))
+        return groups
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """Handle a write to a key that starts with ``wanted``. Creating or removing a longer key

@@ -30,7 +30,7 @@ from nuntwist.database.versions import version_of
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import DROPPED, FULL_SYNC, REPLACED, SIGNED_OUT, Session
-from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
+from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 from nuntwist.sessions.watch_set import ReadScope
 
 MANY_WATCHERS: Final = 100
@@ -108,10 +108,11 @@ class Connections:
 
         :param replaced: whether another database has the name now.
         """
-        watching = all_watchers(database)
+        watching = self.subscriptions.sessions_of(database)
         everyone = watching | database.selected
         for session in everyone:
-            self.subscriptions.unsubscribe_all(session, database)
+            if not self.subscriptions.defer_end(session):
+                self.subscriptions.unsubscribe_all(session, database)
             session.identity.drop_token(database)
         for session in database.selected:
             session.identity.forget_database()
@@ -149,8 +150,7 @@ class Connections:
     def revoke(self, session: Session, close_reason: bytes = SIGNED_OUT) -> None:
         """Close a session that may no longer be connected, and drop its queued commands."""
         session.input.clear()
-        for database in tuple(session.watches.watching):
-            self.subscriptions.unsubscribe_all(session, database)
+        self.subscriptions.release(session)
         session.status.revoke()
         if session.output.paused:
             # The client does not read, so the session could stay open forever.
@@ -184,13 +184,12 @@ class Connections:
         else:
             self.counters.connections -= 1
         session.input.clear()
-        many = session.watches.count > AT_ONCE
-        for database in tuple(session.watches.watching):
-            if many:
-                # Unsubscribe in slices. Events for the closed session are dropped meanwhile.
+        if session.watches.count > AT_ONCE and session not in self.subscriptions.suspended:
+            # Unsubscribe in slices. Events for the closed session are dropped meanwhile.
+            for database in tuple(session.watches.watching):
                 self.work(self.subscriptions.unsubscribe_in_steps(session, database))
-            else:
-                self.subscriptions.unsubscribe_all(session, database)
+        else:
+            self.subscriptions.release(session)
         self.commit()
         self.deselect(session)
         for database in tuple(session.identity.tokens):

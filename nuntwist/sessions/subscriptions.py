@@ -13,6 +13,10 @@ The memory that the subscriptions of all sessions take together is limited. The 
 a session may watch is limited, too, but a key can be thousands of bytes long, and keys that do not
 exist can be watched. Without a common limit, a few readers of a public page could fill the memory.
 Above the limit, sessions are closed (:mod:`nuntwist.sessions.eviction`).
+
+One write can end the watches of thousands of visitors. A turn removes only about ``AT_ONCE`` of
+these subscriptions. The other sessions are *suspended*: they are sent no more changes or messages,
+and their subscriptions are removed in a later turn, or before they log in or watch again.
 """
 
 from __future__ import annotations
@@ -31,10 +35,12 @@ from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.key_order import Order
+from nuntwist.database.prefixes import adjust_count
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.queries.window import Window
 from nuntwist.database.ranges import END, common_prefix
 from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
@@ -47,6 +53,12 @@ AT_ONCE: Final = 1_000
 MAX_GROUP_PREFIX: Final = 256
 """Live queries are grouped by at most this many bytes of their bounds. Each write is looked up once
 for each length of such a prefix."""
+GROUP_LENGTHS: Final = 8
+"""When the groups of one order have this many lengths, a live query with yet another length joins
+the group of a shorter prefix."""
+PARTIAL_LENGTHS: Final = 8
+"""How many different lengths the watched patterns that end within a segment (``cards/x*``) may
+have, for the visitors of one address in one database. Each length adds work to every write."""
 EACH: Final = 300
 """The memory overhead of a subscription in bytes, without its key (measured, rounded down)."""
 GUARD: Final = 1_000
@@ -67,21 +79,18 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     own = watchers.get(key)
     found = [] if own is None else [own]
     if database.pattern_lengths:
-        least = 1 if key[:1] != b"$" else 3 if key[:2] == b"$$" else 2
-        lengths = database.pattern_lengths
-        most = len(key) + 1
-        for length in lengths if len(lengths) < most else range(least, most + 1):
-            if length in lengths and least <= length <= most:
-                matching = watchers.get(key[: length - 1] + b"*")
+        least = 0 if key[:1] != b"$" else 2 if key[:2] == b"$$" else 1
+        for length in database.pattern_lengths.candidates(key):
+            if least <= length <= len(key):
+                matching = watchers.get(key[:length] + b"*")
                 if matching is not None and matching is not own:
                     found.append(matching)
     return found
 
 
-def all_watchers(database: Database) -> dict[Session, None]:
-    """The sessions that watch any key of a database."""
-    groups = [sessions for by_key in database.watchers.values() for sessions in by_key.values()]
-    return {session: None for sessions in groups for session in sessions}
+def _is_partial(name: bytes) -> bool:
+    """Whether a subscription is a pattern that ends within a segment."""
+    return name.endswith(b"*") and name != b"*" and not name.endswith(b"/*")
 
 
 def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes] | None:
@@ -95,6 +104,8 @@ class Subscriptions:
     :ivar tracker: the changes that :mod:`nuntwist.watches.send_changes` has yet to send.
     :ivar suspect_guards: the monitors of keys on which the permission for a watch depends, if that
         key may have changed the outcome of a term. They are checked before changes are sent.
+    :ivar suspended: the sessions whose watches have ended but are still registered, each with the
+        log index that its notice waits for; None if it gets no notice.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
@@ -116,6 +127,10 @@ class Subscriptions:
         self._guards: dict[tuple[Session, bytes], dict[Lookup, bool]] = {}
         self._shared_guards: dict[tuple[Database, bytes], Guard] = {}
         self.suspect_guards: dict[Guard, None] = {}
+        self.suspended: dict[Session, int | None] = {}
+        self._ended_in_turn = 0
+        self._group_lengths: dict[Order, dict[int, int]] = {}
+        self._partial_lengths: dict[tuple[Database, str], dict[int, int]] = {}
         self.total = self.count = self.watchers = 0
         self._has_logged_limit = self._has_logged_eviction = False
 
@@ -128,11 +143,17 @@ class Subscriptions:
         found = watchers_of(database, key)
         lists = database.permissions
         notified: set[Session] = set()
+        # Consecutive groups usually have the same rights, which are then evaluated only once.
+        checked = None
+        is_shown = False
         for watchers in found:
             is_named = watchers is database.watchers.get(key)
             for encoding, sessions in watchers.items():
                 if type(encoding) is ReadScope:
-                    if encoding.shows(key, is_named):
+                    if checked != (rights := (encoding.fingerprint, is_named)):
+                        checked = rights
+                        is_shown = encoding.shows(key, is_named)
+                    if is_shown:
                         self.tracker.record(sessions, entry)
                     continue
                 # A pattern may match keys that the session may not read. And a session whose
@@ -151,6 +172,14 @@ class Subscriptions:
                 else:
                     event = encoding.changed(key, value, entry[VERSION])
                 self._delivery.add_event(sessions, event, entry[INDEX])
+
+    def sessions_of(self, database: Database) -> dict[Session, None]:
+        """Return the sessions that watch any key of a database, without the suspended ones."""
+        return {
+            session: None
+            for session in self._holders
+            if database in session.watches.watching and session not in self.suspended
+        }
 
     def changed_for(self, session: Session) -> list[KeyTopic]:
         """Return the watched keys and patterns with changes that a session has not been sent."""
@@ -174,7 +203,7 @@ class Subscriptions:
     def subscribe(self, session: Session, database: Database, key: bytes) -> None:
         """Watch a key or pattern. Watching it again has no effect.
 
-        :raise CommandError: if the session has reached its limit of watches.
+        :raise CommandError: if the session or its address has reached a limit on watches.
         """
         if key in session.watches.watching.get(database, ()):
             return
@@ -183,17 +212,33 @@ class Subscriptions:
         )
         if session.watches.count >= most:
             raise CommandError(b"too many watches: the limit is %d" % most, ErrorKind.TOO_LARGE)
+        if session.identity.principal.is_visitor and _is_partial(key):
+            self._count_partial(session, database, key, 1)
         self.watchers += not session.watches.count
         session.watches.add(database, key, session.identity.principal)
         if key not in database.watchers:
             database.watchers[key] = {}
             if key.endswith(b"*"):
-                lengths = database.pattern_lengths
-                lengths[len(key)] = lengths.get(len(key), 0) + 1
+                database.pattern_lengths.adjust(key[:-1], 1)
         group = session.watches.read_scope if session.speaks_json else session.encoding
         database.watchers[key].setdefault(group, {})[session] = None
         self.count += 1
         self.charge(session, EACH + len(key))
+
+    def _count_partial(
+        self, session: Session, database: Database, pattern: bytes, change: int
+    ) -> None:
+        owner = database, session.identity.address
+        lengths = self._partial_lengths.setdefault(owner, {})
+        if change > 0 and len(pattern) not in lengths and len(lengths) >= PARTIAL_LENGTHS:
+            text = (
+                b"your address already watches patterns of %d lengths that do not end in /*:"
+                b" end this one in /*, or use a live query"
+            )
+            raise CommandError(text % PARTIAL_LENGTHS, ErrorKind.TOO_LARGE)
+        adjust_count(lengths, len(pattern), change)
+        if not lengths:
+            del self._partial_lengths[owner]
 
     def guard(self, session: Session, name: bytes, pattern: bytes) -> None:
         """For a visitor, monitor the keys that the rules have looked up to allow a subscription.
@@ -230,10 +275,55 @@ class Subscriptions:
         """
         names = sorted(name for names in session.watches.watching.values() for name in names)
         self._counters.watches_taken += len(names)
-        for database in tuple(session.watches.watching):
-            self.unsubscribe_all(session, database)
+        self._unsubscribe_everywhere(session)
         session.watches.renew_scope()
         return names
+
+    def defer_end(self, session: Session, notice_index: int | None = None) -> bool:
+        """Suspend a visitor whose watches must end, if this turn has ended many already.
+
+        :param notice_index: if given, the session is later notified that its rights have changed,
+            once this log index is visible.
+        :return: False if the caller has to end the watches now.
+        """
+        if session not in self.suspended:
+            if not (session.watches.count and session.identity.principal.is_visitor):
+                return False
+            if self._ended_in_turn < AT_ONCE:
+                self._ended_in_turn += 1 + session.watches.count
+                return False
+            session.watches.suspend()
+        if self.suspended.get(session) is None:
+            self.suspended[session] = notice_index
+        return True
+
+    def release(self, session: Session) -> None:
+        """End all watches of a session without a notice; a visitor may be suspended first."""
+        if not self.defer_end(session):
+            self._unsubscribe_everywhere(session)
+
+    def _unsubscribe_everywhere(self, session: Session) -> None:
+        for database in tuple(session.watches.watching):
+            self.unsubscribe_all(session, database)
+
+    def finish_end(self, session: Session) -> None:
+        """If a session is suspended, remove its subscriptions and add its notice to the batch."""
+        if session not in self.suspended:
+            return
+        index = self.suspended.pop(session)
+        self._ended_in_turn += 1 + session.watches.count
+        if index is None or session.status.closed:
+            self._unsubscribe_everywhere(session)
+        else:
+            notice = RightsChanged(self.end_all(session))
+            self._delivery.add_event((session,), session.encoding.notice(notice), index)
+        session.watches.advance(self.tracker.sequence)
+
+    def end_turn(self) -> None:
+        """Spend the rest of this turn's allowance on suspended sessions, and renew it."""
+        while self.suspended and self._ended_in_turn < AT_ONCE:
+            self.finish_end(next(iter(self.suspended)))
+        self._ended_in_turn = 0
 
     def open_window(self, session: Session, database: Database, selection: Selection) -> None:
         """Subscribe a session of the JSON dialect to a live query. Doing so again has no effect.
@@ -254,7 +344,13 @@ class Subscriptions:
             text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
             raise CommandError(text, ErrorKind.TOO_LARGE)
         self.subscribe(session, database, name)
-        if (topic := self._windows.get((database, name, scope))) is None:
+        topic = self._windows.get((database, name, scope))
+        if topic is not None and topic.group.order is not selection.order:
+            # The order was evicted, and its closed watchers have not all been removed yet.
+            self._close_window(topic)
+            topic.sessions = {}
+            topic = None
+        if topic is None:
             sessions = database.watchers[name][scope]
             group = self._group_of(selection)
             topic = WindowTopic(sessions, Window(database, selection), group)
@@ -270,7 +366,12 @@ class Subscriptions:
         order = selection.order
         ranges = selection.ranges
         prefix = common_prefix(ranges)[:MAX_GROUP_PREFIX] if ranges else END
+        lengths = self._group_lengths.setdefault(order, {})
+        if len(lengths) >= GROUP_LENGTHS:
+            shorter = [length for length in lengths if length <= len(prefix)]
+            prefix = prefix[: max(shorter, default=0)]
         if (group := self._groups.get((order, prefix))) is None:
+            adjust_count(lengths, len(prefix), 1)
             group = self._groups[order, prefix] = WindowGroup(self.tracker, order, prefix)
             order.follow(prefix, group)
         return group
@@ -282,6 +383,9 @@ class Subscriptions:
         if not group.topics:
             del self._groups[group.order, group.prefix]
             group.order.unfollow(group.prefix, group)
+            adjust_count(self._group_lengths[group.order], len(group.prefix), -1)
+            if not self._group_lengths[group.order]:
+                del self._group_lengths[group.order]
 
     def refresh(self, topic: WindowTopic) -> None:
         """Bring the result of a live query up to date, and count the memory that it has gained."""
@@ -311,11 +415,11 @@ class Subscriptions:
         if not watchers:
             del database.watchers[key]
             if key.endswith(b"*"):
-                database.pattern_lengths[len(key)] -= 1
-                if not database.pattern_lengths[len(key)]:
-                    del database.pattern_lengths[len(key)]
+                database.pattern_lengths.adjust(key[:-1], -1)
 
     def _release_visitor(self, session: Session, database: Database, name: bytes) -> None:
+        if _is_partial(name):
+            self._count_partial(session, database, name, -1)
         for lookup, outcome in self._guards.pop((session, name), {}).items():
             self.charge(session, -GUARD)
             place = database, lookup.wanted
@@ -398,8 +502,7 @@ class Subscriptions:
         self._counters.watches_closed += 1
         session.status.revoke()
         session.input.clear()
-        for database in tuple(session.watches.watching):
-            self.unsubscribe_all(session, database)
+        self.release(session)
         session.connection.abort("watches")
 
 
@@ -419,5 +522,5 @@ def _held_by(session: Session) -> int:
     """Return the bytes of a session's subscriptions, with its share of live query results."""
     windows = session.watches.windows.values()
     return session.watches.size + sum(
-        [topic.window.size // len(topic.sessions) for topic in windows]
+        [topic.window.size // len(topic.sessions) for topic in windows if topic.sessions]
     )

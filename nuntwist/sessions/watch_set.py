@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
@@ -96,6 +97,11 @@ class WatchSet:
     def renew_scope(self) -> None:
         """Cancel a catch-up in progress, which compares the scope by identity."""
         self.read_scope = replace(self.read_scope)
+
+    def suspend(self) -> None:
+        """Cancel a catch-up, and make all passes skip the session until :meth:`advance`."""
+        self.renew_scope()
+        self.known = sys.maxsize
 
     def charge(self, size: int) -> None:
         """Add bytes, which may be negative, to the memory of the subscriptions."""

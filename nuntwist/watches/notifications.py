@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from msgspec import json
+from twisted.logger import Logger
 
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
@@ -28,6 +30,12 @@ BEHIND: Final = 64 << 10
 MIN_CHARGE: Final = 2e-6
 """If refreshing a live query costs each watcher fewer seconds than this, their CPU accounts are not
 charged, because the accounting would cost as much as the refresh."""
+TURN_MESSAGES: Final = 50_000
+"""After this many deliveries to visitors in one turn, a secondary drops further published messages
+for them. Unlike the primary, it cannot make the senders wait."""
+MESSAGE_BYTES: Final = 1_024
+"""A delivery counts once more for each this many bytes of its message."""
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -39,6 +47,8 @@ class Notifications:
     _delivery: Delivery
     _subscriptions: Subscriptions
     _counters: Counters
+    _messages_in_turn: int = 0
+    _has_logged_drop: bool = False
 
     def changes(
         self,
@@ -78,7 +88,7 @@ class Notifications:
 
     def publish(self, database: Database, entry: LogEntry) -> None:
         """Send a published message to the watchers of its key, but not to its sender. It is dropped
-        for those that read slowly."""
+        for those that read slowly, and for visitors beyond ``TURN_MESSAGES``."""
         self.review()
         message = json.decode(entry[VALUE] or b"", type=Published)
         key = entry[KEY]
@@ -86,17 +96,41 @@ class Notifications:
         text = b'"key":%b,"value":%b,"from":%b'
         sender = json.encode(message.user or message.session)
         fields = text % (encode_key(key), message.value, sender)
+        is_replicated = self._journal.not_primary is not None
+        is_overloaded = self._messages_in_turn >= TURN_MESSAGES
         scopes: dict[ReadScope, dict[Session, None]] = {}
         for watchers in watchers_of(database, key):
             is_named = watchers is database.watchers.get(key)
             for scope, sessions in watchers.items():
                 if isinstance(scope, ReadScope) and scope.shows(key, is_named):
+                    if is_replicated and isinstance(scope.policy, VisitorPolicy):
+                        if is_overloaded:
+                            self._drop_messages(len(sessions))
+                            continue
+                        self._messages_in_turn += len(sessions) * (1 + len(fields) // MESSAGE_BYTES)
                     scopes.setdefault(scope, {}).update(sessions)
         for scope, sessions in scopes.items():
             others = [c for c in sessions if not name or c.identity.name != name]
+            if suspended := self._subscriptions.suspended:
+                others = [session for session in others if session not in suspended]
             ready = [c for c in others if not c.output.paused and c.output.unsent <= BEHIND]
             self._counters.messages_dropped += len(others) - len(ready)
             self.write(ready, scope.notify(b"message", b"", fields))
+
+    def _drop_messages(self, count: int) -> None:
+        self._counters.messages_dropped += count
+        if not self._has_logged_drop:
+            self._has_logged_drop = True
+            _logger.warn(
+                "dropped published messages, because they arrive faster than this node can send"
+                " them to its visitors; lower their rate in the rules, or add workers. The metric"
+                " messages_dropped counts further ones"
+            )
+
+    def end_turn(self) -> None:
+        """Renew the allowances of a turn, and end the watches of the next suspended sessions."""
+        self._messages_in_turn = 0
+        self._subscriptions.end_turn()
 
     # -- rights that depend on keys ----------------------------------------------------------
 
@@ -104,13 +138,19 @@ class Notifications:
         """End the watches whose rule condition no longer holds, because a key that it has looked up
         was written. This must run before changes are sent, and never inside a transaction."""
         suspect_guards = self._subscriptions.suspect_guards
+        affected: dict[Session, int] = {}
         while suspect_guards:
             guard, _ = suspect_guards.popitem()
-            for session in guard.affected():
-                self.end_watches(session)
+            for sessions in guard.take_affected():
+                affected.update(sessions)
+        for session in affected:
+            self.end_watches(session)
 
     def end_watches(self, session: Session) -> None:
         """End all watches of a session, and notify it that its rights have changed. The client then
         subscribes again, and so learns which pattern is refused."""
+        if self._subscriptions.defer_end(session, self._journal.index):
+            self._scheduler.open_turn()
+            return
         notice = RightsChanged(self._subscriptions.end_all(session))
         self.write((session,), session.encoding.notice(notice))

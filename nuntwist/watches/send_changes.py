@@ -141,6 +141,10 @@ class ChangeSender:
     def update(self, session: Session) -> None:
         """Send a session its missing changes now, or else queue the changed keys for catch-up."""
         self.notifications.review()
+        if session in self._subscriptions.suspended:
+            if self._is_own_turn(session):
+                self._subscriptions.finish_end(session)
+            return
         if session.watches.known == self._tracker.sequence:
             return
         message = None

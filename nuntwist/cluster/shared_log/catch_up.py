@@ -24,7 +24,6 @@ from nuntwist.cluster.shared_log.standings import Standing
 from nuntwist.commit.journal import Staleness
 from nuntwist.errors import CorruptData
 from nuntwist.sessions.session import FULL_SYNC
-from nuntwist.sessions.subscriptions import all_watchers
 
 LAG_TIMEOUTS: Final = 3.0
 """For how many election timeouts a follower may lag behind the engine and still be in sync."""
@@ -131,7 +130,7 @@ class CatchUp:
     def _close_watchers(self) -> None:
         connections = self._parts.pipeline.connections
         for database in tuple(self._replica.catalogue.by_id.values()):
-            for session in all_watchers(database):
+            for session in connections.subscriptions.sessions_of(database):
                 session.status.set_reason(FULL_SYNC)
                 connections.revoke(session)
 

@@ -292,8 +292,8 @@ def overlook_fields(guard: Guard, key: bytes, old: object, new: object) -> None:
         guard._on_change(guard)
 
 
-def end_at_every_change(guard: Guard) -> set[object]:
-    return {one for states in guard._watches.values() for some in states.values() for one in some}
+def end_at_every_change(guard: Guard) -> list[object]:
+    return [group for states in guard._watches.values() for group in states.values()]
 
 
 @pytest.mark.parametrize(
@@ -305,7 +305,7 @@ def end_at_every_change(guard: Guard) -> set[object]:
         (VisitorPolicy, "_finds", lambda *_: False, "other outcome|a leak"),
         (VisitorPolicy, "banning", lambda *_: None, "other outcome|a leak|other end"),
         (Guard, "on_change", overlook_fields, "a leak|other end"),
-        (Guard, "affected", end_at_every_change, "other end"),
+        (Guard, "take_affected", end_at_every_change, "other end"),
     ],
 )
 def test_a_fault_in_the_code_is_found(

@@ -1,0 +1,173 @@
+"""The watches of visitors add a bounded amount of work to a write, and to a turn that ends them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import pairwise
+
+import pytest
+from msgspec import Raw, json
+
+from nuntwist.base.log_entry import PUBLISH
+from nuntwist.errors import NOT_PRIMARY
+from nuntwist.protocol.calls.requests import Published
+from nuntwist.sessions import subscriptions
+from nuntwist.testing import PageConnection
+from nuntwist.watches import notifications
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import Site
+
+RULES = """
+[keys."cards/{id}"]
+list = "anyone"
+
+[keys."rooms/{room}/{id}"]
+list = "exists open/{room}"
+
+[keys."open/{room}"]
+list = "anyone"
+"""
+NAMES = ["x" * length for length in range(1, 41)]
+
+
+def methods(page: PageConnection) -> list[str]:
+    return [message["method"] for message in page.messages()]
+
+
+def test_an_address_watches_few_lengths_of_partial_segments() -> None:
+    site = Site(RULES)
+    patterns = [f"cards/{name}*" for name in NAMES]
+    ann = site.visitor("ann")
+    bob = site.visitor("bob")
+    other = site.visitor("other")
+    other.protocol.session.identity.set_address("192.0.2.7")
+    assert "position" in ann.call("watch", patterns=patterns[:8])
+    assert kind(bob.call("watch", patterns=[patterns[8]])) == "too_large"
+    assert "position" in bob.call("watch", patterns=["cards/y*", "cards/*", "cards/1"])
+    assert "position" in other.call("watch", patterns=[patterns[8]])
+    assert "position" in site.back_end.call("watch", patterns=patterns)
+    ann.close()
+    assert "position" in bob.call("watch", patterns=[patterns[8]])
+
+
+def test_patterns_and_guards_of_many_lengths_need_few_lookups() -> None:
+    site = Site(RULES)
+    site.set({f"open/{name}": 1 for name in NAMES})
+    page = site.visitor("ann")
+    page.call("watch", patterns=[f"rooms/{name}/*" for name in NAMES])
+    database = site.node.node.catalogue.by_name[b"d"]
+    for lengths in (database.pattern_lengths, database.order._lengths):
+        assert len(list(lengths.candidates(b"rooms/xx/1"))) == 3
+    site.set({"rooms/xx/1": 1})
+    assert methods(page) == ["changes"]
+    site.back_end.call("remove", key="open/xx")
+    assert methods(page) == ["ended"]
+
+
+def test_nested_live_queries_share_few_groups() -> None:
+    site = Site(RULES)
+    page = site.visitor("ann")
+    for name in NAMES[10:] + NAMES[:10]:
+        page.call("watch", query={"pattern": f"cards/{name}*", "count": True})
+    assert len(site.node.node.pipeline.subscriptions._groups) == subscriptions.GROUP_LENGTHS + 1
+    site.set({f"cards/{NAMES[29]}": 1})
+    (message,) = page.messages()
+    assert [window["count"] for window in message["params"]["windows"]] == [1] * 30
+
+
+def full_room(monkeypatch: pytest.MonkeyPatch) -> tuple[Site, list[PageConnection]]:
+    """Return visitors with one watch each, on a node that ends one watch in a turn."""
+    monkeypatch.setattr(subscriptions, "AT_ONCE", 1)
+    site = Site(RULES)
+    site.set({"open/1": 1})
+    pages = [site.visitor(f"user{number}") for number in range(6)]
+    for page in pages:
+        assert "position" in page.call("watch", patterns=["rooms/1/*"])
+    return site, pages
+
+
+def disconnect_all(site: Site) -> None:
+    for session in tuple(site.node.node.catalogue.by_name[b"d"].selected):
+        site.node.node.pipeline.connections.disconnect(session)
+
+
+ENDS: dict[str, Callable[[Site], object]] = {
+    "right": lambda site: site.back_end.call("remove", key="open/1"),
+    "rules": lambda site: site.admin.call("set_rules", text=RULES + "#"),
+    "cut off": lambda site: site.node.node.pipeline.state.end_json_watches(),
+    "disconnect": disconnect_all,
+}
+
+
+@pytest.mark.parametrize("cause", ENDS)
+def test_many_watches_end_over_several_turns(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    site, pages = full_room(monkeypatch)
+    pipeline = site.node.node.pipeline
+    counts = [pipeline.subscriptions.count]
+    pump = pipeline.delivery.pump
+
+    def count_and_pump() -> None:
+        counts.append(pipeline.subscriptions.count)
+        pump()
+
+    monkeypatch.setattr(pipeline.delivery, "pump", count_and_pump)
+    ENDS[cause](site)
+    site.node.settle()
+    assert max(before - after for before, after in pairwise(counts)) == 1
+    assert pipeline.subscriptions.total == 0
+    for page in pages:
+        assert methods(page) == ([] if cause == "disconnect" else ["ended"])
+
+
+def test_a_suspended_visitor_is_sent_nothing_until_it_watches_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    site, pages = full_room(monkeypatch)
+    with monkeypatch.context() as patch:
+        # All requests arrive in the same turn.
+        patch.setattr(site.node, "settle", lambda: None)
+        site.back_end.call("remove", key="open/1")
+        site.back_end.call("set", key="rooms/1/secret", value=1)
+        site.back_end.call("publish", key="rooms/1/secret", value=1)
+        assert len(site.node.node.pipeline.subscriptions.suspended) == 5
+        pages[-1].call("watch", patterns=["cards/*"])
+    site.node.settle()
+    for page in pages:
+        page.messages()
+        assert [message["method"] for message in page.told] == ["ended"]
+    site.set({"cards/1": 1})
+    assert methods(pages[-1]) == ["changes"]
+
+
+def test_a_live_query_does_not_inherit_an_evicted_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(subscriptions, "AT_ONCE", 1)
+    site = Site(RULES)
+    pages = [site.visitor(f"user{number}") for number in range(4)]
+    for page in pages[1:]:
+        page.call("watch", query={"pattern": "cards/*"})
+    orders = site.node.node.orders
+    (cached,) = orders._cached.values()
+    site.node.node.pipeline.subscriptions.close_watchers_of(cached.order)
+    orders._drop(cached)
+    with monkeypatch.context() as patch:
+        patch.setattr(site.node, "settle", lambda: None)
+        pages[0].call("watch", query={"pattern": "cards/*"})
+    site.set({"cards/1": 1})
+    assert [change["key"] for change in pages[0].changes()] == ["cards/1"]
+
+
+def test_a_secondary_drops_a_flood_of_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(notifications, "TURN_MESSAGES", 12)
+    site, pages = full_room(monkeypatch)
+    site.back_end.call("watch", patterns=["rooms/1/*"])
+    node = site.node.node
+    node.pipeline.journal.refuse(NOT_PRIMARY)
+    number = node.catalogue.by_name[b"d"].number
+    message = json.encode(Published(value=Raw(b"1"), session=""))
+    for turn in (1, 2):
+        for _ in range(5):
+            node.pipeline.state.apply((message, 0, 1, 0, PUBLISH, number, b"rooms/1/a"))
+        site.node.settle()
+        assert methods(pages[0]) == ["message"] * 2
+        assert methods(site.back_end) == ["message"] * 5
+        assert node.counters.messages_dropped == 18 * turn
