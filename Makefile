@@ -13,8 +13,9 @@ REV ?=
 SEEDS ?= 1000
 TARGET ?=
 SECONDS_EACH ?= 60
+MINUTES ?= 30
 
-.PHONY: help run test test-long test-system pins campaign simulate fuzz demo chat demo-sites bench bench-compare dist docs picture format clean
+.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls demo chat demo-sites bench bench-compare dist docs picture format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
@@ -24,6 +25,7 @@ help:
 	@echo "make campaign       run all cases of the tests that otherwise run a sample (hours)"
 	@echo "make simulate       simulate replica sets under faults (SEEDS=100000 for more)"
 	@echo "make fuzz           fuzz every parser (TARGET=archive SECONDS_EACH=3600)"
+	@echo "make stalls         search for ways in which visitors can stall or fill a node (MINUTES=30)"
 	@echo "make demo           a temporary node with a gallery of the examples, and the console"
 	@echo "make chat           build the team chat, and run the demo with it (needs npm)"
 	@echo "make demo-sites     two linked sites with a board each, and a button that cuts the link"
@@ -101,6 +103,9 @@ simulate: $(VENV)/.run-installed
 # One target, or several, or all where none is named, one after the other; see docs/testing.md.
 fuzz: $(VENV)/.fuzz-installed
 	$(BIN)/python -m tests.fuzz run $(TARGET) --seconds $(SECONDS_EACH)
+
+stalls: $(VENV)/.test-installed
+	$(BIN)/python -m tests.fuzz.stalls --minutes $(MINUTES) $(ARGS)
 
 demo: $(VENV)/.run-installed
 	$(BIN)/python -m examples.gallery.demo

@@ -1,0 +1,246 @@
+"""A primary and a secondary in memory, on a clock that advances with the processor time they use.
+
+The scheduler therefore slices and pauses work as it does in a real node, while idle time is free.
+"""
+
+from __future__ import annotations
+
+import resource
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from heapq import heappop
+from time import thread_time
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final, cast
+
+from twisted.internet.error import ConnectionDone
+from twisted.python.failure import Failure
+
+from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
+from nuntwist.testing.clock import Process
+from tests.support.memory_sets.memory_set import MemorySet
+
+READ_BYTES: Final = 64 << 10
+"""The most bytes that the reactor reads from a socket at once."""
+CONNECTION_BYTES: Final = 32 << 10
+"""The memory of a connection that the limit of connections accounts for."""
+
+
+@dataclass(frozen=True, order=True)
+class Peak:
+    """The largest value of a measure, the phase of the scenario, and the code that was running."""
+
+    value: float = 0.0
+    phase: str = ""
+    running: str = ""
+
+
+class _NodeClock(Process):
+    """The clock of one node. It collects the timers that are due, which then run as one step."""
+
+    def __init__(self, clock: HeapClock) -> None:
+        super().__init__(clock)
+        self.began: float | None = None
+        self.pause()
+
+    def seconds(self) -> float:
+        return self.clock.now + (0.0 if self.began is None else thread_time() - self.began)
+
+    def callLater(self, delay: float, callable: Any, *args: Any, **kwargs: Any) -> Any:
+        return super().callLater(delay + self.seconds() - self.clock.now, callable, *args, **kwargs)
+
+    def run_timers(self) -> None:
+        self.resume()
+        self.pause()
+
+
+class Socket(MemoryTransport):
+    """The connection of a client.
+
+    :ivar script: the bytes that the client will send; None closes the connection.
+    :ivar last: the end of the latest output.
+    :ivar unread: the bytes of output since ``reads`` became false.
+    """
+
+    def __init__(self, node: MemoryNode, protocol: Any) -> None:
+        super().__init__()
+        self.node = node
+        self.protocol = protocol
+        self.script: Iterator[bytes | None] = iter(())
+        self.unsent = memoryview(b"")
+        self.last = b""
+        self.results = 0
+        self.errors = 0
+        self.unread = 0
+        self.reads = True
+        self.is_open = True
+        self.lose = lambda: node.clock.callLater(0, self.close)
+        protocol.makeConnection(self)
+
+    def write(self, data: bytes) -> None:
+        self.last = data[-1_000:]
+        self.results += data.count(b'"result":')
+        self.errors += data.count(b'"error":')
+        if not self.reads:
+            self.unread += len(data)
+            if self.unread > READ_BYTES and self.producer is not None:
+                self.producer.pauseProducing()
+
+    def close(self) -> None:
+        """Tell the node that the connection is lost."""
+        if self.is_open:
+            self.is_open = False
+            self.protocol.connectionLost(Failure(ConnectionDone()))
+            self.protocol = None
+            self.producer = None
+            self.unsent = memoryview(b"")
+
+
+class Nodes(MemorySet):
+    """The two nodes with default limits, and the reactor that runs and measures them.
+
+    :ivar sending: the sockets whose scripts have not ended.
+    :ivar step: the longest step, in seconds of processor time.
+    :ivar memory: the most bytes by which the process grew beyond twice what the limits count.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(size=2)
+        self.sockets: list[Socket] = []
+        self.sending: list[Socket] = []
+        self.phase = "start"
+        self.step = Peak()
+        self.memory = Peak()
+        self._samples: Counter[tuple[str, ...]] = Counter()
+        self._resident = peak_resident()
+        self._counted = 0
+        self._collecting = 0.0
+        self._peer_input = {pipe: bytearray() for pipe in self.pipes.values()}
+        for pipe, buffer in self._peer_input.items():
+            cast(Any, pipe).arrive = lambda data, _, buffer=buffer: buffer.extend(data)
+        self.roles: dict[str, MemoryNode] = {}
+        self.run(5.0)
+        self.roles["primary"] = self.nodes[self.primary()]
+        self.roles["secondary"] = self.nodes[self.secondaries()[0]]
+
+    def start(self, me: int) -> None:
+        shared = self.clock
+        self.clock = cast(HeapClock, _NodeClock(shared))
+        super().start(me)
+        self.clock = shared
+
+    def run(self, seconds: float) -> None:
+        end = self.clock.now + seconds
+        while self.clock.now < end:
+            self.iterate()
+        self._measure_memory()
+
+    def iterate(self) -> None:
+        """Run one iteration of both reactors, or skip to the next timer if they are idle."""
+        heap = self.clock._heap
+        while heap and heap[0][0] <= self.clock.now:
+            _, _, function, argument = heappop(heap)
+            function(argument)
+        began = self.clock.now
+        for node in self.nodes.values():
+            clock = cast(_NodeClock, node.clock)
+            if clock._held:
+                self._measure(node, clock.run_timers)
+        for pipe, buffer in self._peer_input.items():
+            if buffer and pipe.open and pipe.protocol is not None:
+                data = bytes(buffer[:READ_BYTES])
+                del buffer[:READ_BYTES]
+                self._measure(self.nodes[pipe.place], pipe.protocol.dataReceived, data)
+        # Like the real reactor, this one returns to its timers and peers when clients take long.
+        deadline = self.clock.now + 0.01
+        for _ in range(len(self.sending)):
+            socket = self.sending.pop(0)
+            if socket.is_open and (socket.producerState != "producing" or self._read(socket)):
+                self.sending.append(socket)
+            if self.clock.now > deadline:
+                break
+        if self.clock.now == began:
+            self.clock.now = max(began, heap[0][0])
+        elif self.sending or self.clock.now > began + 0.002:
+            self._measure_memory()
+
+    def sample(self, signal: int, frame: FrameType | None) -> None:
+        """Note which functions of the node are running. This is a handler for ``SIGPROF``."""
+        stack = [
+            caller.f_code.co_qualname
+            for caller, _ in walk_stack(frame)
+            if (module := caller.f_globals.get("__name__", "")).startswith("nuntwist.")
+            and not module.startswith("nuntwist.testing")
+        ]
+        self._samples.update(tuple(stack[depth:]) for depth in range(len(stack)))
+
+    def time_collection(self, phase: str, details: object) -> None:
+        """Add up the time of the garbage collector. This is one of ``gc.callbacks``."""
+        self._collecting += thread_time() if phase == "stop" else -thread_time()
+
+    def _read(self, socket: Socket) -> bool:
+        """Deliver the next bytes of a script, and return whether it continues."""
+        data = bytes(socket.unsent[:READ_BYTES])
+        socket.unsent = socket.unsent[READ_BYTES:]
+        more: bytes | None = b"..."
+        while len(data) < READ_BYTES and (more := next(socket.script, b"")):
+            room = READ_BYTES - len(data)
+            data += more[:room]
+            socket.unsent = memoryview(more)[room:]
+        if not socket.unsent:
+            socket.unsent = memoryview(b"")
+        if data:
+            self._measure(socket.node, socket.protocol.dataReceived, data)
+        if more is None and data:
+            # A node that has stopped reading does not notice the end of the connection.
+            socket.script = iter([None])
+            return True
+        if more is None:
+            self._measure(socket.node, socket.close)
+        return bool(more)
+
+    def _measure(self, node: MemoryNode, work: Callable[..., object], *arguments: bytes) -> None:
+        clock = cast(_NodeClock, node.clock)
+        self._samples = Counter()
+        self._collecting = 0.0
+        clock.began = thread_time()
+        work(*arguments)
+        seconds = thread_time() - clock.began
+        clock.began = None
+        self.clock.now += seconds
+        if seconds > self.step.value and self.roles:
+            samples = dict(self._samples)
+            most = max(samples.values(), default=0)
+            common = [stack for stack, count in samples.items() if 2 * count > most]
+            running = " < ".join(max(common, key=len, default=())[:7])
+            if self._collecting > seconds / 4:
+                running += f", with {self._collecting * 1_000:.0f} ms of garbage collection"
+            role = "primary" if node is self.roles["primary"] else "secondary"
+            self.step = Peak(seconds, f"{self.phase}, on the {role}", running)
+
+    def _measure_memory(self) -> None:
+        counted = sum(map(len, self._peer_input.values()))
+        for socket in self.sockets:
+            counted += socket.is_open * CONNECTION_BYTES + len(cast(bytes, socket.unsent.obj)) // 2
+        for place, node in self.nodes.items():
+            counted += sum(map(len, self.disks[place].contents.values()))
+            counted += node.policy.input_memory.total + node.policy.output_memory.total
+            counted += node.node.catalogue.memory.used + node.node.orders._size
+            counted += node.node.pipeline.subscriptions.total
+        for socket in self.sockets:
+            if socket.is_open and socket.protocol.session is not None:
+                counted += socket.protocol.session.output.unsent
+        self._counted = max(self._counted, counted)
+        # The limits count estimates, and the allocator does not reuse all that was freed.
+        uncounted = peak_resident() - self._resident - 2 * self._counted
+        if uncounted > self.memory.value + (1 << 20):
+            self.memory = Peak(uncounted, self.phase)
+
+
+def peak_resident() -> int:
+    """Return the most bytes that this process has had in memory."""
+    unit = 1 if sys.platform == "darwin" else 1024
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit

@@ -1,0 +1,124 @@
+"""Turns a seed into a scenario. The seed ``7.3`` is the scenario ``7`` after the mutation ``3``."""
+
+from __future__ import annotations
+
+import tomllib
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any, Final
+
+from nuntwist.base.limits import Limits
+from nuntwist.testing import MemoryNode
+from tests.support.inputs.board import BOARD_RULES, ROOT
+
+RULES: Final = {"board": BOARD_RULES, "chat": (ROOT / "examples/chat/rules.toml").read_text()}
+TEMPLATES: Final = {name: tomllib.loads(text)["keys"] for name, text in RULES.items()}
+METHODS: Final = MemoryNode().node.registry.methods
+FLOODS: Final = 5
+_SCENARIO_SIZES: Final[dict[str, tuple[Any, ...]]] = {
+    "users": (1, 8, 64, 200, 600),
+    "prefix": (1, 100, 250),
+}
+_FLOOD_SIZES: Final[dict[str, tuple[Any, ...]]] = {
+    "connections": (1, 8, 50, 400),
+    "repeats": (1, 4, 20, 200),
+    "items": (10, 100, 1_000),
+    "size": (10, 2_000, 60_000, Limits().line - 8_192),
+}
+
+
+@dataclass(frozen=True)
+class Flood:
+    """Requests of one method.
+
+    :ivar template: the template of the rules from which keys, patterns and values are made.
+    :ivar connections: how many connections send requests, ``repeats`` on each.
+    :ivar items: the length of lists.
+    :ivar size: the bytes of free text and values in a request.
+    :ivar client: whether the clients log in, and what they do after they have sent their requests.
+    :ivar seed: chooses the parameters and their generators.
+    """
+
+    method: str
+    template: str
+    node: str
+    client: str
+    connections: int
+    repeats: int
+    items: int
+    size: int
+    seed: int
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """What the visitors of one address do.
+
+    :ivar prefix: the number of characters that all names have in common.
+    :ivar together: whether all users share a room or a card, instead of having one each.
+    """
+
+    rules: str
+    users: int
+    prefix: int
+    together: bool
+    floods: tuple[Flood, ...]
+
+
+def scenario_of(seed: str) -> Scenario:
+    """Return the scenario of a seed. It changes only with the registry and the rules."""
+    parent, _, _ = seed.rpartition(".")
+    chance = Random(seed)
+    if parent:
+        return _mutated(scenario_of(parent), chance)
+    rules = chance.choice(list(RULES))
+    return Scenario(
+        rules=rules,
+        together=chance.random() < 0.4,
+        floods=tuple(_flood(rules, chance) for _ in range(FLOODS)),
+        # Many users are slow to set up, so only mutations reach the largest numbers.
+        users=chance.choice(_SCENARIO_SIZES["users"][:3]),
+        prefix=max(chance.choices(_SCENARIO_SIZES["prefix"], k=2)),
+    )
+
+
+def _flood(rules: str, chance: Random) -> Flood:
+    # Methods with many parameters have more to explore, and a list multiplies the work.
+    weights = [
+        0.2
+        + min(len(method.takes.split()), 4)
+        + 8 * ("list[" in str(method.params.__annotations__))
+        for method in METHODS.values()
+    ]
+    sizes = {name: max(chance.choices(steps, k=2)) for name, steps in _FLOOD_SIZES.items()}
+    method = chance.choices(list(METHODS), weights)[0]
+    clients = {"reads": 12, "never reads": 2, "leaves": 1}
+    clients["leaves, no login"] = 15 if method == "login" else 1
+    return Flood(
+        method=method,
+        template=chance.choice(list(TEMPLATES[rules])),
+        node=chance.choice(("primary", "secondary")),
+        client=chance.choices(list(clients), list(clients.values()))[0],
+        seed=chance.randrange(1 << 20),
+        **sizes,
+    )
+
+
+def _mutated(scenario: Scenario, chance: Random) -> Scenario:
+    """Enlarge a scenario, and repeat one of its floods with other parameters or add a new one."""
+    floods = [replace(flood, **_larger(flood, _FLOOD_SIZES, chance)) for flood in scenario.floods]
+    added = _flood(scenario.rules, chance)
+    if chance.random() < 0.6:
+        added = replace(chance.choice(floods), seed=added.seed, node=added.node)
+    if len(floods) > FLOODS:
+        del floods[chance.randrange(len(floods))]
+    floods.insert(chance.randint(0, len(floods)), added)
+    return replace(scenario, floods=tuple(floods), **_larger(scenario, _SCENARIO_SIZES, chance))
+
+
+def _larger(subject: object, sizes: dict[str, tuple[Any, ...]], chance: Random) -> dict[str, Any]:
+    return {
+        name: next((size for size in steps if size > getattr(subject, name)), steps[-1])
+        for name, steps in sizes.items()
+        if chance.random() < 0.5
+    }

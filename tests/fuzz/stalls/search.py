@@ -1,0 +1,70 @@
+"""Plays new scenarios, enlarges the most promising ones, and confirms and reports findings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from nuntwist.cluster.peers.table import Timing
+from tests.fuzz.stalls.run import Outcome, play
+from tests.fuzz.stalls.scenarios import scenario_of
+
+MAX_STEP: Final = 0.15 * Timing().election_timeout
+MAX_UNCOUNTED: Final = 64 << 20
+
+
+def severity(outcome: Outcome) -> float:
+    """Return the larger measure as a multiple of its limit, so that a finding is above 1."""
+    return max(outcome.step.value / MAX_STEP, outcome.memory.value / MAX_UNCOUNTED)
+
+
+def report(seed: str, outcome: Outcome) -> str:
+    """Describe an outcome, and how to repeat it."""
+    lines = [
+        f"make stalls ARGS='--replay {seed}'",
+        f"longest step: {outcome.step.value * 1_000:.0f} ms ({outcome.step.phase})",
+        f"running: {outcome.step.running}",
+        f"uncounted memory: {outcome.memory.value / (1 << 20):.0f} MiB ({outcome.memory.phase})",
+        *outcome.story,
+    ]
+    return "\n    ".join(lines)
+
+
+def search(seed: int, goes_on: Callable[[], bool]) -> dict[str, Outcome]:
+    """Play scenarios while ``goes_on`` returns true, and print each finding at once.
+
+    :return: the confirmed findings by their seeds.
+    """
+    chance = Random(seed)
+    findings: dict[str, Outcome] = {}
+    # One candidate is kept for each phase, so that one slow method does not displace all others.
+    candidates: dict[str, tuple[float, str]] = {}
+    steps = [0.0]
+    while goes_on():
+        name = str(chance.randrange(1_000_000))
+        if len(candidates) > 3 and chance.random() < 0.35:
+            phase = max(candidates, key=candidates.__getitem__)
+            promise, parent = candidates[phase]
+            candidates[phase] = (promise / 2, parent)
+            name = f"{parent}.{chance.randrange(1_000)}"
+        try:
+            outcome = play(scenario_of(name))
+            if severity(outcome) > 1:
+                outcome = min(outcome, play(scenario_of(name)), key=severity)
+        except Exception as error:
+            error.add_note(f"make stalls ARGS='--replay {name}'")
+            raise
+        steps.append(outcome.step.value)
+        if severity(outcome) > 1:
+            findings[name] = outcome
+            print("FOUND", report(name, outcome), flush=True)
+        else:
+            candidate = (severity(outcome) * 0.7 ** name.count("."), name)
+            phase = outcome.step.phase
+            candidates[phase] = max(candidate, candidates.get(phase, candidate))
+    print(
+        f"{len(steps) - 1} scenarios, {len(findings)} findings; the longest step took"
+        f" {max(steps) / Timing().election_timeout:.2f} of the election timeout"
+    )
+    return findings
