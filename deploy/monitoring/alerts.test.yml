@@ -266,13 +266,21 @@ tests:
         values: 0+1x20
       - series: 'nuntwist_connections_refused_total{job="nuntwist", instance="b", reason="connection_limit"}'
         values: 0x9 1x20
+      - series: 'nuntwist_connections_closed_total{job="nuntwist", instance="c", reason="connection_limit"}'
+        values: 0+1x20
     alert_rule_test:
       - alertname: NuntwistConnectionLimit
         eval_time: 15m
         exp_alerts:
+          - exp_labels: {job: nuntwist, instance: c, severity: warning}
+            exp_annotations:
+              summary: "c refuses or closes connections because of a limit."
+              description: >-
+                Find the client that opens them, raise NUN_MAX_CONNECTIONS or
+                NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
           - exp_labels: {job: nuntwist, instance: a, severity: warning}
             exp_annotations:
-              summary: "a refuses connections because of a limit."
+              summary: "a refuses or closes connections because of a limit."
               description: >-
                 Find the client that opens them, raise NUN_MAX_CONNECTIONS or
                 NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
@@ -352,3 +360,23 @@ tests:
               description: >-
                 Visitors cannot add data from 90 %, and no client can from 100 %. Remove keys, or
                 raise NUN_MAX_MEMORY.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_slow_steps_total{job="nuntwist", instance="a", worker="1"}'
+        values: 0x3 1x20
+      - series: 'nuntwist_slow_steps_total{job="nuntwist", instance="restarted"}'
+        values: 7x3 0x20
+    alert_rule_test:
+      - alertname: NuntwistSlowSteps
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a was blocked for over 250 ms."
+              description: >-
+                Search its messages for "slow step", which names the code and the client. Longer
+                steps can cause an election.
+      - alertname: NuntwistSlowSteps
+        eval_time: 20m
+        exp_alerts: []

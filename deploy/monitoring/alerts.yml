@@ -152,6 +152,16 @@ groups:
             The node has more work than one core can do. Add workers or readers; a restart does not
             help.
 
+      - alert: NuntwistSlowSteps
+        expr: sum by (job, instance) (increase(nuntwist_slow_steps_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} was blocked for over 250 ms."
+          description: >-
+            Search its messages for "slow step", which names the code and the client. Longer
+            steps can cause an election.
+
       - alert: NuntwistSlowClients
         expr: >-
           sum by (job, instance)
@@ -168,11 +178,13 @@ groups:
         expr: >-
           sum by (job, instance)
           (rate(nuntwist_connections_refused_total{reason="connection_limit"}[5m])) > 0
+          or sum by (job, instance)
+          (rate(nuntwist_connections_closed_total{reason="connection_limit"}[5m])) > 0
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} refuses connections because of a limit."
+          summary: "{{ $labels.instance }} refuses or closes connections because of a limit."
           description: >-
             Find the client that opens them, raise NUN_MAX_CONNECTIONS or
             NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.

@@ -53,6 +53,7 @@ class Counters:
     watches_closed: int = _event("connections_closed", reason="watch_limit")
     unfinished_closed: int = _event("connections_closed", reason="input_limit")
     unread_closed: int = _event("connections_closed", reason="output_limit")
+    evicted: int = _event("connections_closed", reason="connection_limit")
     late_handshakes: int = _event("connections_closed", reason="handshake_timeout")
     late_commands: int = _event("connections_closed", reason="command_timeout")
     idle_closed: int = _event("connections_closed", reason="idle_timeout")

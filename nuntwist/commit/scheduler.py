@@ -15,6 +15,9 @@ CPU time is charged to *accounts*, one for each visitor at each IP address. An a
 recently used much time is *heavy*. While others are active, all heavy accounts together get
 ``HEAVY_SHARE`` of the time: after each of their tasks, all of them are paused. Queue order alone
 would not be enough, because a running task cannot be preempted by a request that arrives later.
+
+Users cost an attacker nothing, so it could give each long task to another one. If such tasks take
+a fifth of the time, all users of their address are heavy. The short tasks of a crowd do not count.
 """
 
 from __future__ import annotations
@@ -52,6 +55,9 @@ HEAVY_SHARE: Final = 0.4
 """The share of CPU time that all heavy CPU users get together while other clients are active."""
 MAX_CHARGE: Final = 0.5
 """The most seconds charged for one task. A longer time means that the process was suspended."""
+MAX_PAUSE: Final = 0.3
+"""The longest pause of the heavy accounts, in seconds. They share it, so without a limit a visitor
+would wait for time that others had used long before."""
 ACTIVE_SECONDS: Final = 1.0
 """For how long after its last request a session counts as active."""
 NEVER_HEAVY: Final = level_above_now(0.005)
@@ -157,7 +163,9 @@ class Scheduler:
 
     def assign_account(self, session: Session) -> None:
         """Choose the account that is charged for a session's CPU time; call this when its login
-        changes."""
+        changes. It also tells the connection limit of the login."""
+        if session.slot is not None:
+            session.slot.note_login(session.identity)
         principal = session.identity.principal
         database = session.identity.database
         if not session.identity.address or session.status.closed:
@@ -183,6 +191,11 @@ class Scheduler:
         return account is not None and account.address.level > self.seconds() + HEAVY_ADDRESS
 
     def _is_heavy(self, account: Account, now: float) -> bool:
+        if account.address.long_tasks.level > now + HEAVY_ADDRESS and account.is_visitor:
+            return True
+        return self._has_used_much(account, now)
+
+    def _has_used_much(self, account: Account, now: float) -> bool:
         level = account.level
         return level > now + NEVER_HEAVY and (
             level > now + ALWAYS_HEAVY or level > self._highest_level - HALF_LIFE
@@ -210,6 +223,8 @@ class Scheduler:
     def _charge(self, account: Account, seconds: float, now: float) -> None:
         seconds = min(seconds, MAX_CHARGE)
         if seconds > 0.0:
+            if seconds > self.turn_seconds and not self._has_used_much(account, now):
+                account.address.long_tasks.add(seconds, now)
             self._add(account, seconds, now)
         if not self._is_heavy(account, now):
             if account.user is HANDSHAKES:
@@ -222,7 +237,8 @@ class Scheduler:
             return
         others_at = self._other_light_at if account is self._last_light else self._light_at
         if now < max(others_at, self.trusted_at) + ACTIVE_SECONDS:
-            self._paused_until = max(self._paused_until, now - seconds) + seconds / HEAVY_SHARE
+            until = max(self._paused_until, now - seconds) + seconds / HEAVY_SHARE
+            self._paused_until = min(until, now + MAX_PAUSE)
 
     def pause_of(self, account: Account) -> float:
         """Return the seconds for which an account has to pause from now on."""

@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.fast_reactor import FastTransport
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.pipeline.pipeline import Pipeline
@@ -104,6 +105,7 @@ class ClientConnection:
         self, pipeline: Pipeline, encoding: Encoding, peer: str, *, may_be_admin: bool
     ) -> Session:
         session = self.session = Session(self, encoding, Identity(peer, may_be_admin=may_be_admin))
+        session.use_slot(slot_of(self.transport))
         session.write = self.transport.write
         if isinstance(self.transport, FastTransport):
             self.transport.attach_sender(session)

@@ -11,7 +11,6 @@ long. ``timed_out`` returns the client's address to log, or None if there is not
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -24,6 +23,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
+from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.origins import names_this_machine
 from nuntwist.net.proxy import FORWARDING, TrustedProxies, headers_in
 from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
@@ -43,6 +43,10 @@ EVENTS: Final = {
     "refused_connections": (
         "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
         " NUN_MAX_CONNECTIONS_PER_ADDRESS, ulimit -n)"
+    ),
+    "evicted": (
+        "connections closed to make room for other addresses at the limit of {connections:,} (block"
+        " the address, or raise NUN_MAX_CONNECTIONS and ulimit -n)"
     ),
     "slowed": "connections slowed down to {rate:g} commands a second (NUN_COMMAND_RATE)",
     "unfinished_closed": (
@@ -93,86 +97,6 @@ class LogThrottle:
             self._next[reason] = now + LOG_SECONDS
             del self._events[reason]
             self._write(events, address, reason)
-
-
-class ConnectionLimit:
-    """Limits how many connections there are, in total and from one address.
-
-    A connection over a limit is closed as soon as it is accepted, before it uses any memory. A port
-    may allow a few extra connections (``spare``), so that other nodes and monitoring can still
-    connect.
-
-    A connection of a trusted proxy counts towards the total, and towards the limit of an address
-    once its client is known (:meth:`add_client`). A unix socket has no address.
-
-    :param total: the limit of all connections; 0 for any number.
-    :param per_address: the limit for one address; 0 for any number.
-    :param refused: called with a description of each refused connection.
-    :param trusted: the proxies, whose own address has no limit.
-    """
-
-    def __init__(
-        self,
-        total: int,
-        per_address: int,
-        refused: Callable[[str], object],
-        trusted: TrustedProxies,
-    ) -> None:
-        self._total = total
-        self._per_address = per_address
-        self._refused = refused
-        self._trusted = trusted
-        self._count = 0
-        self._by_address = Counter[str]()
-
-    def add(self, host: str | None, spare: int = 0) -> bool:
-        """Count a connection, if it is within the limits.
-
-        :param host: None for a unix socket.
-        :param spare: the number of extra connections allowed beyond the limits.
-        """
-        if self._total and self._count >= self._total + spare:
-            self.refuse(host)
-            return False
-        if not self.add_client(host, spare):
-            return False
-        self._count += 1
-        return True
-
-    def remove(self, host: str | None) -> None:
-        """Stop counting a closed connection."""
-        self._count -= 1
-        self.remove_client(host)
-
-    def add_client(self, host: str | None, spare: int = 0) -> bool:
-        """Count a connection for its address only; return False if the address is at its limit."""
-        if host is None or self._trusted.includes(host):
-            return True
-        address = address_of(host)
-        if self._per_address and self._by_address[address] >= self._per_address + spare:
-            self.refuse(host)
-            return False
-        self._by_address[address] += 1
-        return True
-
-    def remove_client(self, host: str | None) -> None:
-        """Stop counting a client that has disconnected."""
-        if host is None or self._trusted.includes(host):
-            return
-        address = address_of(host)
-        self._by_address[address] -= 1
-        if not self._by_address[address]:
-            del self._by_address[address]
-
-    def is_over(self, host: str | None) -> bool:
-        """Whether the total, or the count of ``host``, exceeds its limit, so a spare slot is in
-        use."""
-        of_address = self._by_address[address_of(host or "")]
-        return 0 < self._total < self._count or 0 < self._per_address < of_address
-
-    def refuse(self, host: str | None) -> None:
-        """Report that a connection was refused."""
-        self._refused(f"{host or 'a unix socket'}, with {self._count} connected")
 
 
 class BufferMemory:
@@ -271,10 +195,10 @@ class ConnectionPolicy:
         self.seconds = clock.seconds
         self.trusted = TrustedProxies(settings.proxies)
         self.connections = ConnectionLimit(
-            settings.connections,
-            settings.per_address,
-            partial(self.report, "refused_connections"),
-            self.trusted,
+            total=settings.connections,
+            per_address=settings.per_address,
+            report=self.report,
+            trusted=self.trusted,
         )
         self.input_memory = BufferMemory(
             settings.input_total, partial(self.report, "unfinished_closed")

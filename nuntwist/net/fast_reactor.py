@@ -71,13 +71,16 @@ class CountedTransport:
     server: Any
     _client: IPv4Address | IPv6Address | None = None
 
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self.slot = self.server.factory.claim_slot(self)
+
     def set_client(self, client: IPv4Address | IPv6Address) -> bool:
         """Set the client address that a proxy has reported with the PROXY protocol.
 
         :return: False if that client has too many connections.
         """
-        factory = self.server.factory
-        if not factory.limit.add_client(client.host, factory.spare):
+        if not self.server.factory.limit.admit(self, client.host, is_client=False):
             return False
         self._client = client
         return True
@@ -86,10 +89,7 @@ class CountedTransport:
         return self._client or super().getPeer()  # type: ignore[misc]  # of Twisted's
 
     def connectionLost(self, reason: Any) -> None:
-        limit = self.server.factory.limit
-        limit.remove(getattr(super().getPeer(), "host", None))  # type: ignore[misc]  # of Twisted's
-        if self._client is not None:
-            limit.remove_client(self._client.host)
+        self.server.factory.limit.remove(self.slot)
         super().connectionLost(reason)  # type: ignore[misc]  # of Twisted's
 
 
@@ -208,15 +208,34 @@ class FastTransport(CountedTransport, tcp.Server):
             tcp.Server.write(self, data[sent:])
 
 
-class FastPort(tcp.Port):
-    """A TCP port whose connections are :class:`FastTransport`."""
+class CountedPort:
+    """A port mixin that limits how fast connections are accepted; list it before Twisted's."""
 
-    transport: type[tcp.Server] = FastTransport
+    factory: Any
+    reactor: Any
+    _is_waiting = False
 
     def doRead(self) -> None:
         """Accept at most ``ACCEPTS`` connections; Twisted would raise the number under load."""
+        if self._is_waiting:
+            return
+        evictions = self.factory.limit.evictions
         self.numberAccepts = ACCEPTS
-        super().doRead()
+        super().doRead()  # type: ignore[misc]  # of Twisted's
+        if self.factory.limit.evictions != evictions:
+            # Twisted closes aborted sockets when it next runs its timers. New connections wait in
+            # the backlog until then, so that evictions cannot use up the file descriptors.
+            self._is_waiting = True
+            self.reactor.callLater(0.0, self._end_wait)
+
+    def _end_wait(self) -> None:
+        self._is_waiting = False
+
+
+class FastPort(CountedPort, tcp.Port):
+    """A TCP port whose connections are :class:`FastTransport`."""
+
+    transport: type[tcp.Server] = FastTransport
 
 
 def fast_loop(reactor: Any, clock: IClock) -> FastLoop | None:

@@ -28,12 +28,11 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import PROXIED, UNIX, peer_name
 from nuntwist.errors import StartError, reason_of
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.fast_reactor import CountedTransport, FastPort
+from nuntwist.net.connection_slots import Slot
+from nuntwist.net.fast_reactor import CountedPort, CountedTransport, FastPort
 from nuntwist.net.proxy import BadHeader, read_header
 from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext, TlsTransport
 
-SPARE: Final = 64
-"""The extra connections allowed beyond the limits on ports for other nodes or for monitoring."""
 TWISTED_BACKLOG: Final = 50
 """Twisted's default listen backlog; an endpoint with this value gets ``BACKLOG`` instead."""
 BACKLOG: Final = 4096
@@ -45,7 +44,7 @@ class UnixTransport(CountedTransport, unix.Server):
     """The server side of a connection over a unix socket."""
 
 
-class UnixPort(unix.Port):
+class UnixPort(CountedPort, unix.Port):
     """A unix socket whose connections count towards the connection limit."""
 
     transport = UnixTransport
@@ -75,17 +74,18 @@ class PortFactory:
 
     :param factory: makes the protocols.
     :param proxied: whether only trusted proxies may connect, with the PROXY protocol.
-    :ivar spare: the number of extra connections allowed beyond the limits.
+    :param spare: whether other nodes or monitoring may use spare slots beyond the limits.
     """
 
     def __init__(
-        self, factory: Any, policy: ConnectionPolicy, proxied: bool = False, spare: int = 0
+        self, factory: Any, policy: ConnectionPolicy, proxied: bool = False, spare: bool = False
     ) -> None:
         self._factory = factory
         self._policy = policy
         self._proxied = proxied
         self.limit = policy.connections
-        self.spare = spare
+        self._spare = spare
+        self._newest: Slot | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._factory, name)
@@ -97,14 +97,22 @@ class PortFactory:
             untrusted = f"{host or UNIX}, which is not in NUN_TRUSTED_PROXIES"
             self._policy.report("proxies_refused", untrusted)
             return None
-        if not self.limit.add(host, self.spare):
+        slot = self.limit.add(host, may_stay_spare=self._spare)
+        if slot is None:
             return None
+        self._newest = slot
         if self._proxied:
             return ProxyHeaderProtocol(self._factory, self._policy)
         made: IProtocol | None = self._factory.buildProtocol(addr)
         if made is None:
-            self.limit.remove(host)
+            self.limit.remove(slot)
         return made
+
+    def claim_slot(self, transport: Any) -> Slot:
+        """Return the slot for a transport, which Twisted makes right after ``buildProtocol``."""
+        assert self._newest is not None
+        self._newest.attach(transport)
+        return self._newest
 
 
 class ProxyHeaderProtocol(Protocol):
@@ -173,7 +181,7 @@ class ListeningReactor:
         reactor: Any,
         policy: ConnectionPolicy,
         proxied: bool = False,
-        spare: int = 0,
+        spare: bool = False,
         peer_ca: str = "",
         inherited: int | None = None,
     ) -> None:
@@ -266,14 +274,14 @@ class Listeners:
         endpoint: str,
         factory: Any,
         variable: str,
-        spare: int = 0,
+        spare: bool = False,
         nodes: bool = False,
         inherited: int | None = None,
     ) -> IListeningPort:
         """Listen on an endpoint.
 
         :param variable: the environment variable that sets the endpoint, for error messages.
-        :param spare: the number of extra connections allowed beyond the limits.
+        :param spare: whether other nodes or monitoring may use spare slots beyond the limits.
         :param nodes: whether other nodes connect to this endpoint. Only then is a client
             certificate requested, because a browser would prompt its user for one.
         :param inherited: the descriptor of the socket that the parent process has opened for it.

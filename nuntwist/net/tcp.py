@@ -99,9 +99,7 @@ class TcpProtocol(ClientConnection, Protocol):
         self._open_session(self._pipeline, LINES, peer, may_be_admin=may_be_admin)
         self.factory.clients[self] = None
         self.write(GREETING)
-        host = getattr(self.transport.getPeer(), "host", None)
-        self._is_excess = self._policy.connections.is_over(host)
-        if self._is_excess:
+        if self._policy.connections.is_spare(self.transport):
             # The connection limit is exceeded, but other nodes are exempt from it. Give the other
             # side time to identify itself.
             self._policy.handshakes.start(self)
@@ -132,9 +130,9 @@ class TcpProtocol(ClientConnection, Protocol):
             self._first_bytes = data
             self._track_input(len(data), False)
             return b""
-        if self._is_excess:
-            self._refuse_excess()
-        elif data.startswith(HTTP_REQUESTS):
+        if not self._admit():
+            return b""
+        if data.startswith(HTTP_REQUESTS):
             self._close(NOT_HTTP)
         elif data.startswith(TLS_RECORD):
             self._policy.report(
@@ -207,8 +205,8 @@ class TcpProtocol(ClientConnection, Protocol):
         if self not in self.factory.clients:
             self.abort("handshake")
             return peer_name(self.transport)
-        if self._is_excess:
-            self._refuse_excess()
+        if self._policy.connections.is_spare(self.transport):
+            self._admit()
             return None
         if self._is_busy():
             self._policy.commands.start(self)
@@ -216,9 +214,13 @@ class TcpProtocol(ClientConnection, Protocol):
         self._close(COMMAND_TOO_SLOW % self._policy.commands.limit)
         return self.session.identity.peer
 
-    def _refuse_excess(self) -> None:
-        self._policy.connections.refuse(getattr(self.transport.getPeer(), "host", None))
-        self._close(TOO_MANY_CONNECTIONS)
+    def _admit(self) -> bool:
+        """Treat the connection as a client's; close it and return False if there is no room."""
+        self._policy.handshakes.cancel(self)
+        is_admitted = self._policy.connections.admit(self.transport)
+        if not is_admitted:
+            self._close(TOO_MANY_CONNECTIONS)
+        return is_admitted
 
     def _close(self, why: bytes) -> None:
         self.session.status.set_reason(why)

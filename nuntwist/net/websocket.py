@@ -185,7 +185,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
                 "pages_refused", f"{peer}, of the origin {self._origin!s:.100}", FOREIGN_ORIGIN
             )
             raise ConnectionDeny(400, "pages of this origin may not connect")
-        if not policy.connections.add_client(behind):
+        if not policy.connections.admit(self.transport, behind):
             raise ConnectionDeny(429, "too many connections")
         self._forwarded = behind
         self._may_deflate = self._is_json and self._extension is not None
@@ -421,8 +421,6 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_lost = True
-        self._policy.connections.remove_client(self._forwarded)
-        self._forwarded = None
         self._end_session()
         self._policy.connection_lost(self, reason, "WebSocket")
         # Report TLS errors as a lost connection; Autobahn would log each as an unexplained error.

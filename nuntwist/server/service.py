@@ -54,7 +54,7 @@ from nuntwist.net.fast_reactor import fast_loop
 from nuntwist.net.http.monitoring import Monitoring, host_metrics
 from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
-from nuntwist.net.listeners import SPARE, Listeners, share_port
+from nuntwist.net.listeners import Listeners, share_port
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.tls import Certificates
 from nuntwist.net.websocket import WebSocketFactory
@@ -75,6 +75,7 @@ from nuntwist.server.replicas import (
     World,
     real_world,
 )
+from nuntwist.server.slow_steps import SlowSteps
 from nuntwist.server.workers.cleaning import clean_workers_too
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import run_relayed
@@ -129,6 +130,7 @@ class NodeService(Service):
         self._plugins = tuple(plugins)
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
+        self._slow_steps = SlowSteps(self._clock)
         self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
         self._is_open = self._started = False
 
@@ -155,7 +157,7 @@ class NodeService(Service):
         if self._owns_process:
             tune_heap()
         with contextlib.ExitStack() as self._closing:
-            self._clock.start()
+            self._clock.start(self._slow_steps.check)
             self._closing.callback(self._clock.stop)
             self._build()
             self._recover()
@@ -393,15 +395,15 @@ class NodeService(Service):
         self._site = HttpSite(answers, policy, self._clock, config.max_body, pipeline)
         self._site.frames = self._frames
         figures = HttpSite(monitoring, policy, self._clock, 0, pipeline)
-        # SPARE connections let other nodes and monitoring connect when the client limit is reached.
         plan = (
-            ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines, SPARE),
-            ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._frames, 0),
-            ("HTTP", "NUN_HTTP_ADDR", config.http_endpoints, self._site, 0),
-            ("metrics", "NUN_METRICS_ADDR", config.metrics_endpoints, figures, SPARE),
+            ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines),
+            ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._frames),
+            ("HTTP", "NUN_HTTP_ADDR", config.http_endpoints, self._site),
+            ("metrics", "NUN_METRICS_ADDR", config.metrics_endpoints, figures),
         )
         self._shared_ports: list[Any] = []
-        for what, variable, endpoints, factory, spare in plan:
+        for what, variable, endpoints, factory in plan:
+            spare = what in ("TCP", "metrics")
             for endpoint in endpoints:
                 handed = next(self._inherited, None)
                 port = listeners.listen(endpoint, factory, variable, spare, what == "TCP", handed)
@@ -481,6 +483,7 @@ class NodeService(Service):
         self._decided.start()
         self._start_plugin_listeners()
         self._certificates.start()
+        self._slow_steps.start(node.counters)
         self._log_timer = LoopingCall(self._oplog.tick)
         self._log_timer.clock = self._clock
         self._log_timer.start(TICK_SECONDS, now=False)
@@ -531,6 +534,7 @@ class NodeService(Service):
         self._is_open = self._started = False
         self.node.replica_set.impose(Obstacle("this node is stopping"))
         self._ready_notice.stop()
+        self._slow_steps.stop()
         self._log_timer.stop()
         self._sample_timer.stop()
         self._deleted_files.stop()

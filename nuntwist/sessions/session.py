@@ -45,6 +45,13 @@ class Connection(Reader, Protocol):
         """Close at once; what is buffered is lost."""
 
 
+class ConnectionSlot(Protocol):
+    """The place of a session's socket within the connection limit."""
+
+    def note_login(self, identity: Identity) -> None:
+        """Record who has logged in, which decides whether the socket may be closed to make room."""
+
+
 class Encoding(Protocol):
     """Encodes the output of a session, in its dialect and for its transport."""
 
@@ -99,6 +106,7 @@ class Session:
     :ivar linearizable: whether its reads are linearizable.
     :ivar has_concern: whether ``concern`` or ``linearizable`` is set, which disables the fast
         paths.
+    :ivar slot: None if the session has no socket of its own.
     """
 
     connection: Connection
@@ -114,10 +122,15 @@ class Session:
     concern: Concern | None = None
     linearizable: bool = False
     has_concern: bool = False
+    slot: ConnectionSlot | None = None
 
     def __post_init__(self) -> None:
         self.input = Input(self.connection)
         self.write = self.connection.write
+
+    def use_slot(self, slot: ConnectionSlot | None) -> None:
+        """Report the logins of a new session to the slot of its socket."""
+        self.slot = slot
 
     def use_json(self, notify: Notify) -> None:
         """Switch a new session to the JSON dialect.
@@ -135,6 +148,7 @@ class Session:
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
         self.input.detach()
+        self.slot = None
         self.connection = GONE
         self.write = GONE.write
         self.send = takes_nothing

@@ -35,6 +35,7 @@ from nuntwist.base.addresses import in_short, peer_name
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, Message, encode
 from nuntwist.cluster.peers.handshake import LONGEST, NOT_THE_SAME_SECRET, Handshake, Peer, Stage
+from nuntwist.net.connection_slots import Rank, slot_of
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import error_text
 
@@ -188,6 +189,8 @@ class PeerProtocol(Protocol):
             self.drop(str(handshake.refusal))
         elif handshake.peer is not None:
             self.peer = handshake.peer
+            if (slot := slot_of(self.transport)) is not None:
+                slot.raise_rank(Rank.PROTECTED)
             self._sent_at = self.clock.seconds()
             self._settle(None)
             self.handler.connected(self)

@@ -13,6 +13,7 @@ from typing import Any
 from twisted.web.server import Request
 
 from nuntwist.net.connection import LINE_BYTES, RateLimiter, is_over_rate
+from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.http.responses import answer, cors_headers
 from nuntwist.net.http.server import admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
@@ -38,6 +39,7 @@ class CommandRequest:
         self._size = 0
         self._done = self._is_running = False
         self._session = Session(self, MARKED, Identity(peer, may_be_admin=admits_admin(request)))
+        self._session.use_slot(slot_of(channel.transport))
         channel.session = self._session
         self._channel = channel
         self._held = 0

@@ -25,6 +25,7 @@ from nuntwist.database.json_values import to_json, version_of
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter, is_over_rate
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.http.responses import encoded, is_current, respond
 from nuntwist.net.http.server import admits_admin
 from nuntwist.net.timeouts import PING_SECONDS
@@ -91,6 +92,7 @@ class HttpExchange(LocalSession):
         super().__init__(pipeline, peer, _as_event, may_be_admin=admits_admin(request))
         pipeline.scheduler.meter(self.session)
         channel: Any = request.channel
+        self.session.use_slot(slot_of(channel.transport))
         self.request = request
         self.policy: ConnectionPolicy = channel.site.policy
         self.is_over = False

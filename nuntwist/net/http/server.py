@@ -47,15 +47,17 @@ TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
 def count_client(request: Request, behind: str | None) -> bool:
     """Count a proxied request towards its client's connection limit until the request finishes.
 
-    Return False if the client is at its limit. Direct clients are counted when they connect.
+    Return False if there is no room for the client. Direct clients are counted when they connect.
 
     :param behind: the address of the client behind a trusted proxy; None if there is none.
     """
     channel: Any = request.channel
     connections = channel.site.policy.connections
-    if not connections.add_client(behind):
+    transport = channel.transport
+    if not connections.admit(transport, behind):
         return False
-    request.notifyFinish().addBoth(lambda _: connections.remove_client(behind))
+    if behind is not None:
+        request.notifyFinish().addBoth(lambda _: connections.return_to_proxy(transport))
     return True
 
 

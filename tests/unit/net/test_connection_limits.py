@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,11 +15,11 @@ from twisted.logger import LogEvent, globalLogPublisher
 from nuntwist.base.metrics import Counters
 from nuntwist.net.connection_limits import (
     LOG_SECONDS,
-    ConnectionLimit,
     ConnectionPolicy,
     PolicySettings,
 )
-from nuntwist.net.listeners import SPARE, PortFactory
+from nuntwist.net.connection_slots import SPARE, ConnectionLimit, Rank, Slot
+from nuntwist.net.listeners import PortFactory
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
 
@@ -32,40 +34,88 @@ def limit(most: int = 3, most_of_one: int = 0) -> ConnectionLimit:
     return made(most, most_of_one)[2].connections
 
 
-def test_so_many_and_no_more() -> None:
-    _, counters, policy = made(3)
+def connect(
+    gate: ConnectionLimit, host: str, rank: Rank = Rank.NO_LOGIN, *, spare: bool = False
+) -> Slot | None:
+    slot = gate.add(host, may_stay_spare=spare)
+    if slot is not None:
+        slot.attach(MemoryTransport())
+        slot.transport.slot = slot
+        slot.raise_rank(rank)
+    return slot
+
+
+def evicted(slots: list[Slot | None]) -> list[int]:
+    return [number for number, slot in enumerate(slots) if slot and slot.transport.aborted]
+
+
+def test_those_without_a_login_go_first_and_back_ends_never() -> None:
+    _, counters, policy = made(5)
     gate = policy.connections
-    assert [gate.add(host) for host in "aabbb"] == [True, True, True, False, False]
-    assert counters.refused_connections == 2
-    gate.remove("a")
-    assert [gate.add("c"), gate.add("c")] == [True, False]
+    ranks = [Rank.PROTECTED, Rank.VISITOR, Rank.NO_LOGIN, Rank.VISITOR, Rank.NO_LOGIN]
+    slots = [connect(gate, "a", rank) for rank in ranks]
+    assert connect(gate, "a") is None
+    for host, gone in (("b", [2]), ("c", [2, 4]), ("d", [1, 2, 4])):
+        assert connect(gate, host, Rank.VISITOR)
+        assert evicted(slots) == gone
+    assert connect(gate, "e") is None
+    assert (counters.evicted, counters.refused_connections) == (3, 2)
 
 
-def test_so_many_of_one_address() -> None:
-    gate = limit(100, 2)
-    assert [gate.add(host) for host in "aaab"] == [True, True, False, True]
-    # A customer's addresses are one.
-    assert [gate.add(f"2001:db8::{n}") for n in range(3)] == [True, True, False]
-    gate.remove("2001:db8::ffff")
-    assert gate.add("2001:db8::7")
+@pytest.mark.parametrize(("most", "most_of_one"), [(100, 2), (2, 0)])
+def test_an_ipv6_network_is_one_address(most: int, most_of_one: int) -> None:
+    gate = limit(most, most_of_one)
+    assert [bool(connect(gate, f"2001:db8::{n}")) for n in range(3)] == [True, True, False]
+    assert connect(gate, "2001:db8:0:1::1")
 
 
-@given(st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=60))
-def test_what_goes_makes_room_for_as_many(steps: list[tuple[str, bool]]) -> None:
-    gate = limit(5, 2)
-    there: list[str] = []
-    for host, comes in steps:
-        if comes:
-            fits = len(there) < 5 and there.count(host) < 2
-            assert gate.add(host) == fits
-            if fits:
-                there.append(host)
-        elif host in there:
-            there.remove(host)
-            gate.remove(host)
-    for host in there:
-        gate.remove(host)
-    assert [gate.add(host) for host in "aabbc"] == [True] * 5
+def test_one_address_cannot_keep_the_spare_slots() -> None:
+    gate = limit(1)
+    connect(gate, "back end", Rank.PROTECTED)
+    slots = [connect(gate, "a", spare=True) for _ in range(SPARE)]
+    assert connect(gate, "node", spare=True)
+    assert evicted(slots) == [0]
+
+
+def test_silent_connections_of_a_proxy_evict_only_each_other() -> None:
+    settings = PolicySettings(connections=2, proxies=("10.0.0.1",))
+    gate = ConnectionPolicy(Counters(), Clock(), settings).connections
+    visitors = [connect(gate, "a", Rank.VISITOR) for _ in range(2)]
+    silent = [connect(gate, "10.0.0.1") for _ in range(SPARE + 2)]
+    assert (evicted(visitors), evicted(silent)) == ([], [0, 1])
+
+
+@given(st.lists(st.tuples(st.sampled_from("abcd"), st.sampled_from([*Rank, None])), min_size=30))
+def test_the_index_agrees_with_a_search(steps: list[tuple[str, Rank | None]]) -> None:
+    gate = limit(6, 4)
+    there: list[Slot] = []
+    for host, rank in steps:
+        own = [slot for slot in there if slot.address == host]
+        if rank is None:
+            if own:
+                there.remove(own[0])
+                gate.remove(own[0])
+            continue
+        evictable = [slot for slot in there if slot.rank is not Rank.PROTECTED]
+        held = Counter(slot.address for slot in evictable)
+        allowed = [
+            slot
+            for slot in evictable
+            if max(held.values()) == held[slot.address] > held[host] + (slot.rank is Rank.VISITOR)
+        ]
+        new = connect(gate, host, rank)
+        assert bool(new) == (len(own) < 4 and (len(there) < 6 or bool(allowed)))
+        gone = [slot for slot in there if slot.transport.aborted]
+        assert len(gone) == (new is not None and len(there) == 6)
+        for victim in gone:
+            assert victim in allowed
+            assert victim.rank == min(slot.rank for slot in allowed)
+            there.remove(victim)
+        if new is not None:
+            there.append(new)
+    for slot in there:
+        gate.remove(slot)
+    assert vars(gate._regular) == vars(limit(6)._regular)
 
 
 def test_it_is_logged_once_a_minute_with_a_count() -> None:
@@ -75,7 +125,7 @@ def test_it_is_logged_once_a_minute_with_a_count() -> None:
     globalLogPublisher.addObserver(events.append)
     try:
         for _ in range(11):
-            gate.add("a")
+            connect(gate, "a", Rank.VISITOR)
         assert [event["count"] for event in events] == [1]
         clock.advance(LOG_SECONDS)
         gate.add("b")
@@ -119,7 +169,7 @@ class Port:
         settings = PolicySettings(connections=most)
         policy = ConnectionPolicy(counters, clock, settings)
         factory = TcpFactory(self.node.node.pipeline, policy, self._peer)
-        self.gated = PortFactory(factory, policy, spare=SPARE)
+        self.gated = PortFactory(factory, policy, spare=True)
 
     def _peer(self) -> Protocol:
         self.peers.append(Protocol())
@@ -131,6 +181,7 @@ class Port:
             return None
         assert isinstance(protocol, Protocol)
         transport = Halves()
+        vars(transport)["slot"] = self.gated.claim_slot(transport)
         protocol.makeConnection(transport)
         return protocol, transport
 

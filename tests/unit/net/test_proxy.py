@@ -16,7 +16,8 @@ from twisted.python.failure import Failure
 
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError
-from nuntwist.net.connection_limits import ConnectionLimit, ConnectionPolicy, PolicySettings
+from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
+from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import PortFactory
@@ -207,14 +208,16 @@ def test_what_is_no_header(data: bytes) -> None:
 class Introduced(MemoryTransport):
     """A transport that a proxy may tell of its client, as the real one does."""
 
-    def __init__(self, gate: ConnectionLimit, host: str | None) -> None:
+    def __init__(self, factory: PortFactory, host: str | None) -> None:
         super().__init__()
-        self.gate, self.host = gate, host
+        self.gate = factory.limit
+        self.host = host
+        self.slot = factory.claim_slot(self)
         self.protocol: Any = None
         self.client: IPv4Address | IPv6Address | None = None
 
     def set_client(self, client: IPv4Address | IPv6Address) -> bool:
-        if not self.gate.add_client(client.host):
+        if not self.gate.admit(self, client.host, is_client=False):
             return False
         self.client = client
         return True
@@ -253,13 +256,13 @@ class Place:
         protocol: Any = factory.buildProtocol(came_from(host))
         if protocol is None:
             return None
-        transport = Introduced(self.gate, host)
+        transport = Introduced(factory, host)
         transport.protocol = protocol
         protocol.makeConnection(transport)
         return protocol, transport
 
     def addresses(self) -> dict[str, int]:
-        return self.gate._by_address
+        return self.gate._regular.by_address
 
     def peers(self) -> list[str]:
         """The addresses of those who are connected."""
@@ -357,17 +360,19 @@ def test_a_unix_socket_is_heard_where_it_is_trusted() -> None:
 def test_limits_behind_a_proxy_over_a_unix_socket() -> None:
     """One address counts for itself; all count for the limit of all."""
     place = Place(most_of_one=2, proxies=("unix",), most=4)
-    for number in range(3):
-        transport = over_unix(place, "http")
+    transports = [over_unix(place, "http") for _ in range(3)]
+    for number, transport in enumerate(transports):
         transport.protocol.dataReceived(LINE)
         assert transport.aborted == (number == 2)
     assert place.addresses() == {"203.0.113.9": 2}
     over_unix(place, "http").protocol.dataReceived(b"PROXY UNKNOWN\r\n")
-    assert place.connect("http", None, introduced=True) is None
+    over = over_unix(place, "http")
+    assert place.gate.is_spare(over)
+    over.protocol.dataReceived(LINE)
+    assert over.aborted
     assert place.node.node.counters.refused_connections == 2
     # What has gone makes room again.
-    place.gate.remove_client("203.0.113.9")
-    place.gate.remove(None)
+    place.gate.remove(transports[0].slot)
     over_unix(place, "http").protocol.dataReceived(LINE)
     assert place.addresses() == {"203.0.113.9": 2}
 
@@ -426,8 +431,8 @@ def test_websockets_of_one_address_behind_a_proxy_are_counted() -> None:
         assert transport.value().startswith(status)
         there.append(protocol)
     for protocol in there:
-        protocol.connectionLost()
-        protocol.connectionLost()
+        place.gate.remove(protocol.transport.slot)
+        place.gate.remove(protocol.transport.slot)
     assert place.addresses() == {}
 
 
@@ -468,14 +473,14 @@ def test_failed_logins_count_for_the_client() -> None:
 
 
 def test_whoever_comes_past_the_proxy_is_counted_as_before() -> None:
-    gate = ConnectionLimit(100, 1, lambda _: None, TrustedProxies((PROXY,)))
-    assert [gate.add("a"), gate.add("a")] == [True, False]
-    assert all(gate.add(PROXY) for _ in range(5))
-    for _ in range(5):
-        gate.remove(PROXY)
-    gate.remove("a")
-    assert gate._by_address == {}
-    assert gate._count == 0
+    gate = ConnectionLimit(100, 1, lambda *_: None, TrustedProxies((PROXY,)))
+    slots = [gate.add(host) for host in ("a", *[PROXY] * 5)]
+    assert gate.add("a") is None
+    for slot in slots:
+        assert slot is not None
+        gate.remove(slot)
+    assert gate._regular.by_address == {}
+    assert gate._regular.count == 0
 
 
 # -- the settings --

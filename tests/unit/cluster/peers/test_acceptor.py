@@ -25,6 +25,7 @@ from nuntwist.cluster.peers.frames import Idle, encode
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
 from nuntwist.cluster.peers.table import ConnectionTable
 from nuntwist.net.connection_limits import LOG_SECONDS
+from nuntwist.net.connection_slots import Rank
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import Connection, MemoryNode
 
@@ -126,6 +127,16 @@ def events() -> Iterator[list[LogEvent]]:
 
 def told(events: list[LogEvent]) -> list[str]:
     return [f"{event['why']}{event['more']}" for event in events if "more" in event]
+
+
+@pytest.mark.parametrize(("key", "rank"), [(KEY, Rank.PROTECTED), (b"x" * 32, Rank.NO_LOGIN)])
+def test_only_the_secret_protects_a_node_from_eviction(port: Port, key: bytes, rank: Rank) -> None:
+    caller = port.connect()
+    slot = port.node.policy.connections.add("10.0.0.1")
+    assert slot is not None
+    vars(caller.transport)["slot"] = slot
+    caller.shake(key=key)
+    assert slot.rank is rank
 
 
 # -- the first bytes -------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.testing import Connection, MemoryNode
+from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.fuzz.target import nothing_fails
 
 DATA = bytes(range(250)) * 4
@@ -286,9 +286,18 @@ def test_a_file_that_cannot_be_opened_gets_an_error(
     assert (answer.status, answer.headers.get("etag")) == (503, None)
 
 
-def test_downloads_behind_a_proxy_count_for_their_client(public: Path) -> None:
+def test_downloads_behind_a_proxy_count_for_their_client(
+    public: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     policy = PolicySettings(per_address=1, proxies=("192.168.1.1",))
     node, behind = MemoryNode(policy=policy, public=str(public)), b"X-Forwarded-For: 10.0.0.1"
+
+    def counted_transport() -> MemoryTransport:
+        transport = MemoryTransport()
+        vars(transport)["slot"] = node.policy.connections.add("192.168.1.1")
+        return transport
+
+    monkeypatch.setattr("nuntwist.testing.MemoryTransport", counted_transport)
     client = stalled_download(node, public, behind + b"\r\n")
     assert node.request(b"GET", b"", b"/data", behind)[0].startswith(b"HTTP/1.1 429 ")
     client.close()

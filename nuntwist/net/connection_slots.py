@@ -1,0 +1,281 @@
+"""Limits the number of connections, and shares them between addresses when the limit is reached.
+
+Each accepted socket has a :class:`Slot`, from before its TLS handshake until it is closed. While
+slots are free, any address may take them. When none is free, a new connection *evicts* one of the
+address that has the most, if its own address has fewer. Connections of back ends, the admin and
+other nodes are *protected*: they are not evicted, and do not count in that comparison.
+
+A few *spare* slots exist beyond the limit, and are shared by the same rule. They serve monitoring,
+other nodes, and connections that cannot be judged before their first bytes: one on the TCP port may
+be a node's, and one of a trusted proxy has not named its client yet.
+
+Every operation takes constant time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any, Final
+
+from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.addresses import UNIX
+from nuntwist.net.proxy import TrustedProxies
+from nuntwist.sessions.identity import Identity
+
+SPARE: Final = 64
+"""The number of spare slots."""
+
+
+class Rank(IntEnum):
+    """The order in which the connections of an address are evicted."""
+
+    NO_LOGIN = 0
+    VISITOR = 1
+    PROTECTED = 2
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Slot:
+    """The place of one connection within the limit. Only this module changes its fields.
+
+    :ivar address: the address for which it counts; for IPv6, a /64 network.
+    :ivar is_limited: whether the limit for one address applies. It does not apply to a trusted
+        proxy or a unix socket.
+    :ivar may_stay_spare: whether its port serves other nodes or monitoring.
+    :ivar pool: None if the connection is closed or evicted.
+    :ivar transport: the socket's transport, below any TLS.
+    """
+
+    address: str
+    is_limited: bool = False
+    may_stay_spare: bool = False
+    rank: Rank = Rank.NO_LOGIN
+    pool: _Pool | None = None
+    transport: Any = None
+
+    def attach(self, transport: Any) -> None:
+        """Set the transport that an eviction aborts."""
+        self.transport = transport
+
+    def note_login(self, identity: Identity) -> None:
+        """Raise the rank to that of a session on this connection."""
+        if identity.admin:
+            self.raise_rank(Rank.PROTECTED)
+        elif identity.database is not None:
+            self.raise_rank(Rank.VISITOR if identity.principal.is_visitor else Rank.PROTECTED)
+
+    def raise_rank(self, rank: Rank) -> None:
+        """Raise the rank. It never falls, so a back end stays protected between HTTP requests."""
+        pool = self.pool
+        if pool is not None and rank > self.rank:
+            pool.remove(self)
+            self.rank = rank
+            pool.add(self)
+
+
+def slot_of(transport: Any) -> Slot | None:
+    """Return the slot of a transport, also through TLS; None if no limited port has accepted it."""
+    return getattr(transport, "slot", None)
+
+
+class _Pool:
+    """A number of slots, indexed so that the next one to evict is found without a search.
+
+    :param capacity: 0 for any number.
+    :ivar by_address: the number of slots of each address to which the limit of an address applies.
+    """
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self.count = 0
+        self.by_address = Counter[str]()
+        # Unlike a dict, an OrderedDict finds its first key in constant time after many removals.
+        self._evictable = defaultdict[tuple[str, Rank], OrderedDict[Slot, None]](OrderedDict)
+        self._by_weight = defaultdict[int, OrderedDict[str, None]](OrderedDict)
+        self._top_weight = 0
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self._capacity <= self.count
+
+    def add(self, slot: Slot) -> None:
+        slot.pool = self
+        self.count += 1
+        if slot.is_limited:
+            self.by_address[slot.address] += 1
+        if slot.rank is not Rank.PROTECTED:
+            before = self._weight(slot.address)
+            self._evictable[slot.address, slot.rank][slot] = None
+            self._reorder(slot.address, before)
+
+    def remove(self, slot: Slot) -> None:
+        slot.pool = None
+        self.count -= 1
+        if slot.is_limited:
+            self.by_address[slot.address] -= 1
+            if not self.by_address[slot.address]:
+                del self.by_address[slot.address]
+        if slot.rank is not Rank.PROTECTED:
+            before = self._weight(slot.address)
+            _remove_from(self._evictable, (slot.address, slot.rank), slot)
+            self._reorder(slot.address, before)
+
+    def held_by(self, address: str) -> int:
+        """Return how many slots of an address are not protected."""
+        return self._weight(address) // 2
+
+    def victim(self, held: int) -> Slot | None:
+        """Return the slot to evict for an address that holds ``held`` slots, if there is one.
+
+        A visitor is evicted only if its address holds at least two more. Otherwise the addresses
+        would merely swap places, and their clients would evict each other with each reconnection.
+        """
+        if self._top_weight <= 2 * (held + 1):
+            return None
+        address = next(iter(self._by_weight[self._top_weight]))
+        rank = Rank.NO_LOGIN if (address, Rank.NO_LOGIN) in self._evictable else Rank.VISITOR
+        return next(iter(self._evictable[address, rank]))
+
+    def _weight(self, address: str) -> int:
+        """Return twice the evictable slots of an address, plus 1 if any of them has no login."""
+        without_login = len(self._evictable.get((address, Rank.NO_LOGIN), ()))
+        visitors = len(self._evictable.get((address, Rank.VISITOR), ()))
+        return 2 * (without_login + visitors) + (without_login > 0)
+
+    def _reorder(self, address: str, weight_before: int) -> None:
+        if weight_before:
+            _remove_from(self._by_weight, weight_before, address)
+        if weight := self._weight(address):
+            self._by_weight[weight][address] = None
+            self._top_weight = max(self._top_weight, weight)
+        # One slot changes a weight by at most 3, which bounds this loop.
+        while self._top_weight and self._top_weight not in self._by_weight:
+            self._top_weight -= 1
+
+
+def _remove_from(groups: dict[Any, Any], key: object, item: object) -> None:
+    del groups[key][item]
+    if not groups[key]:
+        del groups[key]
+
+
+class ConnectionLimit:
+    """Limits how many connections there are, in total and from one address.
+
+    :param total: the limit of all connections; 0 for any number.
+    :param per_address: the limit for one address; 0 for any number.
+    :param report: called with the name of a counter, and a description of the connection.
+    :param trusted: the proxies, whose own address has no limit.
+    :ivar evictions: how many connections it has evicted.
+    """
+
+    def __init__(
+        self,
+        total: int,
+        per_address: int,
+        report: Callable[[str, str], object],
+        trusted: TrustedProxies,
+    ) -> None:
+        self._per_address = per_address
+        self._report = report
+        self._trusted = trusted
+        self._regular = _Pool(total)
+        self._spare = _Pool(SPARE)
+        self.evictions = 0
+
+    def add(self, host: str | None, *, may_stay_spare: bool = False) -> Slot | None:
+        """Return a slot for a new connection, or None if the connection is refused.
+
+        :param host: None for a unix socket.
+        :param may_stay_spare: whether the port serves other nodes or monitoring.
+        """
+        slot = Slot("", may_stay_spare=may_stay_spare)
+        self._set_host(slot, host)
+        if self._regular.is_full and self._trusted.includes(host):
+            # No regular connection is evicted before the client's address is known.
+            is_placed = self._take(self._spare, slot, held=0)
+        else:
+            is_placed = self._place(slot, may_be_spare=may_stay_spare)
+        if not is_placed:
+            self._refuse(slot)
+            return None
+        return slot
+
+    def remove(self, slot: Slot) -> None:
+        """Free the slot of a closed connection. Further calls do nothing."""
+        if slot.pool is not None:
+            slot.pool.remove(slot)
+        slot.transport = None
+
+    def is_spare(self, transport: Any) -> bool:
+        """Whether a connection has a spare slot."""
+        slot = slot_of(transport)
+        return slot is not None and slot.pool is self._spare
+
+    def admit(self, transport: Any, behind: str | None = None, *, is_client: bool = True) -> bool:
+        """Give a connection a regular slot, now that it is known whom it serves.
+
+        :param behind: the address that a trusted proxy has named; the slot then counts for it.
+        :param is_client: False if the connection may still turn out to be a node's or monitoring.
+        :return: False if it is refused; it then keeps the slot that it had until it is closed.
+        """
+        slot = slot_of(transport)
+        if slot is None or (behind is None and slot.pool is self._regular):
+            return True
+        pool = slot.pool
+        if pool is None:
+            return False
+        address = slot.address
+        is_limited = slot.is_limited
+        pool.remove(slot)
+        if behind is not None:
+            self._set_host(slot, behind)
+        if self._place(slot, may_be_spare=slot.may_stay_spare and not is_client):
+            return True
+        self._refuse(slot)
+        slot.address = address
+        slot.is_limited = is_limited
+        slot.rank = Rank.NO_LOGIN
+        pool.add(slot)
+        return False
+
+    def return_to_proxy(self, transport: Any) -> None:
+        """Count a connection for its proxy again, whose next request may be any client's."""
+        slot = slot_of(transport)
+        if slot is not None and (pool := slot.pool) is not None:
+            pool.remove(slot)
+            self._set_host(slot, getattr(transport.getPeer(), "host", None))
+            pool.add(slot)
+
+    def _set_host(self, slot: Slot, host: str | None) -> None:
+        slot.address = address_of(host or UNIX)
+        slot.is_limited = host is not None and not self._trusted.includes(host)
+        slot.rank = Rank.NO_LOGIN
+
+    def _place(self, slot: Slot, *, may_be_spare: bool) -> bool:
+        regular = self._regular
+        address = slot.address
+        is_over = slot.is_limited and 0 < self._per_address <= regular.by_address[address]
+        if not is_over and self._take(regular, slot, held=regular.held_by(address)):
+            return True
+        return may_be_spare and self._take(self._spare, slot, held=self._spare.held_by(address))
+
+    def _take(self, pool: _Pool, slot: Slot, *, held: int) -> bool:
+        """Add a slot to a pool, with an eviction if necessary; return False if there is no room."""
+        if pool.is_full:
+            victim = pool.victim(held)
+            if victim is None:
+                return False
+            self._report("evicted", f"{victim.address}, which had {pool.held_by(victim.address)}")
+            pool.remove(victim)
+            self.evictions += 1
+            # A graceful close would let the client decide how long the descriptor stays in use.
+            victim.transport.abortConnection()
+        pool.add(slot)
+        return True
+
+    def _refuse(self, slot: Slot) -> None:
+        self._report("refused_connections", f"{slot.address}, with {self._regular.count} connected")
