@@ -49,7 +49,7 @@ class ConnectionSlot(Protocol):
     """The place of a session's socket within the connection limit."""
 
     def note_login(self, identity: Identity) -> None:
-        """Record who has logged in, which decides whether the socket may be closed to make room."""
+        """Record a login, which decides whether the socket may be closed to make room."""
 
 
 class Encoding(Protocol):
