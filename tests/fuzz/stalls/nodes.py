@@ -44,10 +44,12 @@ class _NodeClock(Process):
     def __init__(self, clock: HeapClock) -> None:
         super().__init__(clock)
         self.began: float | None = None
+        self.busy_until = 0.0
         self.pause()
 
     def seconds(self) -> float:
-        return self.clock.now + (0.0 if self.began is None else thread_time() - self.began)
+        running = 0.0 if self.began is None else thread_time() - self.began
+        return max(self.clock.now, self.busy_until) + running
 
     def callLater(self, delay: float, callable: Any, *args: Any, **kwargs: Any) -> Any:
         return super().callLater(delay + self.seconds() - self.clock.now, callable, *args, **kwargs)
@@ -139,33 +141,38 @@ class Nodes(MemorySet):
         self._measure_memory()
 
     def iterate(self) -> None:
-        """Run one iteration of both reactors, or skip to the next timer if they are idle."""
+        """Run one iteration of each reactor that is free, and skip to the next event."""
         heap = self.clock._heap
         while heap and heap[0][0] <= self.clock.now:
             _, _, function, argument = heappop(heap)
             function(argument)
-        began = self.clock.now
-        for node in self.nodes.values():
-            clock = cast(_NodeClock, node.clock)
-            if clock._held:
-                self._measure(node, clock.run_timers)
+        now = self.clock.now
+        clocks = [cast(_NodeClock, node.clock) for node in self.nodes.values()]
+        for node, clock in zip(self.nodes.values(), clocks, strict=True):
+            if clock.busy_until <= now:
+                self._run_node(node, clock)
+                if clock.busy_until > now + 0.002 or (self.sending and clock.busy_until > now):
+                    self._measure_memory()
+        # Each node has a processor of its own, so work piles up for one while it is busy.
+        events = [clock.busy_until for clock in clocks if clock.busy_until > now]
+        self.clock.now = max(now, min([heap[0][0], *events]))
+
+    def _run_node(self, node: MemoryNode, clock: _NodeClock) -> None:
+        if clock._held:
+            self._measure(node, clock.run_timers)
         for pipe, buffer in self._peer_input.items():
-            if buffer and pipe.open and pipe.protocol is not None:
+            if self.nodes[pipe.place] is node and buffer and pipe.open and pipe.protocol:
                 data = bytes(buffer[:READ_BYTES])
                 del buffer[:READ_BYTES]
-                self._measure(self.nodes[pipe.place], pipe.protocol.dataReceived, data)
+                self._measure(node, pipe.protocol.dataReceived, data)
         # Like the real reactor, this one returns to its timers and peers when clients take long.
-        deadline = self.clock.now + 0.01
-        for _ in range(len(self.sending)):
-            socket = self.sending.pop(0)
+        deadline = clock.seconds() + 0.01
+        for socket in [socket for socket in self.sending if socket.node is node]:
+            self.sending.remove(socket)
             if socket.is_open and (socket.producerState != "producing" or self._read(socket)):
                 self.sending.append(socket)
-            if self.clock.now > deadline:
+            if clock.seconds() > deadline:
                 break
-        if self.clock.now == began:
-            self.clock.now = max(began, heap[0][0])
-        elif self.sending or self.clock.now > began + 0.002:
-            self._measure_memory()
 
     def sample(self, signal: int, frame: FrameType | None) -> None:
         """Note which functions of the node are running. This is a handler for ``SIGPROF``."""
@@ -210,7 +217,7 @@ class Nodes(MemorySet):
         work(*arguments)
         seconds = thread_time() - clock.began
         clock.began = None
-        self.clock.now += seconds
+        clock.busy_until = clock.seconds() + seconds
         if seconds > self.step.value and self.roles:
             samples = dict(self._samples)
             most = max(samples.values(), default=0)

@@ -181,12 +181,12 @@ class _Visitors:
             own = _request("set", key=user.key(template, user.number), value=value, **lifetime)
             others = {
                 User(self._scenario, number, id=user.id, token="").key(template, number)
-                for number in range(min(len(self._users), 50 if user.number < 8 else 1))
+                for number in range(min(len(self._users), 50 if user.number < 64 else 1))
             }
             writes = [{"key": key, "value": valid_value(rule, 1)} for key in sorted(others)]
             self._send(socket, [own, _request("transaction", operations=writes)])
         self._until(lambda: not self.nodes.sending)
-        self.nodes.run(0.5)
+        self.nodes.run(1.0)
 
     def _connect(self, role: str) -> Socket:
         node = self.nodes.roles[role]

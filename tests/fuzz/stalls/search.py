@@ -60,8 +60,10 @@ def search(seed: int, goes_on: Callable[[], bool]) -> dict[str, Outcome]:
             findings[name] = outcome
             print("FOUND", report(name, outcome), flush=True)
         else:
-            candidate = (severity(outcome) * 0.7 ** name.count("."), name)
             phase = outcome.step.phase
+            # The size of a request bounds its cost, but a trigger grows with all that came before.
+            weight = 1 if phase.startswith("flood") else 3
+            candidate = (weight * severity(outcome) * 0.7 ** name.count("."), name)
             candidates[phase] = max(candidate, candidates.get(phase, candidate))
     print(
         f"{len(steps) - 1} scenarios, {len(findings)} findings; the longest step took"
