@@ -237,6 +237,7 @@ class Nodes(MemorySet):
             counted += node.policy.input_memory.total + node.policy.output_memory.total
             counted += node.node.catalogue.memory.used + node.node.orders._size
             counted += node.node.pipeline.subscriptions.total
+            counted += self.members[place].services.forwarding.forwarder._size
         for socket in self.sockets:
             if socket.is_open and socket.protocol.session is not None:
                 counted += socket.protocol.session.output.unsent
