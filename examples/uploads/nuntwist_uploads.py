@@ -32,6 +32,8 @@ SHOWN_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp", "image/avif
 """Other types are served as plain bytes, because HTML and SVG could run scripts."""
 MAX_SWEPT = 100_000
 """The maximum number of objects that one sweep deletes."""
+MAX_DELETED = 1_000
+"""The maximum number of objects that S3 deletes in one request."""
 NO_COPY = {"x-amz-copy-source-if-match": "none"}
 """A signed condition that no object meets. Unlike Amazon, SeaweedFS obeys an unsigned
 ``x-amz-copy-source``, with which an upload URL could copy any object that the node may read."""
@@ -239,8 +241,17 @@ class Uploads:
         return set(islice((name for name in names if name not in used), MAX_SWEPT))
 
     async def _delete(self, names: set[str]) -> None:
-        for name in names:
-            await self._ask(self.settings.s3.delete_object, Bucket=self.settings.bucket, Key=name)
+        """Delete objects in batches, because visitors can name thousands that do not exist."""
+        objects = [{"Key": name} for name in names]
+        for start in range(0, len(objects), MAX_DELETED):
+            answer = await self._ask(
+                self.settings.s3.delete_objects,
+                Bucket=self.settings.bucket,
+                Delete={"Objects": objects[start : start + MAX_DELETED], "Quiet": True},
+            )
+            # S3 answers with the status 200 even if it has failed to delete an object.
+            if errors := answer.get("Errors"):
+                raise Refused(f"S3 has failed ({errors[0].get('Code')})")
 
     async def _ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
         """Run a function that waits for S3 in a thread."""

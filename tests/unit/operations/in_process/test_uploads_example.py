@@ -28,6 +28,7 @@ class Bucket:
 
     def __init__(self) -> None:
         self.objects: set[str] = set()
+        self.locked: set[str] = set()
         self.before_request: Callable[[], None] = lambda: None
 
     def plugin(self, database: str = "d", site: str = "main") -> Any:
@@ -47,9 +48,13 @@ class Bucket:
     def generate_presigned_url(self, method: str, params: dict[str, str], seconds: int) -> str:
         return params["Key"]
 
-    def delete_object(self, **params: str) -> None:
+    def delete_objects(self, **params: Any) -> Any:
         self.before_request()
-        self.objects.discard(params["Key"])
+        names = {item["Key"] for item in params["Delete"]["Objects"]}
+        assert 0 < len(names) <= 1_000
+        self.objects -= names - self.locked
+        errors = [{"Key": name, "Code": "AccessDenied"} for name in names & self.locked]
+        return {"Errors": errors} if errors else {}
 
     def get_paginator(self, method: str) -> Bucket:
         return self
@@ -127,6 +132,35 @@ def test_an_object_goes_with_its_key(bucket: Bucket) -> None:
     bucket.objects |= {names["a"], "not of the plugin"}
     node.clock.advance(SECONDS + 2)
     assert bucket.objects == {names["kept"], "not of the plugin"}
+
+
+def test_invented_objects_share_their_requests(bucket: Bucket) -> None:
+    node = node_with(bucket.plugin())
+    bucket.upload(node, "files/real")
+    page = node.page("d")
+    value = page.call("get", key="files/real")["value"]
+    for number in range(3_000):
+        page.call("set", key=f"files/{number}", value=value)
+    node.clock.advance(1)
+    requests: list[None] = []
+    bucket.before_request = lambda: requests.append(None)
+    while page.call("remove", pattern="files/*").get("more"):
+        pass
+    node.clock.advance(2)
+    assert not bucket.objects
+    assert len(requests) <= 10
+
+
+def test_a_deletion_that_fails_for_one_object_is_repeated(bucket: Bucket) -> None:
+    node = node_with(bucket.plugin())
+    bucket.locked = {bucket.upload(node, "files/a")}
+    with capturedLogs() as events:
+        node.page("d").call("remove", key="files/a")
+        node.clock.advance(2)
+    assert "S3 has failed (AccessDenied)" in " ".join(map(formatEvent, events))
+    bucket.locked = set()
+    node.clock.advance(5)
+    assert not bucket.objects
 
 
 def test_a_sweep_spares_an_object_that_arrives_during_the_listing(bucket: Bucket) -> None:
