@@ -5,12 +5,18 @@ disconnected for the grace period, its node asks the primary to remove the keys.
 reconnects in time, to any node, writes the keys again and so becomes their owner. The primary also
 removes the keys of owners on nodes that it cannot reach. A node without a primary therefore closes
 the connections that own ephemeral keys, so that those clients reconnect and write their keys again.
+
+Clients choose their session names, so different users, or clients of different databases, can have
+the same name. The first on a node gets the owner ``NAME@NODE``, which is the only form that version
+1.1.0 can renew. The others get ``NAME.IDENTITY@NODE``, so that none of them can close the
+connection of another, or remove or prolong its keys.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from hashlib import sha256
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall
@@ -42,6 +48,13 @@ END_COST: Final = 400
 one owner costs as much as looking at ``END_COST`` owners."""
 
 
+def _identity_digest(session: Session) -> bytes:
+    """Return a digest of a session's database and user. Renewing a token does not change it."""
+    principal = session.identity.principal
+    fields = (selected(session).name, principal.admin, principal.is_visitor, principal.user)
+    return sha256(repr(fields).encode()).hexdigest()[:32].encode()
+
+
 class Presence:
     """The named sessions of a node.
 
@@ -70,8 +83,10 @@ class Presence:
         self._without_primary_since: float | None = None
         # The connected sessions, by the owner of their ephemeral keys.
         self._connected: dict[bytes, Session] = {}
-        # The sessions whose present connection has written an ephemeral key.
-        self._have_written: set[Session] = set()
+        # The identity digest of each owner that is connected, or whose keys have not ended yet.
+        self._identities: dict[bytes, bytes] = {}
+        # The ephemeral keys that the present connection of a session has written.
+        self._written: dict[Session, set[bytes]] = {}
         self._last_alive: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
@@ -90,12 +105,14 @@ class Presence:
             self._timer = self._pipeline.scheduler.call_later(SWEEP_SECONDS, self._sweep)
 
     def _close_if_moved(self, database: Database, entry: LogEntry) -> None:
-        """Close a connection whose session now writes its ephemeral keys through another node.
+        """Close a connection whose session writes one of its ephemeral keys through another node.
 
         Either the client has left this connection, or a write of an earlier connection has arrived
         late. The other node would then remove the key, so the client must reconnect and renew it.
+        A write of any other key proves nothing, because another user may have the same name.
         """
-        lifetime = database.lifetimes.by_key.get(entry[KEY].removeprefix(LIFETIME_PREFIX))
+        key = entry[KEY].removeprefix(LIFETIME_PREFIX)
+        lifetime = database.lifetimes.by_key.get(key)
         if lifetime is None or not lifetime.owner:
             return
         name, _, node = lifetime.owner.partition(b"@")
@@ -103,9 +120,14 @@ class Presence:
         if session is None or session.identity.database is not database:
             return
         if node == self._address:
-            self._have_written.add(session)
-        elif session in self._have_written:
-            self._have_written.remove(session)
+            written = self._written.setdefault(session, set())
+            written.add(key)
+            owned = database.lifetimes.by_owner[lifetime.owner]
+            if len(written) > 2 * len(owned):
+                # Forget the removed keys, at a constant cost for each write on average.
+                written.intersection_update(owned)
+        elif key in self._written.get(session, ()):
+            del self._written[session]
             # Closing commits the batch, which must not happen in the middle of a transaction.
             finish = partial(self._pipeline.connections.finish, session, OTHER_CONNECTION)
             self._pipeline.scheduler.call_later(0, finish)
@@ -116,34 +138,56 @@ class Presence:
         cancel_timer(self._timer)
 
     def name(self, session: Session, secret: bytes) -> None:
-        """Name a session, and close an earlier connection with the same name.
+        """Name a session, and close an earlier connection with the same name, database and user.
 
         :param secret: the secret session name from the login; empty for none.
         """
         name = session_name(secret)
-        if self._connected.get(session.identity.owner) is session:
-            del self._connected[session.identity.owner]
-        session.identity.set_name(name, self._address)
+        digest = _identity_digest(session)
+        owner = session.identity.owner
+        was_connected = self._connected.get(owner) is session
+        if was_connected:
+            self._release(owner)
+        # A connection that logs in again under its name keeps its keys, even in another database.
+        if not was_connected or name != session.identity.name:
+            owner = self._owner_for(name, digest)
+        session.identity.set_name(name, owner)
         if name:
-            before = self._connected.get(session.identity.owner)
-            self._connected[session.identity.owner] = session
+            before = self._connected.get(owner)
+            self._connected[owner] = session
+            self._identities[owner] = digest
             if before is not None:
                 # Drop the old connection's queued writes; the client resends them on the new one.
                 before.input.clear()
                 self._pipeline.connections.finish(before, OTHER_CONNECTION)
 
+    def _owner_for(self, name: bytes, digest: bytes) -> bytes:
+        """Return the owner that an identity has under a session name, or else an unused one."""
+        plain = b"%b@%b" % (name, self._address)
+        qualified = b"%b.%b@%b" % (name, digest, self._address)
+        is_taken = self._identities.get(plain, digest) != digest
+        return qualified if is_taken or qualified in self._identities else plain
+
+    def _release(self, owner: bytes) -> list[Database]:
+        """Record that an owner has no connection; return the databases that have its keys."""
+        del self._connected[owner]
+        databases = self._catalogue.by_id.values()
+        with_keys = [database for database in databases if owner in database.lifetimes.by_owner]
+        if not with_keys:
+            del self._identities[owner]
+        return with_keys
+
     def _left(self, session: Session) -> None:
         """Start a disconnected owner's grace period; after a clean close, remove its keys at
         once."""
-        self._have_written.discard(session)
-        if self._connected.get(session.identity.owner) is not session:
+        self._written.pop(session, None)
+        owner = session.identity.owner
+        if self._connected.get(owner) is not session:
             return
-        del self._connected[session.identity.owner]
-        for database in tuple(self._catalogue.by_id.values()):
-            if session.identity.owner in database.lifetimes.by_owner:
-                self._last_alive[session.identity.owner] = self._pipeline.scheduler.seconds()
-                if session.status.has_left:
-                    self._end(database, session.identity.owner)
+        for database in self._release(owner):
+            self._last_alive[owner] = self._pipeline.scheduler.seconds()
+            if session.status.has_left:
+                self._end(database, owner)
 
     def _sweep(self) -> None:
         def again(outcome: object) -> object:
@@ -167,6 +211,9 @@ class Presence:
             for database in self._catalogue.by_id.values()
             for owner in sorted(database.lifetimes.by_owner.keys() - self._connected.keys())
         ]
+        with_keys = {owner for _, owner in owners}
+        for owner in self._identities.keys() - self._connected.keys() - with_keys:
+            del self._identities[owner]
         earlier = self._last_alive
         self._last_alive = {}
         work = 0

@@ -162,10 +162,12 @@ class IdempotencyTable:
         database = session.identity.database
         once = numbering.once
         answered = numbering.answered
-        name = session.identity.name if numbering.session is None else numbering.session
-        if database is None or not name:
+        given = session.identity.name if numbering.session is None else numbering.session
+        if database is None or not given:
             return NO_DATABASE if database is None else _UNNAMED
-        name = session.identity.idempotency_name(name)
+        name = session.identity.idempotency_name(given)
+        if name is None:
+            return run()
         place = database.number, name
         may_write = session.identity.policy.allows_any(
             Action.WRITE, Action.INCREMENT, Action.REMOVE

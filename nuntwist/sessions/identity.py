@@ -70,11 +70,14 @@ class Identity:
         """Whether the session has logged in with the admin's credentials."""
         return self.principal.admin
 
-    def idempotency_name(self, name: bytes) -> bytes:
+    def idempotency_name(self, name: bytes) -> bytes | None:
         """Return the name under which the answers of a session of this user are saved for retries.
-        For a visitor it includes the user id, so that one user cannot reach those of another."""
+        For a visitor it includes the user id, so that one user cannot reach those of another.
+        A visitor without a user cannot write, so it has no saved answers and gets None."""
+        if not self.principal.is_visitor:
+            return name
         user = self.principal.user
-        return b"%b/%b" % (user, name) if user and self.principal.is_visitor else name
+        return b"%b/%b" % (user, name) if user else None
 
     @property
     def policy(self) -> Policy:
@@ -116,10 +119,10 @@ class Identity:
         """Act as a principal whose credentials the caller has checked."""
         self.principal = principal
 
-    def set_name(self, name: bytes, node_address: bytes) -> None:
+    def set_name(self, name: bytes, owner: bytes) -> None:
         """Set the public name, and with it the owner of ephemeral keys."""
         self.name = name
-        self.owner = name + b"@" + node_address
+        self.owner = owner
 
     def set_peer(self, peer: str) -> None:
         """Change what the server log calls the client."""

@@ -42,7 +42,8 @@ def check_condition(
 def owns(author: Author, database: Database, entry: LogEntry | None) -> bool:
     """Whether an entry is an ephemeral key of the author's session."""
     lifetime = database.lifetimes.of(entry)
-    return lifetime is not None and lifetime.owner.startswith(author.name + b"@")
+    # All names have the same length, so no name is the prefix of another.
+    return lifetime is not None and author.name != b"" and lifetime.owner.startswith(author.name)
 
 
 def _is_met(author: Author, database: Database, write: Write, old: LogEntry | None) -> bool:

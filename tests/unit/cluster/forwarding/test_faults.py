@@ -415,3 +415,13 @@ def test_a_client_must_reconnect_when_a_late_renewal_has_taken_its_key(three: Me
     late.call("set", key="here", value=1, ephemeral=True, renew=True)
     three.run(0.1)
     assert any(b"another connection" in payload for _, payload in new.received_frames())
+
+
+def test_another_key_under_the_same_session_name_closes_no_connection(three: MemorySet) -> None:
+    three.nodes[3].node.presence._address = b"node-3:3014"
+    worker = three.nodes[1].page("d", "t", session="worker-1")
+    worker.call("set", key="lock", value=1, ephemeral=True)
+    stranger = three.nodes[3].page("d", "t", session="worker-1")
+    stranger.call("set", key="other", value=1, ephemeral=True)
+    three.run(0.1)
+    assert "<opcode 8>" not in worker.received()
