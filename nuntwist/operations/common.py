@@ -6,9 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.access.tokens.verifier import MAX_TOKEN
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.errors import NO_DATABASE, NO_SUCH_DATABASE, CommandError, ErrorKind, shorten
@@ -119,4 +120,7 @@ class Hashing:
             refuse_if_dropped(self.catalogue, database)
             return decide(stored)
 
+        if len(token) > MAX_TOKEN:
+            text = b"a token may have at most %d bytes" % MAX_TOKEN
+            return fail(CommandError(text, ErrorKind.TOO_LARGE))
         return self.secrets.hash(token).addCallback(hashed)

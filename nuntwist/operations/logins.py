@@ -7,10 +7,10 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from msgspec import structs
-from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -21,7 +21,7 @@ from nuntwist.access.tokens import causes, openid, user_ids
 from nuntwist.access.tokens.jwt import Keys, SigningKeys, check
 from nuntwist.access.tokens.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
 from nuntwist.access.tokens.secrets import ScryptSecrets
-from nuntwist.access.tokens.verifier import Key
+from nuntwist.access.tokens.verifier import MAX_TOKEN, Key
 from nuntwist.base.limits import TELL_SECONDS, Limits
 from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.commit.journal import Journal, Staleness
@@ -48,7 +48,16 @@ LOCAL_ADMIN_ONLY = (
     b"a node without credentials does not accept its well-known password through a proxy or under"
     b" another host name; set NUN_USER and NUN_PWD"
 )
+MAX_CREDENTIALS: Final = MAX_TOKEN + (8 << 10)
+"""The most bytes of the token and the names of a login together, which it keeps while it waits."""
+_CLOSED: Final = Error(ErrorKind.UNAVAILABLE, b"the connection is closed")
 _logger = Logger()
+
+
+def _check_size(*credentials: bytes) -> None:
+    if sum(map(len, credentials)) > MAX_CREDENTIALS:
+        text = b"the token and the names of a login may have at most %d bytes" % MAX_CREDENTIALS
+        raise CommandError(text, ErrorKind.UNAUTHORIZED)
 
 
 def _providers(database: Database) -> Sequence[Provider]:
@@ -82,16 +91,19 @@ class Logins:
     _logged_at: float = -math.inf
     _password_logged_at: float = -math.inf
     _cause_log: causes.CauseLog = field(default_factory=causes.CauseLog)
+    _waits: dict[Session, Deferred[Any]] = field(default_factory=dict)
 
     @operation(Needs.NOTHING, waits=True, reads=False)
     def auth(self, session: Session, user: bytes, password: bytes) -> Deferred[Authenticated]:
         """Log in as the admin. After a wrong password, the session keeps its current rights."""
+        _check_size(user, password)
         return self._throttled(session, self._auth, (b"auth", user, password))
 
     @operation(Needs.NOTHING, waits=True, sets_index=True)
     def use_db(self, session: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
         """Select a database with its token or as one of its users; an admin can also use the admin
         password."""
+        _check_size(name, second, third)
         is_there = session.identity.admin and name in self.catalogue.by_name
         if self.journal.staleness is Staleness.STARTING and not is_there:
             if session.encoding is FRAMES and not session.identity.admin:
@@ -112,6 +124,7 @@ class Logins:
         admin. Also name the session, for its ephemeral keys and retried writes."""
         user = given.user
         token = given.token
+        _check_size(given.database, user, token, given.session)
         if session.identity.admin and not self._is_password(token):
             # A session never loses admin status, so this login would give the user admin rights.
             raise CommandError(ADMINS_CONNECTION, ErrorKind.FORBIDDEN)
@@ -123,9 +136,8 @@ class Logins:
             principal = session.identity.principal
             self.presence.name(session, given.session)
             rights = b"rules" if principal.is_visitor else session.identity.policy.text
-            saved = self.idempotency.find(
-                database, session.identity.idempotency_name(session.identity.name)
-            )
+            name = session.identity.idempotency_name(session.identity.name)
+            saved = None if name is None else self.idempotency.find(database, name)
             return LoggedIn(
                 resumed=saved is not None,
                 time=int(self.access.clock.wall() * 1000.0),
@@ -151,6 +163,29 @@ class Logins:
         names = (user, token) if user else (token, b"")
         return self.use_db(session, given.database, *names).addCallback(logged_in)
 
+    def cancel_wait(self, session: Session) -> None:
+        """Drop the login of a closed session, if it waits for the throttle or for a provider.
+
+        The check of a token's hash is not cancelled, because a wrong guess must be counted.
+        """
+        if (wait := self._waits.get(session)) is not None:
+            wait.cancel()
+
+    def _while_open(self, session: Session, wait: Deferred[Any]) -> Deferred[Any]:
+        """Have a wait fail as soon as its session is closed, because no limit counts it then."""
+
+        def ended(result: Any) -> Any:
+            self._waits.pop(session, None)
+            if isinstance(result, Failure) and result.check(CancelledError):
+                return Failure(CommandError(_CLOSED))
+            return result
+
+        self._waits[session] = wait
+        wait.addBoth(ended)
+        if session.status.closed:
+            wait.cancel()
+        return wait
+
     def _throttled(self, session: Session, login: Callable[..., Any], sent: Login) -> Deferred[Any]:
         """Try a login at once, or later if too many logins from its address have failed."""
 
@@ -172,9 +207,10 @@ class Logins:
         if wait == 0.0:
             return attempt(None)
         self.counters.delayed_logins += 1
-        turn: Deferred[None] = Deferred()
-        self.scheduler.call_later(REFUSAL_SECONDS if wait is None else wait, turn.callback, None)
-        return turn.addCallback(attempt)
+        turn: Deferred[None] = Deferred(lambda _: timer.cancel())
+        seconds = REFUSAL_SECONDS if wait is None else wait
+        timer = self.scheduler.call_later(seconds, turn.callback, None)
+        return self._while_open(session, turn).addCallback(attempt)
 
     def _use_as_admin(
         self, session: Session, name: bytes, user: bytes, password: bytes
@@ -337,7 +373,9 @@ class Logins:
             return None
 
         keys = self.provider_keys.keys_for(token)
-        return (keys if keys.called else self.scheduler.in_turn(session, keys)).addCallback(select)
+        if not keys.called:
+            keys = self.scheduler.in_turn(session, self._while_open(session, keys))
+        return keys.addCallback(select)
 
     def _refuse_forged(
         self, session: Session, database: Database, token: bytes, cause: Callable[[], str]

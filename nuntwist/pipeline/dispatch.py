@@ -9,7 +9,8 @@ operation is its result, an Error, a Listing that is sent in slices, or a Deferr
 
 from __future__ import annotations
 
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -37,6 +38,11 @@ from nuntwist.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Session
 
+MAX_SHORT_MESSAGE: Final = 64 << 10
+"""The bytes up to which a JSON message is decoded whoever has sent it."""
+_NOT_SHORT: Final = Error(
+    ErrorKind.TOO_LARGE, b"this request may have at most %d bytes" % MAX_SHORT_MESSAGE
+)
 _ADMIN = int(Needs.ADMIN)
 _DATABASE = int(Needs.DATABASE)
 _ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
@@ -76,7 +82,25 @@ class Dispatcher:
         if not session.speaks_json:
             return classic.parse(item, self.registry.commands)
         commands = {} if session.identity.principal.is_visitor else self.registry.commands
-        return jsonrpc.parse(item, self.registry.methods, commands)
+        refuse = partial(self._refuse_long, session) if len(item) > MAX_SHORT_MESSAGE else None
+        return jsonrpc.parse(item, self.registry.methods, commands, refuse)
+
+    def _refuse_long(self, session: Session, name: str) -> Call | None:
+        """Return a call that fails, unless the session has a use for a long message of a method."""
+        identity = session.identity
+        if identity.admin:
+            return None
+        # The methods that REST offers are those that carry values.
+        if self.registry.methods[name].over_http or name in ("watch", "unwatch"):
+            # A client may send these behind a login that fails. It must get the same error as for
+            # a short message, because it would give up a write that is called too large.
+            return Call("write", error=NO_DATABASE) if identity.database is None else None
+        operation = self.operations.get(name)
+        if operation is not None and operation.needs & Needs.ADMIN:
+            return Call(name, name="json-admin", error=NOT_ADMIN)
+        if identity.database is None or identity.principal.is_visitor:
+            return Call(INVALID, error=_NOT_SHORT)
+        return None
 
     def outcome(self, session: Session, call: Call) -> Any:
         """Authorise and run a call."""

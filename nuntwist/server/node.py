@@ -334,7 +334,7 @@ class Node:
             commands.add(provider)
 
     def _logins(self, signing_keys: SigningKeys) -> Logins:
-        return Logins(
+        logins = Logins(
             catalogue=self.catalogue,
             info=self.info,
             secrets=self.secrets,
@@ -351,6 +351,8 @@ class Node:
             limits=self.limits,
             counters=self.counters,
         )
+        self.pipeline.connections.closed_listeners.append(logins.cancel_wait)
+        return logins
 
     # -- the start ---------------------------------------------------------------------------
 

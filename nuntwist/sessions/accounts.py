@@ -53,6 +53,19 @@ class Usage:
         self.level = now + HALF_LIFE * math.log2(used)
 
 
+class AddressUsage(Usage):
+    """The recent CPU usage of all accounts at one IP address.
+
+    :ivar long_tasks: the part that was spent in long tasks of users who had used little before.
+    """
+
+    __slots__ = ("long_tasks",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.long_tasks = Usage()
+
+
 class Account(Usage):
     """The recent CPU usage and the queued work of one user at one IP address.
 
@@ -65,25 +78,30 @@ class Account(Usage):
 
     __slots__ = ("address", "name", "tasks", "user")
 
-    def __init__(self, name: str, address: Usage, user: Hashable) -> None:
+    def __init__(self, name: str, address: AddressUsage, user: Hashable) -> None:
         super().__init__()
         self.name = name
         self.address = address
         self.user = user
         self.tasks: deque[tuple[Task, float]] | None = None
 
+    @property
+    def is_visitor(self) -> bool:
+        """Whether it is charged for work after a login."""
+        return self.user not in (NOT_LOGGED_IN, HANDSHAKES)
+
 
 class Accounts:
     """The CPU accounts of a node. They outlive connections, so reconnecting resets no usage."""
 
     def __init__(self) -> None:
-        self._addresses = Recent[str, Usage](REMEMBERED)
+        self._addresses = Recent[str, AddressUsage](REMEMBERED)
         self._accounts = Recent[tuple[str, Hashable], Account](REMEMBERED)
 
     def of(self, address: str, user: Hashable = NOT_LOGGED_IN) -> Account:
         """Return the account of a user at an address; a new one has used no time."""
         if (account := self._accounts.get((address, user))) is None:
-            usage = self._addresses.get(address) or Usage()
+            usage = self._addresses.get(address) or AddressUsage()
             account = Account(address, usage, user)
         self._addresses[address] = account.address
         self._accounts[address, user] = account

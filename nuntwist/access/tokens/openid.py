@@ -135,7 +135,9 @@ def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
     """Read a token without verifying it; return None unless its ``iss`` is one of the providers."""
     if not providers or (parts := unverified(text)) is None:
         return None
-    header, claims = parts
+    whole_header, claims = parts
+    # A login may wait with this token, and decoded JSON can take twenty times the size of its text.
+    header = {name: whole_header[name] for name in ("alg", "kid") if name in whole_header}
     if not isinstance(issuer := claims.get("iss"), str):
         return None
     # An exact issuer wins, so its users keep their ids when a provider with tenants is added.
@@ -256,7 +258,7 @@ class ProviderKeys:
                 raise self._unchecked(token, cached)
             return cached.named_by(token)
 
-        turn: Deferred[None] = Deferred()
+        turn: Deferred[None] = Deferred(cached.waiting.remove)
         cached.waiting.append(turn)
         if is_allowed:
             self._start(token.provider, cached)
@@ -310,9 +312,8 @@ class ProviderKeys:
                     cached.failure = None
                 else:
                     self._failed(provider, cached, "it publishes no public key for signatures")
-            waiting, cached.waiting = cached.waiting, []
-            for turn in waiting:
-                turn.callback(None)
+            while cached.waiting:
+                cached.waiting.pop(0).callback(None)
 
         cached.is_fetching = True
         fetch = Deferred.fromCoroutine(self._download(provider))

@@ -46,11 +46,18 @@ class _Id(Struct):
 _message = json.Decoder(_Message).decode
 
 
-def parse(text: bytes, methods: Mapping[str, Method], commands: Mapping[bytes, Command]) -> Call:
+def parse(
+    text: bytes,
+    methods: Mapping[str, Method],
+    commands: Mapping[bytes, Command],
+    refuse: Callable[[str], Call | None] | None = None,
+) -> Call:
     """Parse a message.
 
     :param methods: all methods of the node, by name.
     :param commands: the classic commands that the method ``command`` may run; empty for a visitor.
+    :param refuse: is given the name of the method. If it returns a call, that is the result, and
+        the parameters are not decoded.
     """
     try:
         message = _message(text)
@@ -62,6 +69,8 @@ def parse(text: bytes, methods: Mapping[str, Method], commands: Mapping[bytes, C
         return _refused("invalid_request", why, b"null")
     if (method := methods.get(message.method)) is None:
         call = _refused("unknown_method", f"there is no such method: {message.method}")
+    elif refuse is not None and (refused := refuse(message.method)) is not None:
+        call = refused
     else:
         call = call_of(method, message.params, commands)
     call.id = number or None

@@ -19,6 +19,7 @@ from tests.support.memory_nodes.busy_node import (
     MS,
     BusyClock,
     Caller,
+    call,
     page_at,
     run,
     send,
@@ -215,3 +216,29 @@ def test_a_pause_of_the_process_during_a_request_costs_its_visitor_little(
     scheduler.trusted_at = busy.clock.now + 60.0
     send(page, "get", key="frozen")
     assert 0.0 < scheduler.pause_of(page.protocol.session.identity.account) < 1.0
+
+
+@pytest.mark.parametrize(("key", "each", "is_heavy"), [("dear", 1, True), ("some", 40, False)])
+def test_long_tasks_of_many_users_make_new_users_of_their_address_heavy(
+    busy: Busy, key: str, each: int, is_heavy: bool
+) -> None:
+    for number in range(100):
+        page = visitor_at(busy.node, "10.0.1.1", f"user{number}")
+        for _ in range(each):
+            call(page, "get", key=key)
+    scheduler = busy.node.node.pipeline.scheduler
+    newcomer = scheduler.accounts.of("10.0.1.1", "new")
+    assert scheduler.is_heavy(newcomer) == is_heavy
+    assert not scheduler.is_heavy(scheduler.accounts.of("10.0.2.1", "new"))
+    busy.clock.advance(10.0)
+    assert not scheduler.is_heavy(newcomer)
+
+
+def test_the_shared_pause_does_not_add_up(busy: Busy) -> None:
+    scheduler = busy.node.node.pipeline.scheduler
+    for number in range(50):
+        account = scheduler.accounts.of(f"10.0.1.{number}", "eve")
+        busy.clock.spend(0.2)
+        scheduler.trusted_at = busy.clock.now
+        scheduler.charge(account, 0.2)
+    assert 0.0 < scheduler.pause_of(account) < 0.5

@@ -304,3 +304,15 @@ def test_a_login_that_is_refused_is_told_so_late(node: MemoryNode) -> None:
     node.clock.advance(0.2)
     node.settle()
     assert {client.received() for client in clients} == {f"error {TOO_MANY_FAILURES.decode()} \n"}
+
+
+@pytest.mark.parametrize("command", ["use-db d x", "auth no-one x", "use-db d jwt ey.a.b"])
+def test_a_delayed_login_does_not_keep_its_closed_session(node: MemoryNode, command: str) -> None:
+    fail(node, 3)
+    node.tcp().ask("use-db d t")
+    timers = len(node.timers())
+    client = waiting(node, command)
+    session = client.protocol.session
+    client.close()
+    assert not session.input.waiting
+    assert len(node.timers()) == timers

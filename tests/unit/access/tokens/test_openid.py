@@ -264,6 +264,17 @@ def test_a_slow_provider_delays_only_its_own_logins(monkeypatch: pytest.MonkeyPa
     assert site.web.asked.count(JWKS) == 1
 
 
+def test_a_closed_session_stops_waiting_for_the_provider(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(openid, "MAX_WAITING", 1)
+    site = Scene()
+    site.web.held = []
+    site.waiting(token(sub="eve")).close()
+    page = site.waiting(token())
+    site.web.release()
+    site.advance(0)
+    assert answer_of(page)["user"] == "acme:ann"
+
+
 @pytest.mark.parametrize("change", ["rules", "no rules", "drop", "stop"])
 def test_a_login_fails_if_its_database_changes_while_it_waits(change: str) -> None:
     site = Scene()

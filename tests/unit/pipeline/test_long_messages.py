@@ -1,0 +1,55 @@
+"""Long messages are refused early unless their sender has a use for them."""
+
+from __future__ import annotations
+
+import pytest
+
+from nuntwist.access.tokens.verifier import MAX_TOKEN
+from nuntwist.operations.logins import MAX_CREDENTIALS
+from nuntwist.pipeline.dispatch import MAX_SHORT_MESSAGE
+from nuntwist.protocol.jsonrpc.methods import METHODS
+from tests.support.memory_nodes.rules import Site
+
+LONG = "x" * MAX_SHORT_MESSAGE
+FOR_ADMINS = [name for name, method in METHODS.items() if method.help.startswith("For admins")]
+
+
+@pytest.fixture
+def site() -> Site:
+    return Site('[keys."{key}"]\nlist = "anyone"\nwrite = "anyone"\nmax_bytes = "100KiB"')
+
+
+@pytest.mark.parametrize("method", FOR_ADMINS)
+def test_only_the_admin_has_long_parameters_of_its_methods_decoded(site: Site, method: str) -> None:
+    for page in (site.visitor("eve"), site.back_end, site.node.page()):
+        assert page.call(method, junk=LONG)["code"] in (401, 403)
+    assert "junk" in site.admin.call(method, junk=LONG)["message"]
+
+
+@pytest.mark.parametrize("method", ["login", "get", "command", "link"])
+def test_a_request_without_a_value_must_be_short(site: Site, method: str) -> None:
+    for page in (site.visitor("eve"), site.node.page()):
+        assert page.call(method, junk=LONG)["code"] == 413
+    assert "junk" in site.back_end.call(method, junk=LONG)["message"]
+
+
+def test_a_long_write_needs_only_a_login(site: Site) -> None:
+    page = site.node.page()
+    assert page.call("set", junk=LONG) == page.call("set", key="k", value=1)
+    assert "version" in site.visitor("ann").call("set", key="k", value=LONG)
+
+
+def test_long_credentials_are_refused_in_both_dialects(site: Site) -> None:
+    text = "x" * MAX_CREDENTIALS
+    for field in ("token", "user", "session"):
+        answer = site.node.page().call("login", database="d", **{field: text})
+        assert "of a login may have" in answer["message"]
+    for command in ("auth admin", "use-db d", "use-db d ann"):
+        assert "of a login may have" in site.node.tcp().ask(f"{command} {text}")
+
+
+def test_each_token_that_can_be_set_can_log_in(site: Site) -> None:
+    token = "x" * MAX_TOKEN
+    admin = site.node.admin(f"create-db e {token}")
+    assert site.node.tcp().ask(f"use-db e {token}") == "ok \n"
+    assert "a token may have at most" in admin.ask(f"create-db f {token}x")
