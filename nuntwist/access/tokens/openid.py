@@ -137,7 +137,7 @@ def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
         return None
     whole_header, claims = parts
     # A login may wait with this token, and decoded JSON can take twenty times the size of its text.
-    header = {name: whole_header[name] for name in ("alg", "kid") if name in whole_header}
+    header = {"alg": whole_header.get("alg"), "kid": whole_header.get("kid")}
     if not isinstance(issuer := claims.get("iss"), str):
         return None
     # An exact issuer wins, so its users keep their ids when a provider with tenants is added.
