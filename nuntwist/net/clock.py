@@ -59,9 +59,12 @@ class MonotonicClock:
         self._is_waking = False
         self._thread: threading.Thread | None = None
 
-    def start(self) -> None:
-        """Start the thread that wakes the reactor if a wall clock change makes a timer overdue."""
-        self._thread = threading.Thread(target=self._watch, name="clock", daemon=True)
+    def start(self, check: Callable[[], None] = lambda: None) -> None:
+        """Start the thread that wakes the reactor if a wall clock change makes a timer overdue.
+
+        :param check: is called in that thread every ``CHECK_SECONDS``.
+        """
+        self._thread = threading.Thread(target=self._watch, args=[check], name="clock", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
@@ -132,8 +135,9 @@ class MonotonicClock:
                     self._logger.failure("a timer has failed")
         self._set_alarm(heap[0][0] if heap else math.inf)
 
-    def _watch(self) -> None:
+    def _watch(self, check: Callable[[], None]) -> None:
         while self._thread is threading.current_thread():
+            check()
             if -math.inf < self._alarm_at <= monotonic() and not self._is_waking:
                 self._is_waking = True
                 self._reactor.callFromThread(self._run)

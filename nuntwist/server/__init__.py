@@ -21,5 +21,6 @@ In reading order:
 - ``logger`` writes the server log and the audit file.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd.
 - ``deleted_files`` detects that files of the data directory were deleted.
+- ``slow_steps`` logs what was running when the reactor was blocked.
 - ``workers/`` lets a node use several cores.
 """

@@ -1,0 +1,247 @@
+"""Logs and counts each time that the reactor is blocked, with the code that was running.
+
+A timer, the *heartbeat*, measures the time since its previous call. While it is overdue, the thread
+of the node's clock samples the stack of the reactor's thread. So requests pay nothing, and all code
+on any reactor is covered. Steps that follow each other with no timer in between count as one.
+
+A C call that holds the GIL also blocks the sampling thread. That thread gets the GIL when the call
+returns, and so finds the caller.
+"""
+
+from __future__ import annotations
+
+import gc
+import math
+import sys
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from traceback import walk_stack
+from types import FrameType
+from typing import Final
+
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+
+from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.metrics import Counters
+from nuntwist.database.database import Database
+from nuntwist.net.clock import CHECK_SECONDS
+from nuntwist.protocol.calls.call import Call
+from nuntwist.sessions.session import Session
+
+SLOW_SECONDS: Final = 0.25
+HEARTBEAT_SECONDS: Final = 0.05
+"""The interval of the heartbeat. A reported duration is too long by this much at most."""
+SAMPLES: Final = 200
+"""The maximum number of samples of one step."""
+FRAMES: Final = 12
+"""How many of the innermost functions are logged."""
+LINES: Final = 10
+PERIOD_SECONDS: Final = 60.0
+"""After ``LINES`` lines in this time, only a delay twice as long as all of them is logged. The
+limit of the server log is not enough, because an embedded node does not use that log."""
+
+_logger = Logger()
+
+
+@dataclass(frozen=True, slots=True)
+class _Sample:
+    """What the reactor was running. It has no keys, values or arguments, which may be secret."""
+
+    request: str = "no request"
+    stack: str = "unknown code"
+
+
+@dataclass(slots=True)
+class _Interval:
+    """The time since the last heartbeat.
+
+    :ivar processor_time: the processor time of the process at the beginning.
+    :ivar checks: how often the sampling thread has run.
+    :ivar collecting: the seconds spent in garbage collection.
+    :ivar samples: each sample, with the time at which it was taken.
+    """
+
+    began: float
+    processor_time: float
+    checks: int = 0
+    collecting: float = 0.0
+    samples: list[tuple[float, _Sample]] = field(default_factory=list)
+
+    def main_sample(self) -> _Sample:
+        """Return the request that took the most time, with the stack that took most of that."""
+        requests: defaultdict[str, float] = defaultdict(float)
+        stacks: defaultdict[_Sample, float] = defaultdict(float)
+        previous = self.began + HEARTBEAT_SECONDS
+        for taken, sample in self.samples:
+            requests[sample.request] += taken - previous
+            stacks[sample] += taken - previous
+            previous = taken
+        return max(
+            stacks, key=lambda sample: (requests[sample.request], stacks[sample]), default=_Sample()
+        )
+
+
+class SlowSteps:
+    """Reports slow steps of the reactor, and pauses of the whole process.
+
+    :param clock: runs the heartbeat.
+    :param processor_time: returns the processor time of the process, in seconds.
+    """
+
+    def __init__(
+        self, clock: IClock, processor_time: Callable[[], float] = time.process_time
+    ) -> None:
+        self._clock = clock
+        self._processor_time = processor_time
+        self._timer: IDelayedCall | None = None
+        self._interval: _Interval | None = None
+        self._reactor_thread = 0
+        self._collection_began = math.inf
+        self._period_ends = math.inf
+        self._logged: list[float] = []
+        self._omitted = 0
+
+    def start(self, counters: Counters) -> None:
+        """Begin to measure as soon as the reactor runs, and count the findings in ``counters``."""
+        gc.callbacks.append(self._time_collection)
+        self._timer = self._clock.callLater(0.0, self._heartbeat, counters)
+
+    def stop(self) -> None:
+        """Stop measuring."""
+        gc.callbacks.remove(self._time_collection)
+        cancel_timer(self._timer)
+        self._interval = None
+        self._end_period()
+
+    def check(self) -> None:
+        """Take a sample if the heartbeat is overdue. A thread calls it every ``CHECK_SECONDS``."""
+        interval = self._interval
+        if interval is None:
+            return
+        interval.checks += 1
+        now = self._clock.seconds()
+        if now - interval.began > 2 * HEARTBEAT_SECONDS and len(interval.samples) < SAMPLES:
+            interval.samples.append((now, _sample_thread(self._reactor_thread)))
+
+    def _time_collection(self, phase: str, details: object) -> None:
+        now = self._clock.seconds()
+        if phase == "start":
+            self._collection_began = now
+        elif (interval := self._interval) is not None:
+            interval.collecting += max(0.0, now - self._collection_began)
+
+    def _heartbeat(self, counters: Counters) -> None:
+        self._timer = self._clock.callLater(HEARTBEAT_SECONDS, self._heartbeat, counters)
+        self._reactor_thread = threading.get_ident()
+        ended = self._interval
+        now = self._clock.seconds()
+        self._interval = _Interval(began=now, processor_time=self._processor_time())
+        if now >= self._period_ends:
+            self._end_period()
+        if ended is not None and now - ended.began > SLOW_SECONDS:
+            self._report(ended, now - ended.began, counters)
+
+    def _report(self, interval: _Interval, seconds: float, counters: Counters) -> None:
+        processor = self._processor_time() - interval.processor_time
+        # A step either uses the processor, or waits and lets the sampling thread run. In the rest
+        # of the time the process did not run, which must not be blamed on a client.
+        running = min(seconds, processor + (interval.checks + 1) * CHECK_SECONDS)
+        sample = interval.main_sample()
+        is_slow = running > SLOW_SECONDS
+        if is_slow:
+            counters.slow_steps += 1
+            if self._may_log(running):
+                _logger.warn(
+                    "a slow step blocked the node for {seconds:.2f} s (processor {processor:.2f} s,"
+                    " garbage collection {collecting:.2f} s): {request}, in {stack};"
+                    " see docs/operations/monitoring.md#slow-steps",
+                    seconds=running,
+                    processor=processor,
+                    collecting=interval.collecting,
+                    request=sample.request,
+                    stack=sample.stack,
+                )
+        paused = seconds - running if is_slow else seconds
+        if paused > SLOW_SECONDS:
+            counters.process_pauses += 1
+            if self._may_log(paused):
+                _logger.info(
+                    "the process was paused for about {seconds:.1f} s, as by SIGSTOP, swapping or a"
+                    " lack of processor time; it continued in {function}",
+                    seconds=paused,
+                    function=sample.stack.partition(" < ")[0],
+                )
+
+    def _may_log(self, seconds: float) -> bool:
+        if not self._logged:
+            self._period_ends = self._clock.seconds() + PERIOD_SECONDS
+        if len(self._logged) >= LINES and seconds < 2 * max(self._logged):
+            self._omitted += 1
+            return False
+        self._logged.append(seconds)
+        return True
+
+    def _end_period(self) -> None:
+        if self._omitted:
+            _logger.warn("slow steps and pauses that were not logged: {count}", count=self._omitted)
+        self._omitted = 0
+        self._logged.clear()
+        self._period_ends = math.inf
+
+
+def _sample_thread(thread: int) -> _Sample:
+    # Python 3.11 may collect garbage while it creates the frame objects of another thread. That
+    # can deadlock, or let the other thread leave the frame that is being read.
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        innermost = sys._current_frames().get(thread)
+        if innermost is None:
+            return _Sample()
+        frames = list(walk_stack(innermost))
+        request = _describe_request([frame for frame, _ in frames])
+    except Exception as error:
+        # The thread must survive, even without memory, because the timers depend on it.
+        return _Sample(stack=f"unknown code ({type(error).__name__})")
+    finally:
+        if was_enabled:
+            gc.enable()
+    functions = [
+        f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}:{line}"
+        for frame, line in frames
+        if frame.f_globals is not globals()
+    ]
+    return _Sample(request=request, stack=" < ".join(functions[:FRAMES]))
+
+
+def _describe_request(frames: list[FrameType]) -> str:
+    """Name the request by the variables ``call``, ``session`` and ``database`` on a stack.
+
+    The outermost ones count, because a write may in turn work on the sessions of its watchers.
+    """
+    method = name = peer = ""
+    for frame in reversed(frames):
+        code = frame.f_code
+        if {"call", "session", "database"}.isdisjoint(code.co_varnames + code.co_cellvars):
+            continue
+        variables = frame.f_locals
+        call = variables.get("call")
+        session = variables.get("session")
+        database = variables.get("database")
+        # ``isinstance`` could run the code of a proxy object of an embedding program.
+        if type(call) is Call:
+            method = method or call.name
+        if issubclass(type(session), Session) and session is not None and not peer:
+            peer = session.identity.peer
+            # The peer of a forwarded write is the node that has forwarded it.
+            if session.identity.address not in peer:
+                peer += f" (address {session.identity.address})"
+            database = session.identity.database
+        if type(database) is Database:
+            name = name or database.name.decode(errors="replace")
+    parts = {"method": method, "database": name, "client": peer}
+    return ", ".join(f"{label} {text}" for label, text in parts.items() if text) or "no request"
