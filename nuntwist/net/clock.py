@@ -59,7 +59,7 @@ class MonotonicClock:
         self._is_waking = False
         self._thread: threading.Thread | None = None
 
-    def start(self, check: Callable[[], None] = lambda: None) -> None:
+    def start(self, check: Callable[[], None]) -> None:
         """Start the thread that wakes the reactor if a wall clock change makes a timer overdue.
 
         :param check: is called in that thread every ``CHECK_SECONDS``.

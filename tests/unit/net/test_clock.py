@@ -63,7 +63,7 @@ def test_a_step_backwards_delays_nothing(reactor: Reactor) -> None:
     first, second = clock.callLater(5, int), clock.callLater(6, int)
     reactor.advance(-60)
     reactor.wait(5)
-    clock.start()
+    clock.start(check=lambda: None)
     try:
         reactor.from_threads.get(timeout=30)()
     finally:
