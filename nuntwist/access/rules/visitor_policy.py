@@ -230,17 +230,19 @@ class VisitorPolicy(Policy):
 
     def allows(self, action: Action, key: bytes) -> bool:
         rule = self.rules.of_key(key)
-        if rule is None or (action is not Action.READ and self.principal.user is None):
+        if rule is None:
             return False
         segments = key.split(b"/")
-        if action in (Action.READ, Action.INCREMENT) and not self.allowing(rule, "read", segments):
+        if action is Action.READ:
+            return bool(self.allowing(rule, "read", segments))
+        if self.principal.user is None:
+            return False
+        if action is Action.INCREMENT and not self.allowing(rule, "read", segments):
             return False
         # The answer must not reveal whether the key exists, so either create or update suffices
         # here. `check_write` decides the actual write.
         needed = _ONE_OF.get(action, ())
-        return action is Action.READ or any(
-            self.allowing(rule, rule_action, segments) for rule_action in needed
-        )
+        return any(self.allowing(rule, rule_action, segments) for rule_action in needed)
 
     def allows_any(self, *actions: Action) -> bool:
         return self.principal.user is not None and any(
