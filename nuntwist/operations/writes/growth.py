@@ -26,6 +26,8 @@ from nuntwist.base.log_entry import VALUE
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database
 from nuntwist.errors import Error, ErrorKind
+from nuntwist.links.entries import Kind
+from nuntwist.links.site import record_of
 from nuntwist.operations.writes.plan import Author, Change
 
 REMEMBERED_KEYS: Final = 50_000
@@ -33,6 +35,8 @@ REMEMBERED_KEYS: Final = 50_000
 first; its bytes then return only if a visitor removes it."""
 LIFETIME_MEMORY: Final = INTERNAL_KEY_MEMORY + 100
 """The bytes of the record of a lifetime, with its prefix and a typical value, without the key."""
+COUNTER_MEMORY: Final = INTERNAL_KEY_MEMORY + 200
+"""The same for the record of a counter in a linked database."""
 _READ: Final = Action.READ
 _logger = Logger()
 
@@ -54,12 +58,21 @@ def memory_after(change: Change) -> int:
     return size if change.lifetime == (0, b"") else size + LIFETIME_MEMORY + len(change.key)
 
 
+def _starts_linked_counter(database: Database, change: Change) -> bool:
+    """Whether a change gives its key the record of a counter. Ephemeral keys get none."""
+    if change.write is None or change.write.kind != "increment" or change.lifetime[1]:
+        return False
+    if database.links is None or not database.links.lineage_id:
+        return False
+    return all(entry.kind is not Kind.TOTAL for entry in record_of(database, change.key).entries)
+
+
 class Cost(Struct, gc=False):
     """What one request means for the buckets of a database.
 
     :ivar address: the address of the visitor; empty if the author is not limited.
     :ivar total: the bytes to take from the bucket of that address; negative to return them.
-    :ivar charges: the keys that make up the total, each with its part.
+    :ivar charges: the keys that make up the total, each with the part that can be returned.
     :ivar refunds: the keys whose bytes return to the address that was charged for them, each with
         the memory that it frees.
     """
@@ -86,6 +99,10 @@ def cost_of(
             if change.value is None:
                 cost.refunds.append((change.key, memory_before(database, change)))
             continue
+        if database.links is not None and _starts_linked_counter(database, change):
+            # The record outlives the key by 30 days, so a removal does not return these bytes.
+            cost.charges.append((change.key, 0))
+            cost.total += COUNTER_MEMORY + len(change.key)
         before = memory_before(database, change)
         if before and not author.policy.allows(_READ, change.key):
             # Charge an unreadable key like a new one, or `retry_after_ms` would reveal its size.
@@ -118,7 +135,7 @@ class GrowthLimit:
         if not wait:
             return None
         self._report(cost)
-        rule = cost.rules.of_key(next(key for key, added in cost.charges if added > 0))
+        rule = cost.rules.of_key(next(key for key, added in cost.charges if added >= 0))
         why = f"the growth for the visitors of one address is {cost.rate.text}"
         if cost.total <= cost.rate.amount:
             return rule_error(rule, "write", why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)

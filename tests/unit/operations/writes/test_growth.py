@@ -18,6 +18,7 @@ from tests.support.memory_nodes.busy_node import page_at
 from tests.support.memory_nodes.rules import token_of
 from tests.support.memory_sets.deployments import Deployment
 from tests.support.memory_sets.deployments import deployment as deployment  # a fixture
+from tests.support.memory_sets.sites import World
 
 RULES = """
 auth.growth = "10000/day"
@@ -176,3 +177,25 @@ def test_writes_forwarded_without_an_address_are_free(monkeypatch: pytest.Monkey
     nodes.set_rules(RULES)
     ann = Visitor(nodes)
     assert ann.set("open/1") == ann.set("open/2") == "ok"
+
+
+@pytest.mark.parametrize("is_set_first", [False, True])
+def test_removed_counters_of_a_linked_database_stay_charged(is_set_first: bool) -> None:
+    world = World()
+    main = world.site("main")
+    world.site("ship").link(main)
+    main.set_rules('auth.anonymous = "1/hour"' + RULES.replace("publish", 'rate = "999/day"\nread'))
+    page = page_at(main.node, "10.0.0.1")
+    page.call("login", database="shop")
+    memory = main.node.node.catalogue.memory
+    page.call("increment", key="open/kept")
+    before = memory.used
+    for number in range(40):
+        key = f"open/{number}"
+        if is_set_first:
+            page.call("set", key=key, value=0)
+        answer = page.call("increment", key=key)
+        page.call("remove", key=key)
+    assert 5_000 < memory.used - before < 10_000
+    assert answer["data"]["kind"] == "rate_limited"
+    assert [page.call("increment", key="open/kept")["value"] for _ in range(3)] == [2, 3, 4]
