@@ -31,11 +31,15 @@ MIN_CHARGE: Final = 2e-6
 """If refreshing a live query costs each watcher fewer seconds than this, their CPU accounts are not
 charged, because the accounting would cost as much as the refresh."""
 TURN_MESSAGES: Final = 50_000
-"""After this many deliveries to visitors in one turn, a secondary drops further published messages
-for them. Unlike the primary, it cannot make the senders wait."""
+"""After this many deliveries to visitors in one turn, a secondary drops the further messages that
+visitors publish for them. Unlike the primary, it cannot make the senders wait."""
+FEW_DELIVERIES: Final = 50
+"""A message with at most this many deliveries to visitors is sent even beyond ``TURN_MESSAGES``,
+so that a flood in one room does not silence all small rooms."""
 MESSAGE_BYTES: Final = 1_024
 """A delivery counts once more for each this many bytes of its message."""
 _logger = Logger()
+_Group = tuple[ReadScope, dict[Session, None]]
 
 
 @dataclass(eq=False)
@@ -96,19 +100,19 @@ class Notifications:
         text = b'"key":%b,"value":%b,"from":%b'
         sender = json.encode(message.user or message.session)
         fields = text % (encode_key(key), message.value, sender)
-        is_replicated = self._journal.not_primary is not None
-        is_overloaded = self._messages_in_turn >= TURN_MESSAGES
+        groups = [
+            (scope, sessions)
+            for watchers in watchers_of(database, key)
+            for scope, sessions in watchers.items()
+            if isinstance(scope, ReadScope)
+            and scope.shows(key, watchers is database.watchers.get(key))
+        ]
+        # Only the message of a visitor names a user.
+        if message.user and self._journal.not_primary is not None:
+            groups = self._within_allowance(groups, len(fields))
         scopes: dict[ReadScope, dict[Session, None]] = {}
-        for watchers in watchers_of(database, key):
-            is_named = watchers is database.watchers.get(key)
-            for scope, sessions in watchers.items():
-                if isinstance(scope, ReadScope) and scope.shows(key, is_named):
-                    if is_replicated and isinstance(scope.policy, VisitorPolicy):
-                        if is_overloaded:
-                            self._drop_messages(len(sessions))
-                            continue
-                        self._messages_in_turn += len(sessions) * (1 + len(fields) // MESSAGE_BYTES)
-                    scopes.setdefault(scope, {}).update(sessions)
+        for scope, sessions in groups:
+            scopes.setdefault(scope, {}).update(sessions)
         for scope, sessions in scopes.items():
             others = [c for c in sessions if not name or c.identity.name != name]
             if suspended := self._subscriptions.suspended:
@@ -116,6 +120,18 @@ class Notifications:
             ready = [c for c in others if not c.output.paused and c.output.unsent <= BEHIND]
             self._counters.messages_dropped += len(others) - len(ready)
             self.write(ready, scope.notify(b"message", b"", fields))
+
+    def _within_allowance(self, groups: list[_Group], size: int) -> list[_Group]:
+        """Count a message towards ``TURN_MESSAGES``, and return the groups that are sent it."""
+        visitors = sum(
+            len(sessions) for scope, sessions in groups if isinstance(scope.policy, VisitorPolicy)
+        )
+        deliveries = visitors * (1 + size // MESSAGE_BYTES)
+        if deliveries <= FEW_DELIVERIES or self._messages_in_turn < TURN_MESSAGES:
+            self._messages_in_turn += deliveries
+            return groups
+        self._drop_messages(visitors)
+        return [group for group in groups if not isinstance(group[0].policy, VisitorPolicy)]
 
     def _drop_messages(self, count: int) -> None:
         self._counters.messages_dropped += count

@@ -158,12 +158,13 @@ def test_a_live_query_does_not_inherit_an_evicted_order(monkeypatch: pytest.Monk
 
 def test_a_secondary_drops_a_flood_of_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(notifications, "TURN_MESSAGES", 12)
+    monkeypatch.setattr(notifications, "FEW_DELIVERIES", 5)
     site, pages = full_room(monkeypatch)
     site.back_end.call("watch", patterns=["rooms/1/*"])
     node = site.node.node
     node.pipeline.journal.refuse(NOT_PRIMARY)
     number = node.catalogue.by_name[b"d"].number
-    message = json.encode(Published(value=Raw(b"1"), session=""))
+    message = json.encode(Published(value=Raw(b"1"), session="", user="eve"))
     for turn in (1, 2):
         for _ in range(5):
             node.pipeline.state.apply((message, 0, 1, 0, PUBLISH, number, b"rooms/1/a"))
@@ -171,3 +172,23 @@ def test_a_secondary_drops_a_flood_of_messages(monkeypatch: pytest.MonkeyPatch) 
         assert methods(pages[0]) == ["message"] * 2
         assert methods(site.back_end) == ["message"] * 5
         assert node.counters.messages_dropped == 18 * turn
+
+
+@pytest.mark.parametrize(
+    ("sender", "key"), [("", b"rooms/1/a"), ("ann", b"cards/1")], ids=["back end", "small room"]
+)
+def test_a_flood_does_not_drop_other_messages(
+    sender: str, key: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notifications, "TURN_MESSAGES", 12)
+    monkeypatch.setattr(notifications, "FEW_DELIVERIES", 5)
+    site, pages = full_room(monkeypatch)
+    pages[0].call("watch", patterns=["cards/*"])
+    node = site.node.node
+    node.pipeline.journal.refuse(NOT_PRIMARY)
+    number = node.catalogue.by_name[b"d"].number
+    for user, target in [("eve", b"rooms/1/a")] * 5 + [(sender, key)]:
+        message = json.encode(Published(value=Raw(b"1"), session="", user=user))
+        node.pipeline.state.apply((message, 0, 1, 0, PUBLISH, number, target))
+    site.node.settle()
+    assert [told["params"]["from"] for told in pages[0].messages()] == ["eve", "eve", sender]
