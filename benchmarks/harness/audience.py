@@ -26,8 +26,7 @@ from benchmarks.web_pages.reconnect import UPGRADE
 PAGES_OF_AN_ADDRESS = 50
 """This is well below the new anonymous users that the README's rules allow an address."""
 
-# These seconds are those of nuntwist/web/connection.js.
-OPEN = 5.0
+# These seconds are those of nuntwist/web/connection.js, for a page with one URL.
 SILENCE = 35.0
 ANSWER = 10.0
 FIRST_RETRY = 0.25
@@ -130,8 +129,7 @@ class Page:
         """Ask a silent node for a sign of life, and leave one that gives none."""
         silence = self._audience.now - self._heard
         if not self._is_ready:
-            patience = SILENCE if self._is_open else min(SILENCE, OPEN * (1 + self._failures))
-            if silence > patience:
+            if silence > SILENCE:
                 self._reconnect("gave up")
         elif self._is_checked and silence > SILENCE + ANSWER:
             self._reconnect("gave up")

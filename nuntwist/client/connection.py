@@ -419,18 +419,24 @@ class Connection:
     def _tick(self) -> None:
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
         self._quiet_ticks += 1
-        # The connect timeout starts at one tick, and grows by one each time all URLs have failed.
-        timeout_ticks = (
-            LOST_TICKS if self._is_open else 1 + self._failures // len(self.settings.urls)
-        )
-        # Before the login no probe can be sent, so give up when one would be due.
-        if self._quiet_ticks >= min(timeout_ticks, LOST_TICKS if self._is_ready else PROBE_TICKS):
+        if self._quiet_ticks >= self._timeout_ticks():
             self.lost("it does not answer")
         elif self._is_ready:
             if self._quiet_ticks == PROBE_TICKS:
                 self.state.probe()
             self.presence.retry_refused()
             self._send_waiting()
+
+    def _timeout_ticks(self) -> int:
+        """Return after how many ticks without a message the node is left."""
+        if self._is_ready:
+            return LOST_TICKS
+        # A busy node queues handshakes, and each new attempt adds to its load. So the timeout is
+        # short only if the node seems dead and there is another one to try.
+        urls = self.settings.urls
+        if self._is_open or len(urls) == 1:
+            return PROBE_TICKS
+        return min(PROBE_TICKS, 1 + self._failures // len(urls))
 
     def _fetch_token(self) -> None:
         get_token = self.settings.get_token

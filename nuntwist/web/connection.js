@@ -25,8 +25,11 @@ import { decode, encode, publicName, random } from "./values.js";
  *   good.
  * @property {(status: Status) => void} onStatus The status has changed. */
 
-/** The connect timeout. It grows by this much each time that all URLs have failed. */
+/** The connect timeout of a node that gives no sign of life, if there are other URLs. It grows by
+ * this much each time that all URLs have failed. */
 const OPEN_MS = 5_000;
+/** When a WebSocket has not opened after this time, an HTTP probe asks whether the node is alive. */
+const SLOW_OPEN_MS = 3_000;
 /** After this time without a message from the node, the client sends a liveness probe. */
 const SILENCE_MS = 35_000;
 /** The timeout of a liveness probe. */
@@ -97,6 +100,8 @@ export class Connection {
   #retry;
   /** @type {any} */
   #silence;
+  /** @type {any} */
+  #slowOpen;
   /** The requests of `ask`, by id. @type {Map<string, any>} */
   #asked = new Map();
   #lastId = 0;
@@ -118,6 +123,8 @@ export class Connection {
       const isAnonymous = this.isReady && this.user?.startsWith("anon:");
       if (isAnonymous && users.readToken() !== users.ownToken) this.reconnect();
     });
+    // An attempt that began on the previous network may hang until its timeout.
+    this.on("online", () => this.socket?.readyState === 0 && this.reconnect());
     for (const type of ["online", "offline", "visibilitychange"]) this.on(type, () => this.#wake());
     // `freeze` comes after `pagehide`, so what the page writes as it leaves is still sent.
     const hasFreeze = "onfreeze" in (globalThis.document ?? {});
@@ -247,7 +254,7 @@ export class Connection {
     const last = this.#unreachable.get(address);
     const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
-    const { url, database } = this.#settings;
+    const { database } = this.#settings;
     // The node ignores the query string; a proxy can use it to route to a replica set.
     const query = `?database=${encodeURIComponent(database)}`;
     const Socket = this.#settings.WebSocket ?? WebSocket;
@@ -255,6 +262,7 @@ export class Connection {
     const socket = new Socket(address + query);
     this.socket = socket;
     socket.onopen = () => {
+      clearTimeout(this.#slowOpen);
       this.#unreachable.delete(address);
       this.#login(socket);
     };
@@ -267,9 +275,21 @@ export class Connection {
     const onLost = () => socket === this.socket && this.reconnect();
     socket.onclose = onLost;
     socket.onerror = onLost;
-    this.#resetIdleTimer(
-      Math.min(SILENCE_MS, OPEN_MS * (1 + Math.floor(this.#failures / url.length))),
-    );
+    this.#awaitOpen(socket, address);
+  }
+
+  /** Start the connect timeout. A busy node queues handshakes, and each new attempt adds to its
+   * load. So the timeout is short only if the node seems dead and there is another one to try.
+   * @param {WebSocket} socket @param {string} address */
+  #awaitOpen(socket, address) {
+    const { url } = this.#settings;
+    if (url.length === 1) return this.#resetIdleTimer();
+    const round = 1 + Math.floor(this.#failures / url.length);
+    this.#resetIdleTimer(Math.min(SILENCE_MS, OPEN_MS * round));
+    this.#slowOpen = setTimeout(async () => {
+      const isAlive = await isReachable(address);
+      if (isAlive && socket === this.socket && !this.isReady) this.#resetIdleTimer();
+    }, SLOW_OPEN_MS);
   }
 
   /** After a sleep or a network change the connection may be half-open, so check it at once. */
@@ -415,6 +435,7 @@ export class Connection {
 
   /** @param {number} [code] With close code 1000, the node removes the ephemeral keys at once. */
   #disconnect(code) {
+    clearTimeout(this.#slowOpen);
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);
     const { socket } = this;
