@@ -34,6 +34,10 @@ class SetLog:
     has_arbiter: Callable[[int], bool]
     arbiters_changed: Callable[[], None]
 
+    @property
+    def is_followed(self) -> bool:
+        return self.peers.is_followed
+
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         if not self.peers.is_followed:
             # Without other nodes, a record is committed as soon as it is written. Counting

@@ -114,6 +114,17 @@ class Journal:
         self.batch.append(entry)
         return entry
 
+    def amend(self, entry: LogEntry, value: bytes) -> LogEntry | None:
+        """Replace the value of an entry in the current batch. The caller applies it at once.
+
+        :return: the new entry, with the same index; None if ``entry`` is in the log already.
+        """
+        offset = entry[INDEX] - (self.index + 1 - len(self.batch))
+        if offset < 0:
+            return None
+        self.batch[offset] = (value, *entry[1:])
+        return self.batch[offset]
+
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
         entries, self.batch = self.batch, []

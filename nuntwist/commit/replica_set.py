@@ -75,6 +75,10 @@ class ReplicatedLog(Protocol):
 
     forwarder: WriteForwarder
 
+    @property
+    def is_followed(self) -> bool:
+        """Whether other nodes or workers may copy this log, even if none is connected now."""
+
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         """Append a batch as :meth:`IOplog.append` does, and replicate it. No callback is made.
 

@@ -78,7 +78,8 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     pipeline.counters.sets += len(numbers)
     must_wait = False
     if session.watches.count:
-        written = [Write("json", "set", entry[KEY]) for entry in journal.batch[-len(numbers) - 2 :]]
+        added = journal.batch[before - journal.index :]
+        written = [Write("json", "set", entry[KEY]) for entry in added]
         must_wait = pipeline.changes.before_answer(session, written, not journal.is_stalled)
     encoding.answered += numbers
     data = b"".join(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))

@@ -7,7 +7,8 @@ client has its key in the selected database, and its ID is the name of its sessi
 A sender numbers its requests. The answer to each is saved under the sender's key, in the same batch
 as the request's changes. So every node has both or neither, and any primary can answer a retry from
 the table. Each request also carries the lowest number whose answer the sender still lacks; the
-answers before that are dropped (Ongaro, 2014, section 6.3).
+answers before that are dropped (Ongaro, 2014, section 6.3). A sender's key is logged once in a
+batch, however many of its requests the batch holds.
 
 A visitor must not be able to fill the log with refused writes. So if a visitor's write changes
 nothing, its answer is kept only in the primary's memory, and is logged with the session's next
@@ -35,7 +36,6 @@ from nuntwist.base.log_entry import (
     INDEX,
     KEY,
     REMOVE,
-    SET,
     STAMP,
     VALUE,
     LogEntry,
@@ -65,7 +65,7 @@ CLIENT_BYTES: Final = 64 << 10
 """The most bytes of answers saved for a client; beyond that the oldest are dropped."""
 VISITOR_BYTES: Final = 8 << 10
 """The same limit for a visitor. It is lower, because the saved answers are logged again with each
-write, and no rate limit counts those bytes."""
+batch, and no rate limit counts those bytes."""
 TABLE_BYTES: Final = 64 << 20
 """When a table exceeds this size, only ``FEW_BYTES`` are saved for each client. This is needed
 because the table does not count towards its database's quota, and any visitor can open sessions."""
@@ -148,7 +148,7 @@ class IdempotencyTable:
     """Reads and writes the idempotency table of each database; only the primary writes."""
 
     def __init__(self, state: StateMachine, clock: IClock) -> None:
-        self._change = state.change
+        self._state = state
         self._clock = clock
         self._unlogged = Recent[tuple[int, bytes], SavedAnswers](UNLOGGED)
 
@@ -247,13 +247,13 @@ class IdempotencyTable:
             del kept.answers[first]
             kept.lowest = max(kept.lowest, first + 1)
             value = json.encode(kept)
-        self._change(database, SET, _key(session), value)
+        self._state.set_coalesced(database, _key(session), value)
         if len(database.sessions) > MAX_SESSIONS:
-            self._change(database, REMOVE, next(iter(database.sessions)))
+            self._state.change(database, REMOVE, next(iter(database.sessions)))
         if database.visitor_sessions and isinstance(session, bytes):
             oldest = _oldest_of_visitor(database, session, OF_VISITOR + 1)
             if oldest is not None:
-                self._change(database, REMOVE, oldest[KEY])
+                self._state.change(database, REMOVE, oldest[KEY])
 
 
 def _out_of_order(numbering: Numbering) -> Error:

@@ -98,6 +98,38 @@ class StateMachine:
             raise
         return entry
 
+    def set_coalesced(self, database: Database, key: bytes, value: bytes) -> None:
+        """Set an internal key, and log only the last value that it gets in the current batch.
+
+        That value takes the index of the first one, so it can precede changes that it describes.
+        This is safe, because a batch is recovered and replicated as a whole or not at all. It is
+        not suitable for the keys of clients, whose versions must differ for each value.
+
+        :raise CommandError: if a new entry is needed, and writes are refused.
+        """
+        old = database.find(key)
+        try:
+            entry = None
+            if old is not None and old[KIND] == SET:
+                entry = self._journal.amend(old, value)
+            self._store(database, entry or self._journal.add(SET, database.number, key, value))
+        except Exception as error:
+            self._journal.interrupted(error)
+            raise
+
+    def publish(self, database: Database, key: bytes, message: bytes) -> None:
+        """Send a message to the watchers of a key on all nodes, once earlier writes are visible.
+
+        The log only carries the message to other processes, so it is bypassed if there are none.
+
+        :param message: an encoded :class:`nuntwist.protocol.calls.requests.Published`.
+        :raise CommandError: if the log is needed, and writes are refused.
+        """
+        if self._journal.log.is_followed:
+            self.decide(PUBLISH, database.number, key, message)
+        else:
+            self._changes.notifications.publish(database, key, message)
+
     def set_lifetime(
         self, database: Database, changed: LogEntry, expires: int, owner: bytes
     ) -> None:
@@ -163,7 +195,7 @@ class StateMachine:
         elif kind != BEGIN_EPOCH:
             database = catalogue.by_id.get(entry[DATABASE])
             if database is not None and kind == PUBLISH:
-                self._changes.notifications.publish(database, entry)
+                self._changes.notifications.publish(database, entry[KEY], entry[VALUE] or b"")
             elif database is not None:
                 self._store(database, entry)
 

@@ -10,7 +10,6 @@ from msgspec import json
 from twisted.logger import Logger
 
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -90,12 +89,11 @@ class Notifications:
         for session in sessions:
             scheduler.charge(session.identity.account, spent / len(sessions))
 
-    def publish(self, database: Database, entry: LogEntry) -> None:
+    def publish(self, database: Database, key: bytes, encoded: bytes) -> None:
         """Send a published message to the watchers of its key, but not to its sender. It is dropped
         for those that read slowly, and for visitors beyond ``TURN_MESSAGES``."""
         self.review()
-        message = json.decode(entry[VALUE] or b"", type=Published)
-        key = entry[KEY]
+        message = json.decode(encoded, type=Published)
         name = message.session.encode()
         text = b'"key":%b,"value":%b,"from":%b'
         sender = json.encode(message.user or message.session)

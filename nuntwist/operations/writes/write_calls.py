@@ -15,7 +15,7 @@ from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.requirements import count_removable
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.base.log_entry import PUBLISH, STAMP
+from nuntwist.base.log_entry import STAMP
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     PERMISSION_PREFIX,
@@ -176,8 +176,8 @@ class Writes:
 
     @operation(Needs.DATABASE, writes=True)
     def publish(self, session: Session, key: bytes, value: bytes) -> None:
-        """Append a message to the log, so that every node delivers it to the watchers of the key. A
-        visitor needs the right ``publish``; all others need the rights to ``set`` that key.
+        """Send a message to the watchers of a key on every node. A visitor needs the right
+        ``publish``; all others need the rights to ``set`` that key.
 
         :param value: JSON text.
         """
@@ -198,7 +198,7 @@ class Writes:
             session.identity.principal.name or "" if session.identity.principal.is_visitor else ""
         )
         message = Published(session.identity.name.decode(), Raw(to_json(text)), user)
-        self.state.decide(PUBLISH, database.number, key, json.encode(message))
+        self.state.publish(database, key, json.encode(message))
 
     def _checked_message(
         self, author: Author, database: Database, rules: Rules | None, as_set: Write
