@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks import run_k6
-from benchmarks.cluster import engines, failover, lag, links, replication, sync, workers
+from benchmarks.cluster import engines, failover, lag, links, presence, replication, sync, workers
 from benchmarks.harness import compare, plot, report
 from benchmarks.harness.bench import QUICK, Bench, Settings, choose_cores
 from benchmarks.harness.figures import Row
@@ -36,8 +36,10 @@ from benchmarks.web_pages import (
     filters,
     hostile,
     json_dialect,
+    log_volume,
     orders,
     reconnect,
+    rest,
     rules,
 )
 from tests.support.processes.launcher import pin
@@ -52,12 +54,15 @@ GROUPS = (
     "reconnect",
     "processor",
     "workers",
+    "presence",
     "engines",
     "engine-delay",
     "growth",
     "snapshot-costs",
     "rules",
+    "rest",
     "orders",
+    "log-volume",
     "filters",
     "client",
     "links",
@@ -97,6 +102,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, help="turns of each server")
     parser.add_argument("--seconds", type=float, help="length of a turn")
     parser.add_argument("--pages", type=int, help="size of the crowd")
+    parser.add_argument("--tls", action="store_true", help="the crowd connects with TLS")
     parser.add_argument("--no-redis", action="store_true", help="leave Redis out")
     parser.add_argument("--out", type=Path, metavar="FILE", help="write the table there too")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there")
@@ -126,7 +132,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
     base = QUICK if options.quick else Settings()
     changes = {"rounds": options.rounds, "seconds": options.seconds, "pages": options.pages}
     known = {name: value for name, value in changes.items() if value is not None}
-    return Settings(**{**base.facts(), **known})
+    return Settings(**{**base.facts(), **known, "tls": options.tls})
 
 
 def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
@@ -156,12 +162,18 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield reconnect.run(bench)
     if "processor" in groups:
         yield processor.run(bench)
+    if "presence" in groups:
+        yield presence.run(bench)
     if "workers" in groups:
         yield workers.run(bench)
     if "growth" in groups:
         yield growth.run(bench)
     if "rules" in groups:
         yield rules.run(bench)
+    if "rest" in groups:
+        yield rest.run(bench)
+    if "log-volume" in groups:
+        yield log_volume.run(bench)
     if "orders" in groups:
         yield orders.run(bench)
     if "filters" in groups:

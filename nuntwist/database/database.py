@@ -125,7 +125,7 @@ class Database:
     :ivar rules: None if the database has no rules. Otherwise the stored text, until
         :func:`nuntwist.access.rules.parser.rules_of` replaces it with the parsed rules.
     :ivar conflicts: for each key with open conflicts, its conflict keys, oldest first.
-    :ivar resolved: the conflict keys that have been resolved but not yet removed.
+    :ivar resolved: the conflict keys that have been resolved but not yet removed, oldest first.
     :ivar arbiters: the sessions on this node that have offered to decide version conflicts.
     :ivar lifetimes: the TTLs and owners of its expiring and ephemeral keys.
     :ivar links: its replication state with other sites; None if it is not linked.
@@ -298,14 +298,15 @@ class Database:
             yield from self.order.clear()
 
     def sort_by_age(self) -> None:
-        """Sort ``sessions`` and ``conflicts`` by log index, as a snapshot does not keep their
-        order."""
+        """Sort ``sessions``, ``conflicts`` and ``resolved`` by log index, as a snapshot does not
+        keep their order."""
         for key in sorted(self.sessions, key=self._age):
             self.sessions.move_to_end(key)
         for pending in self.conflicts.values():
             pending.sort(key=self._age)
         in_order = sorted(self.conflicts.items(), key=lambda item: self._age(item[1][0]))
         self.conflicts = dict(in_order)
+        self.resolved = dict.fromkeys(sorted(self.resolved, key=self._age))
 
     def _age(self, key: bytes) -> int:
         entry = self.find(key)

@@ -29,6 +29,11 @@ class Lifetime(NamedTuple):
     expires: int
     owner: bytes
 
+    @property
+    def node(self) -> bytes:
+        """The address of the owner's node; empty if there is no owner."""
+        return self.owner.partition(b"@")[2]
+
     def encode(self) -> bytes:
         """Return the stored form, ``VERSION EXPIRES OWNER``."""
         return b"%d %d %b" % self
@@ -45,13 +50,15 @@ class Lifetimes:
 
     :ivar by_key: the lifetime of each key. It may be outdated; :meth:`of` checks the version.
     :ivar by_owner: the ephemeral keys of each owner.
+    :ivar by_node: the owners of ephemeral keys, by the address of their node.
     """
 
-    __slots__ = ("by_key", "by_owner")
+    __slots__ = ("by_key", "by_node", "by_owner")
 
     def __init__(self) -> None:
         self.by_key: dict[bytes, Lifetime] = {}
         self.by_owner: dict[bytes, dict[bytes, None]] = {}
+        self.by_node: dict[bytes, dict[bytes, None]] = {}
 
     def of(self, entry: LogEntry | None) -> Lifetime | None:
         """The lifetime of an entry; None if it is permanent."""
@@ -66,10 +73,15 @@ class Lifetimes:
             del keys[key]
             if not keys:
                 del self.by_owner[old.owner]
+                owners = self.by_node[old.node]
+                del owners[old.owner]
+                if not owners:
+                    del self.by_node[old.node]
         new = Lifetime.decode(value)
         if new is None:
             return None
         self.by_key[key] = new
         if new.owner:
             self.by_owner.setdefault(new.owner, {})[key] = None
+            self.by_node.setdefault(new.node, {})[new.owner] = None
         return new

@@ -6,6 +6,9 @@ reconnects in time, to any node, writes the keys again and so becomes their owne
 removes the keys of owners on nodes that it cannot reach. A node without a primary therefore closes
 the connections that own ephemeral keys, so that those clients reconnect and write their keys again.
 
+The periodic check looks at each owner of this node, but only at the addresses of other nodes, so
+its cost does not depend on how many clients the other nodes have.
+
 Clients choose their session names, so different users, or clients of different databases, can have
 the same name. The first on a node gets the owner ``NAME@NODE``, which is the only form that version
 1.1.0 can renew. The others get ``NAME.IDENTITY@NODE``, so that none of them can close the
@@ -17,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 from hashlib import sha256
+from itertools import chain
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall
@@ -55,6 +59,15 @@ def _identity_digest(session: Session) -> bytes:
     return sha256(repr(fields).encode()).hexdigest()[:32].encode()
 
 
+def _advance(steps: Iterator[None]) -> bool:
+    """Run the next step of some work; return False if the work has ended."""
+    try:
+        next(steps)
+    except StopIteration:
+        return False
+    return True
+
+
 class Presence:
     """The named sessions of a node.
 
@@ -87,7 +100,10 @@ class Presence:
         self._identities: dict[bytes, bytes] = {}
         # The ephemeral keys that the present connection of a session has written.
         self._written: dict[Session, set[bytes]] = {}
-        self._last_alive: dict[bytes, float] = {}
+        # The start of the grace period of each disconnected owner of this node.
+        self._absent_since: dict[bytes, float] = {}
+        # When this primary first failed to reach each node that has owners.
+        self._unreachable_since: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
         pipeline.connections.closed_listeners.append(self._left)
@@ -101,7 +117,11 @@ class Presence:
             self._watch_owners(database)
 
     def _watch_owners(self, database: Database, *_: object) -> None:
-        if database.lifetimes.by_owner and self._timer is None and not self._has_stopped:
+        if database.lifetimes.by_owner:
+            self._schedule_sweep()
+
+    def _schedule_sweep(self) -> None:
+        if self._timer is None and not self._has_stopped:
             self._timer = self._pipeline.scheduler.call_later(SWEEP_SECONDS, self._sweep)
 
     def _close_if_moved(self, database: Database, entry: LogEntry) -> None:
@@ -143,7 +163,7 @@ class Presence:
         :param secret: the secret session name from the login; empty for none.
         """
         name = session_name(secret)
-        digest = _identity_digest(session)
+        digest = _identity_digest(session) if name else b""
         owner = session.identity.owner
         was_connected = self._connected.get(owner) is session
         if was_connected:
@@ -156,6 +176,7 @@ class Presence:
             before = self._connected.get(owner)
             self._connected[owner] = session
             self._identities[owner] = digest
+            self._absent_since.pop(owner, None)
             if before is not None:
                 # Drop the old connection's queued writes; the client resends them on the new one.
                 before.input.clear()
@@ -171,11 +192,16 @@ class Presence:
     def _release(self, owner: bytes) -> list[Database]:
         """Record that an owner has no connection; return the databases that have its keys."""
         del self._connected[owner]
-        databases = self._catalogue.by_id.values()
-        with_keys = [database for database in databases if owner in database.lifetimes.by_owner]
-        if not with_keys:
+        with_keys = self._databases_of(owner)
+        if with_keys:
+            self._absent_since[owner] = self._pipeline.scheduler.seconds()
+        else:
             del self._identities[owner]
         return with_keys
+
+    def _databases_of(self, owner: bytes) -> list[Database]:
+        databases = self._catalogue.by_id.values()
+        return [database for database in databases if owner in database.lifetimes.by_owner]
 
     def _left(self, session: Session) -> None:
         """Start a disconnected owner's grace period; after a clean close, remove its keys at
@@ -185,7 +211,6 @@ class Presence:
         if self._connected.get(owner) is not session:
             return
         for database in self._release(owner):
-            self._last_alive[owner] = self._pipeline.scheduler.seconds()
             if session.status.has_left:
                 self._end(database, owner)
 
@@ -193,6 +218,9 @@ class Presence:
         def again(outcome: object) -> object:
             self._timer = None
             self.watch_all_owners()
+            if self._absent_since or self._unreachable_since:
+                # Even if no keys are left, another check must forget these times.
+                self._schedule_sweep()
             return outcome
 
         self._pipeline.scheduler.work(self._check_owners()).addBoth(again)
@@ -200,46 +228,87 @@ class Presence:
     def _check_owners(self) -> Iterator[None]:
         """Remove the keys of owners whose grace period is over. This runs in slices, because
         thousands may have disconnected at once."""
-        now = self._pipeline.scheduler.seconds()
-        reachable = self._reachable()
-        yield from self._close_owners_without_primary(now)
+        steps = chain(
+            self._close_owners_without_primary(self._pipeline.scheduler.seconds()),
+            self._find_absent_owners(),
+            self._end_absent_owners(),
+            self._end_lost_nodes(),
+        )
+        while not self._has_stopped and _advance(steps):
+            yield None
+
+    def _own_owners(self) -> list[bytes]:
+        """Return the owners of this node, once for each database in which they have keys."""
+        owners: list[bytes] = []
+        for database in self._catalogue.by_id.values():
+            owners.extend(database.lifetimes.by_node.get(self._address, ()))
+        return owners
+
+    def _find_absent_owners(self) -> Iterator[None]:
+        """Start the grace period of owners whose keys came from a snapshot or a late write."""
+        owners = self._own_owners()
+        for start in range(0, len(owners), SLICE):
+            if start:
+                yield None
+            now = self._pipeline.scheduler.seconds()
+            for owner in owners[start : start + SLICE]:
+                if owner not in self._connected:
+                    self._absent_since.setdefault(owner, now)
+
+    def _end_absent_owners(self) -> Iterator[None]:
+        """Remove the keys of this node's owners after their grace period, and forget the owners
+        that have no keys left."""
+        scheduler = self._pipeline.scheduler
+        now = scheduler.seconds()
         # An owner may be reconnecting but stuck in this node's handshake queue, so wait longer.
-        own_grace = self._grace + CROWD_SECONDS * self._pipeline.scheduler.keeps_clients_waiting
-        # Most owners are connected here, and a set difference finds the others quickly.
-        owners = [
-            (database, owner)
-            for database in self._catalogue.by_id.values()
-            for owner in sorted(database.lifetimes.by_owner.keys() - self._connected.keys())
-        ]
-        with_keys = {owner for _, owner in owners}
-        for owner in self._identities.keys() - self._connected.keys() - with_keys:
-            del self._identities[owner]
-        earlier = self._last_alive
-        self._last_alive = {}
+        grace = self._grace + CROWD_SECONDS * scheduler.keeps_clients_waiting
         work = 0
-        for database, owner in owners:
+        for owner in tuple(self._absent_since):
             if work >= SLICE:
                 work = 0
                 yield None
-            if self._has_stopped:
-                return
-            work += 1
-            node = owner.partition(b"@")[2]
-            if node == self._address:
-                is_alive = owner in self._connected
-                grace = own_grace
-            elif reachable is not None:
-                is_alive = node in reachable
-                grace = self._grace + NODE_SECONDS
-            else:
+            work += 1 + len(self._catalogue.by_id)
+            since = self._absent_since.get(owner)
+            if since is None:
                 continue
-            alive_at = self._last_alive.setdefault(
-                owner, now if is_alive else earlier.get(owner, now)
-            )
-            is_gone = not is_alive and now - alive_at >= grace
-            if is_gone and self._catalogue.by_id.get(database.number) is database:
-                work += END_COST
-                self._end(database, owner)
+            databases = self._databases_of(owner)
+            if not databases:
+                del self._absent_since[owner]
+                self._identities.pop(owner, None)
+            elif now - since >= grace:
+                for database in databases:
+                    work += END_COST
+                    self._end(database, owner)
+
+    def _end_lost_nodes(self) -> Iterator[None]:
+        """On the primary, remove the keys of the nodes that have been unreachable for too long."""
+        now = self._pipeline.scheduler.seconds()
+        reachable = self._reachable()
+        if reachable is None:
+            self._unreachable_since = {}
+            return
+        unreachable = [
+            (database, node)
+            for database in self._catalogue.by_id.values()
+            for node in database.lifetimes.by_node
+            if node != self._address and node not in reachable
+        ]
+        earlier = self._unreachable_since
+        self._unreachable_since = {node: earlier.get(node, now) for _, node in unreachable}
+        for database, node in unreachable:
+            if now - self._unreachable_since[node] >= self._grace + NODE_SECONDS:
+                yield from self._end_node(database, node)
+
+    def _end_node(self, database: Database, node: bytes) -> Iterator[None]:
+        """Remove a node's keys in slices, until the node returns or the database is dropped."""
+        slices = self._expiry.end_node(database, node)
+        is_done = False
+        while not is_done and self._catalogue.by_id.get(database.number) is database:
+            reachable = self._reachable()
+            if reachable is None or node in reachable:
+                return
+            is_done = not _advance(slices)
+            yield None
 
     def _close_owners_without_primary(self, now: float) -> Iterator[None]:
         """If this node has had no primary for ``NODE_SECONDS``, disconnect the owners of ephemeral
@@ -250,11 +319,10 @@ class Presence:
             self._without_primary_since = now
         elif now >= self._without_primary_since + NODE_SECONDS:
             self._without_primary_since = None
-            for database in tuple(self._catalogue.by_id.values()):
-                for owner in sorted(database.lifetimes.by_owner.keys() & self._connected.keys()):
-                    if (session := self._connected.get(owner)) is not None:
-                        self._pipeline.connections.finish(session, NO_PRIMARY)
-                        yield None
+            for owner in self._own_owners():
+                if (session := self._connected.get(owner)) is not None:
+                    self._pipeline.connections.finish(session, NO_PRIMARY)
+                    yield None
 
     def _end(self, database: Database, owner: bytes) -> None:
         """Ask the primary to remove the ephemeral keys of an owner."""

@@ -15,6 +15,7 @@ The writer opens a conflict, and :mod:`nuntwist.pipeline.arbitration` sends it t
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from twisted.internet.task import LoopingCall
@@ -129,10 +130,12 @@ class DecidedConflicts:
         left = AT_ONCE
         before = (self._clock.wall() - self._kept) * 1000.0
         for database in tuple(self._catalogue.by_id.values()):
-            old = [key for key in database.resolved if _milliseconds(database, key) < before]
-            for key in old[:left]:
+            for key in tuple(islice(database.resolved, left)):
+                if _milliseconds(database, key) >= before:
+                    # The remaining conflicts were resolved even later.
+                    break
                 self._writer.decide(database, key, None)
-            left -= min(left, len(old))
+                left -= 1
 
 
 def _milliseconds(database: Database, key: bytes) -> int:

@@ -133,6 +133,20 @@ class Expiry:
             self._steps((database, key) for key in keys if _owns(database, owner, key, index))
         )
 
+    def end_node(self, database: Database, node: bytes) -> Iterator[None]:
+        """Remove the ephemeral keys of all sessions of a lost node. Yields after each slice.
+
+        :param node: the address of that node.
+        """
+        index = self._journal.index
+        lifetimes = database.lifetimes
+        return self._steps(
+            (database, key)
+            for owner in tuple(lifetimes.by_node.get(node, ()))
+            for key in tuple(lifetimes.by_owner.get(owner, ()))
+            if _owns(database, owner, key, index)
+        )
+
     def _steps(self, ending: Iterable[tuple[Database, bytes]]) -> Iterator[None]:
         for count, (database, key) in enumerate(ending, 1):
             before = self._journal.index

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -60,6 +61,28 @@ def test_many_are_removed_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
         node.clock.advance(1.0)
         left.append(len(node.node.catalogue.by_name[b"d"].resolved))
     assert left == [1, 0]
+
+
+def test_the_check_stops_at_the_first_recent_conflict(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = MemoryNode()
+    client = node.admin("create-db d t arbiter", "use-db d t")
+    arbiter = node.ws()
+    arbiter.ask("use-db d t; arbiter")
+    for number in range(5):
+        client.ask(f"set k{number} 1\nset-safe k{number} -5 a")
+        decide(arbiter)
+        node.clock.advance(100.0)
+    database = node.node.catalogue.by_name[b"d"]
+    recent = list(database.resolved)[1:]
+    # A snapshot loads the keys in any order, and sorts them afterwards.
+    database.resolved = dict.fromkeys(reversed(database.resolved))
+    database.sort_by_age()
+    look_up = Mock(wraps=conflicts._milliseconds)
+    monkeypatch.setattr(conflicts, "_milliseconds", look_up)
+    removing(node.node, node.clock, kept=450.0)
+    node.clock.advance(1.0)
+    assert list(database.resolved) == recent
+    assert look_up.call_count == 2
 
 
 def test_in_a_set_the_primary_does_it() -> None:

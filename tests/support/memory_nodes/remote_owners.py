@@ -1,0 +1,43 @@
+"""A primary in memory that holds the ephemeral keys of another node's sessions."""
+
+from __future__ import annotations
+
+from nuntwist.base.log_entry import SET
+from nuntwist.database.database import LIFETIME_PREFIX
+from nuntwist.database.lifetimes import Lifetime
+from nuntwist.testing import HeapClock, MemoryNode
+
+OTHER_NODE = b"other:3014"
+
+
+class RemoteOwners:
+    """A primary with the keys ``online/N`` in the database ``d``, each with an owner of its own.
+
+    :param count: the number of keys.
+    :ivar reachable: the nodes that the primary reaches; None makes presence act as on a secondary.
+    """
+
+    def __init__(self, count: int, clock: HeapClock | None = None) -> None:
+        self.node = MemoryNode(clock=clock)
+        self.node.admin("create-db d t")
+        self.database = self.node.node.catalogue.by_name[b"d"]
+        self.reachable: set[bytes] | None = {OTHER_NODE}
+        self.node.node.presence._reachable = lambda: self.reachable
+        for number in range(count):
+            self.write(number)
+            if number % 1_000 == 0:
+                self.node.settle()
+        self.node.settle()
+
+    def write(self, number: int, address: bytes = OTHER_NODE) -> None:
+        """Write an ephemeral key for a session of the node at an address."""
+        key = b"online/%d" % number
+        lifetime = Lifetime(version=1, expires=0, owner=b"%032x@%b" % (number, address))
+        change = self.node.node.state.change
+        change(self.database, SET, key, b"1", version=1)
+        change(self.database, SET, LIFETIME_PREFIX + key, lifetime.encode())
+
+    def run(self, seconds: int) -> None:
+        """Advance the clock, one second at a time."""
+        for _ in range(seconds):
+            self.node.clock.advance(1)
