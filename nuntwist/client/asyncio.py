@@ -27,11 +27,18 @@ from websockets.client import ClientProtocol
 from websockets.extensions.permessage_deflate import ClientPerMessageDeflateFactory
 from websockets.frames import Frame, Opcode
 from websockets.protocol import State
-from websockets.uri import parse_uri
+from websockets.uri import WebSocketURI, parse_uri
 
 from nuntwist.client import admin
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
+from nuntwist.client.connection import (
+    CLOSE_SECONDS,
+    Connection,
+    HealthCheck,
+    Settings,
+    Start,
+    proxies_of,
+)
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.proxy import MAX_ANSWER, Proxy
@@ -146,6 +153,22 @@ class Driver:
         if last is not None and last.close(is_final):
             self._closing = last
 
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        async def run() -> None:
+            reader = asyncio.StreamReader()
+            protocol = asyncio.StreamReaderProtocol(reader)
+            proxy = self._proxies[url]
+            # After a failed check, the connect timeout reports the node.
+            with suppress(OSError), ExitStack() as stack:
+                transport = await _connect(protocol, parse_uri(url), tls=self._tls, proxy=proxy)
+                stack.callback(transport.abort)
+                transport.write(check.request)
+                while data := await reader.read(MAX_ANSWER):
+                    if check.receive(data):
+                        break
+
+        self._spawn(run())
+
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         async def fetch() -> None:
             try:
@@ -177,6 +200,21 @@ def _tls_context(settings: Settings) -> ssl.SSLContext | None:
     except OSError as error:
         why = "it is not in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
         raise Invalid(f"{settings.ca_file} cannot be used: {why}") from None
+
+
+async def _connect(
+    protocol: asyncio.Protocol, uri: WebSocketURI, tls: ssl.SSLContext | None, proxy: Proxy | None
+) -> asyncio.Transport:
+    """Connect a protocol to a node, and raise ``OSError`` if that fails."""
+    create = asyncio.get_running_loop().create_connection
+    tls = tls if uri.secure else None
+    if proxy is None:
+        transport, _ = await create(lambda: protocol, uri.host, uri.port, ssl=tls)
+    else:
+        tunnel = await _tunnel(proxy)
+        name = uri.host if tls else None
+        transport, _ = await create(lambda: protocol, sock=tunnel, ssl=tls, server_hostname=name)
+    return transport
 
 
 async def _tunnel(proxy: Proxy) -> socket.socket:
@@ -239,18 +277,8 @@ class _WebSocket(asyncio.Protocol):
         self.closed: asyncio.Future[None] = loop.create_future()
 
     async def connect(self, tls: ssl.SSLContext | None, proxy: Proxy | None) -> None:
-        uri = self._uri
-        loop = self._loop
-        tls = tls if uri.secure else None
         try:
-            if proxy is None:
-                await loop.create_connection(lambda: self, uri.host, uri.port, ssl=tls)
-            else:
-                tunnel = await _tunnel(proxy)
-                name = uri.host if tls else None
-                await loop.create_connection(
-                    lambda: self, sock=tunnel, ssl=tls, server_hostname=name
-                )
+            await _connect(self, self._uri, tls=tls, proxy=proxy)
         except OSError as error:
             self._lost(_reason(error))
 

@@ -42,6 +42,9 @@ from nuntwist.client.state import State, Subscription
 from nuntwist.client.values import Body, Envelope, parse
 
 TICK_SECONDS: Final = 5.0
+SLOW_OPEN_SECONDS: Final = 3.0
+"""When a WebSocket has not opened after this time, a health check asks whether the node is alive.
+"""
 PROBE_TICKS: Final = 7
 """After this many ticks (of ``TICK_SECONDS``) without a message from the node, the client sends a
 request to check that the node is alive."""
@@ -136,6 +139,30 @@ def websocket_url(url: str) -> str:
     return f"{_SCHEMES[parts.scheme]}://{parts.netloc}{path}/v1/ws"
 
 
+class HealthCheck:
+    """One request for ``/healthz``, which a node answers even while its handshakes are queued.
+
+    :param url: the address of the node's WebSocket.
+    :param on_alive: called if the answer has the status 200.
+    :ivar request: the bytes to send.
+    """
+
+    def __init__(self, url: str, on_alive: Callable[[], object]) -> None:
+        parts = urlsplit(url)
+        path = parts.path.removesuffix("v1/ws") + "healthz"
+        self.request = f"HEAD {path} HTTP/1.1\r\nHost: {parts.netloc}\r\n\r\n".encode()
+        self._on_alive = on_alive
+        self._answer = b""
+
+    def receive(self, data: bytes) -> bool:
+        """Take a part of the answer, and return whether the check is over."""
+        healthy = b"HTTP/1.1 200"
+        self._answer += data
+        if self._answer.startswith(healthy):
+            self._on_alive()
+        return len(self._answer) >= len(healthy)
+
+
 class Timer(Protocol):
     """A call that is due later."""
 
@@ -164,6 +191,9 @@ class Host(Protocol):
         :param is_final: whether to close with code 1000, which makes the node remove the session's
             ephemeral keys at once.
         """
+
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        """Run a health check on a second connection to a node. ``close`` abandons the check."""
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         """Call the application's ``get_token``; later pass its result or exception to ``reply``."""
@@ -203,6 +233,8 @@ class Connection:
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._is_open = self._is_ready = self._is_logging_in = self._has_logged_in = False
         self._timer: Timer | None = None
+        self._slow_open: Timer | None = None  # Starts the health check.
+        self._is_alive = False  # Whether the node has passed the health check of this attempt.
         self._pause: Timer | None = None  # Ends the wait of the writes for a rate limit.
         self._first_reply: Reply | None = None
         self._ahead_ms = 0.0  # The time of the node minus that of this machine.
@@ -327,6 +359,7 @@ class Connection:
 
     def opened(self) -> None:
         """Called when the WebSocket is open."""
+        self._cancel_slow_open()
         self._is_open = True
         self._unreachable = 0
         self._quiet_ticks = 0
@@ -412,9 +445,25 @@ class Connection:
         self._url = urls[self._attempts % len(urls)]
         self._attempts += 1
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
+        if len(urls) > 1:
+            self._slow_open = self._host.call_later(SLOW_OPEN_SECONDS, self._check_health)
         # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
         self._host.open(f"{websocket_url(self._url)}?database={database}")
+
+    def _check_health(self) -> None:
+        self._slow_open = None
+        url = websocket_url(self._url)
+        self._host.check_health(url, HealthCheck(url, partial(self._note_alive, self._generation)))
+
+    def _note_alive(self, generation: int) -> None:
+        if generation == self._generation:
+            self._is_alive = True
+
+    def _cancel_slow_open(self) -> None:
+        if self._slow_open is not None:
+            self._slow_open.cancel()
+            self._slow_open = None
 
     def _tick(self) -> None:
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
@@ -434,7 +483,7 @@ class Connection:
         # A busy node queues handshakes, and each new attempt adds to its load. So the timeout is
         # short only if the node seems dead and there is another one to try.
         urls = self.settings.urls
-        if self._is_open or len(urls) == 1:
+        if self._is_open or self._is_alive or len(urls) == 1:
             return PROBE_TICKS
         return min(PROBE_TICKS, 1 + self._failures // len(urls))
 
@@ -536,6 +585,8 @@ class Connection:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        self._cancel_slow_open()
+        self._is_alive = False
         self._generation += 1
         self._is_open = self._is_ready = self._is_logging_in = False
         self._quiet_ticks = 0

@@ -21,6 +21,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, U
 
 from autobahn.twisted.websocket import WebSocketClientFactory, WebSocketClientProtocol
 from autobahn.websocket.compress import PerMessageDeflateOffer, PerMessageDeflateResponseAccept
+from autobahn.websocket.util import parse_url
 from OpenSSL import SSL, crypto
 from service_identity import VerificationError
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -35,7 +36,15 @@ from zope.interface import implementer
 
 from nuntwist.client import admin, database, watches
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, Timer, proxies_of
+from nuntwist.client.connection import (
+    CLOSE_SECONDS,
+    Connection,
+    HealthCheck,
+    Settings,
+    Start,
+    Timer,
+    proxies_of,
+)
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.proxy import Proxy
@@ -209,6 +218,7 @@ class _Driver:
         self._proxies = {} if is_direct else proxies_of(settings)
         self._socket: _WebSocket | None = None
         self._connecting: Deferred[Any] | None = None
+        self._checking: Deferred[Any] | None = None
         self._closed: Deferred[None] | None = None
         self.connection = Connection(settings, self)
 
@@ -258,22 +268,34 @@ class _Driver:
             closeHandshakeTimeout=0,
             serverConnectionDropTimeout=0,
         )
-        endpoint: IStreamClientEndpoint = HostnameEndpoint(
-            self._reactor, factory.host, factory.port
-        )
+        self._connecting = self._endpoint(url).connect(factory)
+        self._connecting.addErrback(lambda failure: socket.lost(_reason(failure)))
+
+    def _endpoint(self, url: str) -> IStreamClientEndpoint:
+        is_secure, host, port, *_ = parse_url(url)
+        endpoint: IStreamClientEndpoint = HostnameEndpoint(self._reactor, host, port)
         if proxy := self._proxies.get(url.partition("?")[0]):
             endpoint = _Tunnel(self._reactor, proxy)
-        if factory.isSecure:
+        if is_secure:
             # Autobahn's connectWS would accept any certificate.
-            endpoint = wrapClientTLS(optionsForClientTLS(factory.host, self._trusted), endpoint)
-        self._connecting = endpoint.connect(factory)
-        self._connecting.addErrback(lambda failure: socket.lost(_reason(failure)))
+            endpoint = wrapClientTLS(optionsForClientTLS(host, self._trusted), endpoint)
+        return endpoint
+
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        endpoint = self._endpoint(url)
+        checking: Deferred[Any] = connectProtocol(endpoint, _HealthProtocol(check))
+        checking.addCallback(lambda protocol: protocol.closed)
+        # After a failed check, the connect timeout reports the node.
+        self._checking = checking.addErrback(lambda _: None)
 
     def send(self, message: bytes) -> None:
         if self._socket is not None:
             self._socket.send(message)
 
     def close(self, is_final: bool) -> None:
+        if self._checking is not None:
+            self._checking.cancel()
+            self._checking = None
         socket, self._socket = self._socket, None
         if socket is None:
             return
@@ -290,6 +312,30 @@ class _Driver:
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         maybeDeferred(get_token).addErrback(lambda failure: failure.value).addCallback(reply)
+
+
+class _HealthProtocol(Protocol):
+    """Carries one health check.
+
+    :ivar closed: fires when the connection is closed; cancel it to close the connection.
+    """
+
+    transport: Any
+
+    def __init__(self, check: HealthCheck) -> None:
+        self._check = check
+        self.closed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
+
+    def connectionMade(self) -> None:
+        self.transport.write(self._check.request)
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._check.receive(data):
+            self.transport.abortConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if not self.closed.called:
+            self.closed.callback(None)
 
 
 def _trust_root(settings: Settings) -> Any:

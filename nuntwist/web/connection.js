@@ -44,16 +44,16 @@ const MISSING_MS = 5_000;
 const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
 
-/** Whether a node answers over HTTP. A proxy answers 5xx for a node that is down, so the status
- * matters. The probe requests the client's script, because CORS lets any origin read that response.
+/** The status of an HTTP probe, or 503 without an answer. A proxy answers 5xx for a node that is
+ * down. The probe requests the client's script, because CORS lets any origin read that response.
  * @param {string} address of the node's WebSocket */
-const isReachable = async (address) => {
+const probeStatus = async (address) => {
   try {
     const url = address.replace(/^ws/, "http").replace(/v1\/ws$/, "nuntwist.js");
     const signal = AbortSignal.timeout(OPEN_MS);
-    return (await fetch(url, { method: "HEAD", cache: "no-store", signal })).status < 500;
+    return (await fetch(url, { method: "HEAD", cache: "no-store", signal })).status;
   } catch {
-    return false;
+    return 503;
   }
 };
 
@@ -92,7 +92,7 @@ export class Connection {
   /** The addresses whose last WebSocket has not opened, each with the period in which an HTTP probe
    * must succeed first. @type {Map<string, {since: number, duration: number}>} */
   #unreachable = new Map();
-  /** The HTTP probe in flight. @type {Promise<boolean> | undefined} */
+  /** The HTTP probe in flight. @type {Promise<number> | undefined} */
   #probing;
   /** The message of the last failed login, which is logged only once. */
   #loginFailure = "";
@@ -240,11 +240,11 @@ export class Connection {
     const isFirefox = globalThis.navigator?.userAgent?.includes("Firefox/");
     const needsProbe = isFirefox && period && performance.now() < period.since + period.duration;
     if (!needsProbe) return this.#dial(address);
-    const probing = isReachable(address);
+    const probing = probeStatus(address);
     this.#probing = probing;
-    probing.then((isUp) => {
+    probing.then((status) => {
       if (probing !== this.#probing) return;
-      if (isUp) this.#dial(address);
+      if (status < 500) this.#dial(address);
       else this.reconnect();
     });
   }
@@ -287,8 +287,9 @@ export class Connection {
     const round = 1 + Math.floor(this.#failures / url.length);
     this.#resetIdleTimer(Math.min(SILENCE_MS, OPEN_MS * round));
     this.#slowOpen = setTimeout(async () => {
-      const isAlive = await isReachable(address);
-      if (isAlive && socket === this.socket && !this.isReady) this.#resetIdleTimer();
+      const isAlive = (await probeStatus(address)) === 200;
+      const isOpening = socket === this.socket && this.#unreachable.has(address);
+      if (isAlive && isOpening) this.#resetIdleTimer(SILENCE_MS - SLOW_OPEN_MS);
     }, SLOW_OPEN_MS);
   }
 

@@ -22,6 +22,7 @@ from twisted.internet.defer import CancelledError
 from nuntwist import client
 from nuntwist.cli import main
 from nuntwist.client import asyncio as for_asyncio
+from nuntwist.client import connection as client_connection
 from nuntwist.client import twisted as for_twisted
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until, with_limits
@@ -100,6 +101,29 @@ async def test_an_admin_adds_and_removes_a_link(adapter: Any, url: str) -> None:
         await done(admin.drop_database("linked"))
 
     await run(adapter, scenario)
+
+
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_a_slow_handshake_causes_a_health_check(
+    adapter: Any, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_alive = threading.Event()
+    monkeypatch.setattr(client_connection, "SLOW_OPEN_SECONDS", 0.0)
+    monkeypatch.setattr(client_connection.Connection, "opened", lambda _: None)
+
+    def note_alive(core: client_connection.Connection, _: int) -> None:
+        is_alive.set()
+        core.close()
+
+    monkeypatch.setattr(client_connection.Connection, "_note_alive", note_alive)
+
+    async def scenario() -> None:
+        with pytest.raises(client.Closed):
+            await done(adapter.connect([url, url], "board", token="tok"))
+
+    await run(adapter, scenario)
+    assert is_alive.is_set()
 
 
 @adapters

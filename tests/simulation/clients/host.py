@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import Connection, Settings, Timer
+from nuntwist.client.connection import Connection, HealthCheck, Settings, Timer
 from nuntwist.client.requests import Reply
 from nuntwist.testing import UPGRADE, client_frame, split_frames
 from nuntwist.testing.clock import Process
@@ -85,6 +85,9 @@ class PlainHost:
             code = self._chance.choice((1000, 1001))
             socket.transport.write(client_frame(code.to_bytes(2), CLOSE))
         socket.transport.loseConnection()
+
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        """Leave the check unanswered, as a proxy that forwards only WebSockets does."""
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         reply(get_token())

@@ -8,7 +8,7 @@ from typing import Any
 
 from nuntwist.client import Admin, Database, admin, database
 from nuntwist.client.blocking import _run
-from nuntwist.client.connection import Connection, Settings, Start
+from nuntwist.client.connection import Connection, HealthCheck, Settings, Start
 from nuntwist.client.requests import Reply
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, FrameConnection, MemoryNode, client_frame
 
@@ -107,6 +107,9 @@ class MemoryDriver:
             if is_final:
                 self.soon(lambda: socket.deliver(client_frame((1000).to_bytes(2), 8)))
             self.soon(socket.close)
+
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        """Leave the check unanswered, as a proxy that forwards only WebSockets does."""
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         self.soon(lambda: reply(get_token()))

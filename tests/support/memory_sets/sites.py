@@ -12,7 +12,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import Connection, Settings, Timer
+from nuntwist.client.connection import Connection, HealthCheck, Settings, Timer
 from nuntwist.client.requests import Reply
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
@@ -202,6 +202,9 @@ class Line:
     def close(self, is_final: bool) -> None:
         self._is_open = False
         self._clock.callLater(DELAY, self.break_off)
+
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        """Leave the check unanswered, as a proxy that forwards only WebSockets does."""
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         reply(get_token())

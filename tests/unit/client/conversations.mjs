@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 let events = [];
-let db, socket, now, slept;
+let db, socket, now, slept, answerProbe;
 const timers = new Set();
 /** For each name, the function that gives up its call or ends its watch. */
 const stops = new Map();
@@ -25,6 +25,7 @@ globalThis.setTimeout = (call, delay) => {
   return timer;
 };
 globalThis.clearTimeout = (timer) => timers.delete(timer);
+globalThis.fetch = () => new Promise((resolve) => (answerProbe = resolve));
 globalThis.WebSocket = class {
   constructor(url) {
     socket = this;
@@ -79,6 +80,7 @@ const actions = {
     socket.onclose();
   },
   receive: (message) => socket.onmessage({ data: JSON.stringify(message) }),
+  healthy: () => answerProbe({ status: 200 }),
   garbage: () => socket.onmessage({ data: "<html>" }),
   sleep: (seconds) => (slept += seconds * 1000),
   async wait(seconds) {

@@ -23,7 +23,7 @@ import yaml
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from nuntwist.client.connection import Connection, Settings, Start, Timer
+from nuntwist.client.connection import Connection, HealthCheck, Settings, Start, Timer
 from nuntwist.client.database import Database
 from nuntwist.client.errors import NuntwistError
 from nuntwist.client.requests import Reply
@@ -97,6 +97,8 @@ class Play:
 
     def _step(self, text: str) -> None:
         match text.split(" ", 2):
+            case ["connect", "alone"]:
+                self._act("connect", URLS[:1], None)
             case ["connect", *rest]:
                 self._act("connect", URLS, values(" ".join(rest))[0]["tokens"] if rest else None)
             case [name, "=", rest]:
@@ -104,7 +106,7 @@ class Play:
             case ["stop", name]:
                 self._pending.discard(name)
                 self._act("stop", name)
-            case ["close" | "accept" | "cut" | "garbage" as action]:
+            case ["close" | "accept" | "cut" | "garbage" | "healthy" as action]:
                 self._act(action)
             case ["wait" | "sleep" as action, seconds]:
                 self._act(action, float(seconds))
@@ -220,6 +222,9 @@ class FakeHost:
             self._report("wire", "hangs up", 1000 if is_final else None)
         self.has_socket = self.is_open = False
 
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        self.health_check = check
+
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         self.call_later(0, lambda: reply(get_token()))
 
@@ -322,6 +327,9 @@ class PythonClient:
 
     def close(self) -> None:
         self._run("close", self._db.close)
+
+    def healthy(self) -> None:
+        self._host.health_check.receive(b"HTTP/1.1 200 OK\r\n")
 
     def accept(self) -> None:
         self._host.is_open = True
