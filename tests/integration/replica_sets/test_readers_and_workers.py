@@ -238,3 +238,19 @@ def test_the_last_node_on_an_engine_finishes_the_writes_of_its_worker_when_it_st
             answers = [payload for opcode, payload in page.rest() if opcode == TEXT]
         assert (node.wait(), set(answers)) == (0, {OK})
         no_trace_of_trouble(node.log)
+
+
+def test_messages_pass_between_a_standalone_node_and_its_worker(start: Start) -> None:
+    node = start("--workers", "2")
+    node.create("d")
+    with ExitStack() as end:
+        clients = []
+        for other_process in (worker_of(node), node.pid):
+            with paused(other_process):
+                clients.append(
+                    end.enter_context(connect(url(node), "d", token="tok", timeout=LIMIT))
+                )
+        for sender, receiver in permutations(clients):
+            with receiver.listen("news") as news:
+                sender.publish("news", "hello")
+                assert news.next(LIMIT).sender == sender.id
