@@ -77,7 +77,7 @@ class Watches:
     @operation(Needs.DATABASE, waits=True, sets_index=True)
     def watch_json(
         self, session: Session, wanted: list[bytes] | Query, since: str
-    ) -> Deferred[Watching]:
+    ) -> Watching | Deferred[Watching]:
         """Start a JSON-dialect watch: send the changes that the client has missed, then new ones.
 
         :param wanted: patterns, or a live query.
@@ -99,7 +99,7 @@ class Watches:
 
     def _watch(
         self, session: Session, wanted: list[bytes] | Query, position: str
-    ) -> Deferred[Watching]:
+    ) -> Watching | Deferred[Watching]:
         if self.journal.staleness is not Staleness.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
         if self.journal.is_stalled:
@@ -117,7 +117,7 @@ class Watches:
             return self._watch_query(session, wanted)
         return self._watch_patterns(session, wanted, position)
 
-    def _watch_query(self, session: Session, query: Query) -> Deferred[Watching]:
+    def _watch_query(self, session: Session, query: Query) -> Watching | Deferred[Watching]:
         database = selected(session)
         selection = self.orders.select(session, database, query)
         if isinstance(selection, Deferred):
@@ -125,9 +125,17 @@ class Watches:
         self.subscriptions.open_window(session, database, selection)
         self.subscriptions.guard(session, query.name, query.pattern)
         self._check_memory(session)
-        sent = self.changes.catch_up.send(
-            session, keys=None, ready=None, are_few=True, window=query.name
-        )
+        catch_up = self.changes.catch_up
+        if catch_up.send_shared(session, query.name):
+            # Without a Deferred, the session's input need not be paused and queued again.
+            return self._answer(
+                is_complete=True,
+                session=session,
+                is_reset=True,
+                patterns=[query.pattern],
+                window=query.name,
+            )
+        sent = catch_up.send(session, keys=None, ready=None, are_few=True, window=query.name)
         return sent.addCallback(self._answer, session, True, [query.pattern], query.name)
 
     def _watch_patterns(

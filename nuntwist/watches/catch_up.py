@@ -157,6 +157,31 @@ class CatchUp:
             self._later(session, behind)
         return done
 
+    def send_shared(self, session: Session, name: bytes) -> bool:
+        """Send the initial state of a small live query, which is encoded once for all its watchers.
+
+        :param name: the name of the live query.
+        :return: False if nothing was sent, so that :meth:`send` is needed.
+        """
+        self._notifications.review()
+        topic = session.watches.windows.get(name)
+        if topic is None or len(topic.sessions) == 1 or not session.output.direct:
+            return False
+        if session in self.sessions or session in self._subscriptions.suspended:
+            return False
+        if session.watches.known != self._subscriptions.tracker.sequence:
+            return False
+        if topic.match():
+            self._notifications.refresh(topic)
+        entries = topic.window.encoded_entries(CHUNK)
+        if entries is None:
+            return False
+        text = self._notifications.changes(
+            session.watches.read_scope, [entries], [topic.window.whole()], has_position=False
+        )
+        self._notifications.write((session,), text)
+        return True
+
     def fall_behind(self, session: Session, topic: KeyTopic | None = None) -> None:
         """Mark a session as behind, so that tasks in its own queue bring it up to date.
 

@@ -49,6 +49,10 @@ BUSY_REST: Final = 5.0
 normally, and while many requests are queued."""
 MAX_BUSY_REST: Final = 1.2
 """``BUSY_REST`` does not lengthen a pause beyond this many seconds."""
+COUNT_REST: Final = 25.0
+MAX_COUNT_REST: Final = 3.0
+"""The multiple and the limit for a live count while many clients wait for their handshake. Each
+arrival changes the count of who is online, and sending it to all pages delays the next arrivals."""
 MIN_REST: Final = 0.002
 """A pause of fewer seconds than this is skipped, because it is not worth a timer."""
 HELD_COST: Final = 4.0
@@ -247,11 +251,18 @@ class ChangeSender:
             if this_pass.cost * REST < MIN_REST:
                 self._tracker.rested(source)
             else:
-                rest = this_pass.cost * REST
-                if scheduler.is_busy:
-                    rest = max(rest, min(this_pass.cost * BUSY_REST, MAX_BUSY_REST))
-                scheduler.call_later(rest, self._end_rest, source)
+                scheduler.call_later(self._rest_after(this_pass), self._end_rest, source)
         return this_pass.done - before if isinstance(source, Topic) else 0
+
+    def _rest_after(self, this_pass: _Pass) -> float:
+        source = this_pass.source
+        rest = this_pass.cost * REST
+        is_count = isinstance(source, WindowTopic) and source.window.is_count
+        if is_count and self._scheduler.keeps_clients_waiting:
+            return max(rest, min(this_pass.cost * COUNT_REST, MAX_COUNT_REST))
+        if self._scheduler.is_busy:
+            return max(rest, min(this_pass.cost * BUSY_REST, MAX_BUSY_REST))
+        return rest
 
     def _end_rest(self, source: Source) -> None:
         self._tracker.rested(source)

@@ -212,6 +212,8 @@ class Rules:
         self.roles.update(*(expression.roles for rule in keys for expression in rule.expressions))
         groups = b"|".join(b"(%b)" % rule.template.regex for rule in keys)
         self.match = re.compile(rb"(?!\$)(?:%b)" % groups).fullmatch
+        # Nearly all watches name the prefix of a template, so only those results are cached.
+        self._reached: dict[bytes, list[KeyRule]] = {rule.template.prefix: [] for rule in keys}
 
     def of_key(self, key: bytes) -> KeyRule | None:
         """Return the rule whose template matches a key; None if there is none."""
@@ -222,8 +224,12 @@ class Rules:
         """Return the rules whose keys can begin with a prefix, and the segments of the prefix up to
         its last slash."""
         *closed, rest = prefix.split(b"/")
-        reached = [rule for rule in self.keys if rule.template.is_reached(closed, rest)]
-        return [] if prefix.startswith(b"$") else reached, closed
+        reached = self._reached.get(prefix)
+        if not reached:
+            reached = [rule for rule in self.keys if rule.template.is_reached(closed, rest)]
+            if prefix in self._reached:
+                self._reached[prefix] = reached
+        return [] if prefix.startswith(b"$") else list(reached), closed
 
     def counting_keys(self, key: bytes) -> list[bytes]:
         """Return the keys whose values count the given key, as a question counts its votes."""

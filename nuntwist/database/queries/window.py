@@ -18,8 +18,9 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import json
 
-from nuntwist.base.log_entry import LogEntry
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.database import Database
+from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END
 
@@ -70,6 +71,7 @@ class Window:
 
     :ivar name: the id of the window in messages to clients.
     :ivar pattern: the pattern of its query.
+    :ivar is_count: whether its query only counts keys.
     :ivar size: its estimated memory in bytes, which counts against the node's limit for watches.
     :ivar is_stale: whether relevant writes have arrived since the last refresh.
     """
@@ -79,6 +81,7 @@ class Window:
         self._selection = selection
         self.name = selection.query.name
         self.pattern = selection.query.pattern
+        self.is_count = selection.query.count
         self._query = selection.query
         self._order = selection.order
         # The names in the window, in ascending order even if the query is reversed.
@@ -97,6 +100,7 @@ class Window:
         self._low = self._query.low
         self._high = self._query.high
         self._whole = b""
+        self._encoded_entries: bytes | None = None
         if not self._query.count:
             self._fill({})
         self.size = 0
@@ -139,6 +143,31 @@ class Window:
             self._whole = whole
         return whole
 
+    def encoded_entries(self, most: int) -> bytes | None:
+        """Return all entries as JSON objects with commas between them, for a new watcher. The
+        window must not be stale. The text is kept until the next refresh.
+
+        :param most: the most bytes that the text may have.
+        :return: None if the text is longer than that, or than the window's ``size``.
+        """
+        if self._encoded_entries is None:
+            room = min(most, self.size)
+            texts = []
+            for entry in self.entries(self._keys_of(self._names)):
+                # A large value is not even encoded.
+                if len(entry[KEY]) + len(entry[VALUE] or b"") > room:
+                    return None
+                texts.append(encode_entry(entry))
+                room -= len(texts[-1]) + 1
+                if room < 0:
+                    return None
+            self._encoded_entries = b",".join(texts)
+        return self._encoded_entries
+
+    def _keys_of(self, names: list[bytes]) -> list[bytes]:
+        is_level = self._selection.is_level
+        return [self._order.key_of(name) for name in names if not is_level(name)]
+
     def refresh(self, sequence: int) -> bool:
         """Apply the queued writes to the window; return whether anything has changed.
 
@@ -146,6 +175,7 @@ class Window:
         """
         pending = self._pending
         self._pending = []
+        self._encoded_entries = None
         self.is_stale = False
         selection = self._selection
         if self._query.count:
@@ -192,11 +222,10 @@ class Window:
 
     def difference(self, known: int) -> Difference:
         """Return the changes of the window since the sequence number ``known``."""
-        is_level = self._selection.is_level
         reverse = self._query.reverse
         changed = _after(self._changed, known)
         now = self._names if known == UNKNOWN else sorted(changed, reverse=reverse)
-        keys = [self._order.key_of(name) for name in now if not is_level(name)]
+        keys = self._keys_of(now)
         if known < self._remembers_from:
             return Difference(self.whole(), keys)
         placed = [[self._place(n), self._text(n)] for n in now if changed[n].entered > known]

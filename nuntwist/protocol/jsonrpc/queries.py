@@ -23,6 +23,10 @@ _CURSOR: Final = re.compile(r"(_c[0-9a-f]{8})([A-Za-z0-9_-]+)")
 """An opaque cursor: a tag that stands for ``order_by`` and ``where``, and a place in that order in
 base64."""
 _MAX_PATH: Final = 256
+CACHED_QUERIES: Final = 256
+MAX_CACHED_BYTES: Final = 1_024
+"""How many parsed queries are cached, and the most bytes that the parameters of each may have."""
+_cached: Final[dict[bytes, Query]] = {}
 _Paths = tuple[tuple[str, ...], ...]
 _Text = Annotated[str, Meta(max_length=20_000)]
 
@@ -48,6 +52,21 @@ def query_of(params: QueryParams) -> Query:
 
     :raise CommandError: if a parameter is invalid; the message names it.
     """
+    # All pages of an application send the same few queries. The parameters are not hashable, so
+    # their encoded form is the key of the cache.
+    text = json.encode(params)
+    if len(text) > MAX_CACHED_BYTES:
+        return _parse(params)
+    query = _cached.get(text)
+    if query is None:
+        query = _parse(params)
+        if len(_cached) >= CACHED_QUERIES:
+            _cached.clear()
+        _cached[text] = query
+    return query
+
+
+def _parse(params: QueryParams) -> Query:
     if params.pattern is None:
         raise wrong_parameters("a query needs `pattern`")
     path = None if params.order_by is None else _field_path("order_by", params.order_by)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.queries import window
 from nuntwist.database.queries.window import Window
 from nuntwist.sessions.accounts import level_above_now
@@ -87,6 +88,22 @@ def test_the_first_change_is_sent_at_once_and_a_small_audience_waits_for_no_larg
     hall.clock.advance(0.1)
     assert all(page.changes()[0]["value"] == 2 for page in crowd)
     assert both.changes() == []
+
+
+@pytest.mark.parametrize("clients_wait", [False, True])
+def test_a_count_is_sent_less_often_while_clients_wait_for_their_handshake(
+    hall: Hall, monkeypatch: pytest.MonkeyPatch, clients_wait: bool
+) -> None:
+    counting = [hall.page(query={"pattern": "cards/*", "count": True}) for _ in range(100)]
+    listing = [hall.page(query=TOP) for _ in range(100)]
+    monkeypatch.setattr(Scheduler, "keeps_clients_waiting", clients_wait)
+    for votes in (1, 2):
+        hall.site.set({f"cards/{votes}": {"votes": votes}})
+        hall.clock.advance(0.05)
+    assert len(told(listing[0])) == 2
+    assert len(told(counting[0])) == (1 if clients_wait else 2)
+    hall.clock.advance(send_changes.MAX_COUNT_REST)
+    assert told(counting[1])[-1]["windows"][0]["count"] == 2
 
 
 def test_a_writer_alone_is_served_before_its_answer(hall: Hall) -> None:
