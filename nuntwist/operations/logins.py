@@ -21,7 +21,7 @@ from nuntwist.access.tokens import causes, openid, user_ids
 from nuntwist.access.tokens.jwt import Keys, SigningKeys, check
 from nuntwist.access.tokens.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
 from nuntwist.access.tokens.secrets import ScryptSecrets
-from nuntwist.access.tokens.verifier import MAX_TOKEN, Key
+from nuntwist.access.tokens.verifier import MAX_TOKEN, Key, SignatureCache
 from nuntwist.base.limits import TELL_SECONDS, Limits
 from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.commit.journal import Journal, Staleness
@@ -91,6 +91,7 @@ class Logins:
     _logged_at: float = -math.inf
     _password_logged_at: float = -math.inf
     _cause_log: causes.CauseLog = field(default_factory=causes.CauseLog)
+    _signatures: SignatureCache = field(default_factory=SignatureCache)
     _waits: dict[Session, Deferred[Any]] = field(default_factory=dict)
 
     @operation(Needs.NOTHING, waits=True, reads=False)
@@ -319,7 +320,12 @@ class Logins:
             rules = rules_of(database)
             try:
                 claims = check(
-                    token, keys, database.name, self.access.clock.wall(), rules is not None
+                    token,
+                    keys,
+                    database.name,
+                    now=self.access.clock.wall(),
+                    has_visitors=rules is not None,
+                    cache=self._signatures,
                 )
             except CommandError as error:
                 raise self._wrong_claims(session, database, error) from None
@@ -359,7 +365,7 @@ class Logins:
             if current is None or current.digest != rules.digest:
                 raise CommandError(RULES_CHANGED)
             try:
-                found = openid.verify(token, keys, self.access.clock.wall())
+                found = openid.verify(token, keys, self.access.clock.wall(), cache=self._signatures)
             except CommandError as error:
                 raise self._wrong_claims(session, database, error) from None
             if found is None:

@@ -54,6 +54,7 @@ from nuntwist.access.tokens.verifier import (
     MIN_RSA,
     UNREADABLE,
     Key,
+    SignatureCache,
     as_list,
     check_audience,
     checked_expiry,
@@ -169,16 +170,22 @@ def _is_name(text: str) -> bool:
 
 
 def check(
-    token: bytes, keys: Keys, database: bytes, now: float, has_visitors: bool = False
+    token: bytes,
+    keys: Keys,
+    database: bytes,
+    now: float,
+    has_visitors: bool = False,
+    cache: SignatureCache | None = None,
 ) -> Claims | None:
     """Check a token for a database.
 
     :param now: seconds since 1970.
     :param has_visitors: whether the database has rules.
+    :param cache: the signatures that need not be verified again.
     :return: the token's claims; None if none of the keys has signed it.
     :raise CommandError: if the signature is valid, but a claim is invalid or the token has expired.
     """
-    claims = signed_claims(token, _candidates(token, keys.keys))
+    claims = signed_claims(token, _candidates(token, keys.keys), cache)
     if claims is None:
         return None
     check_audience(claims, [AUDIENCE], default=AUDIENCE)

@@ -28,6 +28,7 @@ from nuntwist.access.tokens.verifier import (
     RSA_ALGORITHMS,
     UNREADABLE,
     Key,
+    SignatureCache,
     as_list,
     check_audience,
     checked_expiry,
@@ -151,16 +152,19 @@ def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
     return None
 
 
-def verify(token: Token, keys: Sequence[Key], now: float) -> SignedIn | None:
+def verify(
+    token: Token, keys: Sequence[Key], now: float, cache: SignatureCache | None = None
+) -> SignedIn | None:
     """Check the signature and the claims of a token.
 
     :param keys: the result of :meth:`ProviderKeys.keys_for`.
     :param now: seconds since 1970.
+    :param cache: the signatures that need not be verified again.
     :return: the token's user; None if none of the keys has signed it.
     :raise CommandError: if the signature is valid, but the audience, tenant or time is wrong.
     """
     provider = token.provider
-    claims = signed_claims(token.text, filter(token.may_be_signed_by, keys))
+    claims = signed_claims(token.text, filter(token.may_be_signed_by, keys), cache)
     if claims is None:
         return None
     check_audience(claims, provider.audiences, default=claims.get("azp", claims.get("client_id")))

@@ -8,6 +8,7 @@ Signatures are checked by PyJWT.
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -15,10 +16,13 @@ from typing import Any, Final, NamedTuple
 import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
 
+from nuntwist.access.tokens.secrets import Recent
 from nuntwist.errors import CommandError
 
 MAX_TOKEN: Final = 16 << 10
 """The maximum length of a token, in bytes. It equals the limit on an HTTP request's headers."""
+MAX_SIGNATURES: Final = 10_000
+"""How many verified signatures a node caches; the least recently used are dropped first."""
 MIN_RSA: Final = 2048
 """The minimum size of an RSA key, in bits (RFC 7518, 3.3)."""
 LEEWAY_SECONDS: Final = 5.0
@@ -54,6 +58,35 @@ class Key(NamedTuple):
     issuer: str | None = None
 
 
+class SignatureCache:
+    """Remembers which key has signed a token, because each REST request sends its token again.
+
+    Only the signature is cached, so each login checks the claims and uses the current keys. The
+    cache holds digests, which have a fixed size and cannot be used to log in.
+    """
+
+    def __init__(self) -> None:
+        self._signers = Recent[bytes, Key](MAX_SIGNATURES)
+
+    def payload(self, token: bytes, key: Key) -> bytes | None:
+        """Return the payload of a token; None if the key has not signed it."""
+        digest = hashlib.sha256(token).digest()
+        if self._signers.get(digest) is key:
+            self._signers.move_to_end(digest)
+            return jwt.utils.base64url_decode(token.split(b".")[1])
+        payload = _verified_payload(token, key)
+        if payload is not None:
+            self._signers[digest] = key
+        return payload
+
+
+def _verified_payload(token: bytes, key: Key) -> bytes | None:
+    try:
+        return bytes(_JWS.decode(token, key.material, algorithms=[key.algorithm]))
+    except UNREADABLE:
+        return None
+
+
 def unverified(token: bytes) -> tuple[dict[str, Any], dict[str, Any]] | None:
     """Return the header and the claims of a token without verifying it; None if it is malformed."""
     if len(token) > MAX_TOKEN:
@@ -65,15 +98,17 @@ def unverified(token: bytes) -> tuple[dict[str, Any], dict[str, Any]] | None:
     return parts["header"], json_object(parts["payload"]) or {}
 
 
-def signed_claims(token: bytes, keys: Iterable[Key]) -> dict[str, Any] | None:
+def signed_claims(
+    token: bytes, keys: Iterable[Key], cache: SignatureCache | None = None
+) -> dict[str, Any] | None:
     """Return the claims of a token; None if none of the keys has signed it.
 
+    :param cache: the signatures that need not be verified again.
     :raise CommandError: if the signature is valid, but the payload is not a JSON object.
     """
     for key in keys if len(token) <= MAX_TOKEN else ():
-        try:
-            payload = _JWS.decode(token, key.material, algorithms=[key.algorithm])
-        except UNREADABLE:
+        payload = _verified_payload(token, key) if cache is None else cache.payload(token, key)
+        if payload is None:
             continue
         claims = json_object(payload)
         if claims is None:

@@ -116,18 +116,20 @@ def _value(request: Request) -> bytes:
 
 def _conditions(request: Request) -> dict[str, Any]:
     """Translate ``If-Match`` and ``If-None-Match`` into the conditions of a write."""
+    headers = sum(map(request.requestHeaders.hasHeader, (b"if-match", b"if-none-match")))
+    if not headers:
+        return {}
     match = tags_in(request, b"if-match")
     none = tags_in(request, b"if-none-match")
     # Reject an empty header: it may come from an unset variable in a script, and ignoring it would
     # make the write unconditional.
-    headers = sum(map(request.requestHeaders.hasHeader, (b"if-match", b"if-none-match")))
     if headers > 1 or len(match) + len(none) != headers or none not in ([], [b"*"]):
         raise Problem.of(
             ErrorKind.INVALID, "a write takes If-Match with one version, or If-None-Match: *"
         )
     if match and match != [b"*"]:
         return {"if_version": match[0].decode("latin-1")}
-    return {"if_exists": bool(match)} if match or none else {}
+    return {"if_exists": bool(match)}
 
 
 class RestApi:
@@ -166,8 +168,12 @@ class RestApi:
         kind = EventStream if call.operation == "watch_json" else HttpExchange
         exchange = kind(request, self._pipeline, peer)
         self._open[exchange] = None
-        request.notifyFinish().addBoth(lambda _: self._open.pop(exchange))
+        request.notifyFinish().addBoth(self._finished, exchange)
         exchange.start(login, call)
+
+    def _finished(self, result: object, exchange: HttpExchange) -> None:
+        del self._open[exchange]
+        exchange.finished()
 
     def finish_all(self) -> None:
         """End all event streams when the node stops. Their clients reconnect automatically."""
@@ -283,14 +289,15 @@ def _of_pattern(request: Request) -> Call:
 
 def _of_key(request: Request, key: str) -> Call:
     verb = request.method
-    for given in request.args or ():
-        if (name := given.decode("latin-1")) in _QUERY:
+    names = [given.decode("latin-1") for given in request.args or ()]
+    for name in names:
+        if name in _QUERY:
             raise Problem.of(ErrorKind.INVALID, f"a request for one key takes no `{name}`")
     if verb not in _WRITES:
         return methods.get(methods.GetParams(key=key))
     in_address = ("key",) if verb == b"DELETE" else ("key", "ttl_ms")
-    for name in methods.Change.__struct_fields__:
-        if name not in in_address and name.encode() in (request.args or ()):
+    for name in names:
+        if name not in in_address and name in methods.Change.__struct_fields__:
             raise Problem.of(ErrorKind.INVALID, f"{verb.decode()} takes no `{name}` in the address")
     params = _conditions(request)
     if verb != b"DELETE":

@@ -98,7 +98,6 @@ class HttpExchange(LocalSession):
         self.is_over = False
         self._limiter: RateLimiter = channel.limiter
         self._results: list[tuple[Call, Any]] = []
-        request.notifyFinish().addBoth(self.finished)
 
     def start(self, login: Call, call: Call) -> None:
         """Send the login and the call. If the login fails, the call fails as unauthenticated."""
@@ -140,7 +139,7 @@ class HttpExchange(LocalSession):
             scheduler.charge(self.session.identity.account, scheduler.seconds() - began)
         respond(self.request, 200, sent)
 
-    def finished(self, result: object) -> None:
+    def finished(self) -> None:
         """End the session, because the response is finished or the connection is lost."""
         self.is_over = True
         super().end()
@@ -232,10 +231,10 @@ class EventStream(HttpExchange):
         request.unregisterProducer()
         request.finish()
 
-    def finished(self, result: object) -> None:
+    def finished(self) -> None:
         cancel_timer(self._timer)
         self._timer = self.request.producer = None
-        super().finished(result)
+        super().finished()
 
     # -- the producer of the transport's output ------------------------------------------------
 

@@ -11,13 +11,15 @@ other work, or the client does not read its responses, the connection is not rea
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterable
+from functools import cached_property, lru_cache
 from io import BytesIO
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
-from twisted.web.http import HTTPChannel
+from twisted.web.http import HTTPChannel, datetimeToString
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
@@ -42,6 +44,7 @@ PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
+_date_of = lru_cache(maxsize=1)(datetimeToString)
 
 
 def count_client(request: Request, behind: str | None) -> bool:
@@ -97,6 +100,18 @@ class HttpRequest(Request):
             # Escape semicolons: Twisted treats them as query separators, which would alter a key.
             super().requestReceived(command, path.replace(b";", b"%3B"), version)
 
+    def process(self) -> None:
+        """Render the root resource. It routes all paths, so Twisted need not traverse them."""
+        if self.path == b"*":
+            super().process()
+            return
+        self.site = self.channel.site
+        self.setHeader(b"date", _date_of(int(time.time())))
+        try:
+            self.render(self.channel.site.resource)
+        except Exception:
+            self.processingFailed(Failure())
+
     def write(self, data: bytes) -> None:
         """Send a part of the body; the first part goes out together with the head."""
         if self.startedWriting or self.channel is None:
@@ -114,6 +129,14 @@ class HttpRequest(Request):
             text = b"a body may have at most %d bytes\n" % limit
             self.channel.refuse(b"413 Content Too Large", text)
         return size <= limit and not self.channel.is_closing
+
+
+class _Endpoints(NamedTuple):
+    """The properties of a connection that Twisted would look up again for each request."""
+
+    peer: Any
+    host: Any
+    is_secure: bool
 
 
 class HttpConnection(HTTPChannel):
@@ -146,6 +169,22 @@ class HttpConnection(HTTPChannel):
         self.limiter = RateLimiter(self._policy)
         self._policy.handshakes.start(self)
         super().connectionMade()
+
+    @cached_property
+    def _endpoints(self) -> _Endpoints:
+        # This is first read for a request, so a PROXY header has already replaced the addresses.
+        return _Endpoints(
+            peer=super().getPeer(), host=super().getHost(), is_secure=super().isSecure()
+        )
+
+    def getPeer(self) -> Any:
+        return self._endpoints.peer
+
+    def getHost(self) -> Any:
+        return self._endpoints.host
+
+    def isSecure(self) -> bool:
+        return self._endpoints.is_secure
 
     def dataReceived(self, data: bytes) -> None:
         if self.is_closing:
