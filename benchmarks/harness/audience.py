@@ -13,6 +13,7 @@ import random
 import re
 import select
 import socket
+import ssl
 import sys
 import time
 from collections import Counter
@@ -37,6 +38,7 @@ _HANDSHAKE = UPGRADE % (b"/v1/ws?database=" + DATABASE)
 _MASK = b"\x5a\xa5\x0f\xf0"
 _CHANGES = b'{"jsonrpc":"2.0","method":"changes"'
 _POSITION = re.compile(rb'"position":"([^"]*)"')
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _TEXT = 0x81
 _CLOSE = 0x88
 _PING = 0x89
@@ -86,6 +88,7 @@ class Page:
         self._input = self._output = b""
         self._is_open = self._is_ready = self._is_checked = False
         self._asked: dict[int, Answered] = {}
+        self._needs_tls = False
         self._missing = 0
         self._heard = 0.0
 
@@ -93,6 +96,7 @@ class Page:
 
     def open(self) -> None:
         """Begin to connect."""
+        self._audience.attempts += 1
         group = self.number // PAGES_OF_AN_ADDRESS
         self._socket = own = socket.socket()
         own.setblocking(False)
@@ -100,6 +104,7 @@ class Page:
         own.setsockopt(socket.IPPROTO_IP, _NO_PORT_YET, 1)
         own.bind((f"127.1.{group // 250}.{group % 250 + 1}", 0))
         own.connect_ex(self._audience.address)
+        self._needs_tls = self._audience.tls is not None
         self._heard = self._audience.now
         self._output = _HANDSHAKE
         self._audience.sockets[own.fileno()] = self
@@ -146,13 +151,37 @@ class Page:
         if not was_waiting:
             self.flush(was_waiting)
 
+    def _negotiate_tls(self) -> None:
+        """Continue the TLS handshake. The upgrade request is sent when it is complete."""
+        own = self._socket
+        context = self._audience.tls
+        assert own is not None
+        assert context is not None
+        try:
+            if not isinstance(own, ssl.SSLSocket):
+                # This raises if the connection was refused, before the descriptor changes owner.
+                host = own.getpeername()[0]
+                own = context.wrap_socket(own, server_hostname=host, do_handshake_on_connect=False)
+                self._socket = own
+            own.do_handshake()
+        except ssl.SSLWantReadError:
+            self._audience.poller.modify(own, select.POLLIN)
+        except OSError:
+            self._reconnect("closed")
+        else:
+            self._needs_tls = False
+            self._audience.poller.modify(own, select.POLLIN | select.POLLOUT)
+
     def flush(self, was_waiting: bool = True) -> None:
         """Send what the socket takes."""
         if self._socket is None:
             return
+        if self._needs_tls:
+            self._negotiate_tls()
+            return
         try:
             self._output = self._output[self._socket.send(self._output) :]
-        except BlockingIOError:
+        except _WOULD_BLOCK:
             pass
         except OSError:
             self._reconnect("closed")
@@ -166,9 +195,12 @@ class Page:
         own = self._socket
         if own is None:
             return
+        if self._needs_tls:
+            self._negotiate_tls()
+            return
         try:
             data = own.recv(1 << 16)
-        except BlockingIOError:
+        except _WOULD_BLOCK:
             return
         except OSError:
             data = b""
@@ -324,25 +356,34 @@ class Page:
 class Audience:
     """The pages of one node, and the loop that drives them.
 
-    :param address: of the node's HTTP port.
+    :param address: of the node's HTTP or WebSocket port.
     :param watches: the parameters of each ``watch`` of a page.
     :param has_names: whether each page sets an ephemeral key below ``online/``.
+    :param tls: the context with which the pages connect; None for no TLS.
     :ivar current: the pages whose watches are answered and whose name is set, on this connection.
     :ivar losses: how often an open connection ended, by the reason: the node ``closed`` it, the
         page was ``sent away`` by an error, or it ``gave up`` on a silent node.
+    :ivar attempts: how many connections the pages have begun to open.
     :ivar refusals: the errors that pages got, by kind.
     """
 
     def __init__(
-        self, address: tuple[str, int], count: int, watches: Sequence[Params], has_names: bool
+        self,
+        address: tuple[str, int],
+        count: int,
+        watches: Sequence[Params],
+        has_names: bool,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self.address = address
+        self.tls = tls
         self.watches = watches
         self.has_names = has_names
         self.now = time.monotonic()
         self.poller: Any = _epoll()
         self.sockets: dict[int, Page] = {}
         self.current: set[Page] = set()
+        self.attempts = 0
         self.losses: Counter[str] = Counter()
         self.refusals: Counter[str] = Counter()
         self.pages = [Page(self, number) for number in range(count)]

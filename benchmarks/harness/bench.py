@@ -34,6 +34,7 @@ class Settings:
     :ivar idle: idle connections.
     :ivar hostile: hostile connections.
     :ivar pages: of the crowd.
+    :ivar tls: whether the pages of the crowd connect with TLS.
     :ivar keys: how many make "a million keys"; a multiple of 100,000.
     """
 
@@ -48,6 +49,7 @@ class Settings:
     keys: int = 1_000_000
     hostile: int = 10_000
     pages: int = 15_000
+    tls: bool = False
 
     def facts(self) -> dict[str, object]:
         """Give them for the JSON file."""

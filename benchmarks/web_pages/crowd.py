@@ -12,6 +12,7 @@ import itertools
 import random
 import re
 import signal
+import ssl
 import statistics
 import threading
 import time
@@ -28,6 +29,7 @@ from benchmarks.harness.figures import Row, Side, percentile
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ServerError
 from tests.support.inputs.attacks import Caller, put_cards
 from tests.support.inputs.board import BOARD_RULES
+from tests.support.inputs.certificates import Authority
 
 TOP = 20
 CARDS = 100
@@ -39,7 +41,8 @@ WATCHES: Sequence[Params] = (
     {"query": {"pattern": "online/*", "count": True}},
     {"query": {"pattern": "online/*", "limit": 5}},
 )
-ARRIVALS, MAX_ARRIVAL = 250, 60.0
+ARRIVALS = 1000
+MAX_ARRIVAL = 60.0
 """Pages arrive at this rate a second, and faster if they would need more than these seconds."""
 VOTES = 200
 """Votes a second. A small crowd makes fewer, because the rules limit the rate of each user."""
@@ -47,6 +50,10 @@ SAMPLES = 50
 """So many pages decode their changes, to measure the delay of a delivery."""
 PROBE_PAUSE = 0.05
 IDLE_WATCHERS = 1000
+OPENING = 50
+"""So many watchers connect at a time."""
+STEADY_VOTES = 100
+"""Votes a second while TLS is compared with plain connections."""
 QUIET = 0.3
 """Seconds between two writes to idle watchers."""
 
@@ -67,16 +74,63 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     trees = [None] if earlier is None else [None, earlier]
     yield _idle_watchers(bench, trees, "query", "the top 20", TOP_CARDS)
     yield _idle_watchers(bench, trees, "pattern", "a pattern", {"patterns": ["cards/*"]})
+    if earlier is None:
+        yield from _tls_beside_plain(bench)
 
 
 @contextlib.contextmanager
-def _board(bench: Bench, tree: Path | None) -> Iterator[Node]:
-    """A node with the README's rules and some cards."""
+def _board(
+    bench: Bench,
+    tree: Path | None,
+    *,
+    count: int,
+    watches: Sequence[Params],
+    has_names: bool,
+    tls: bool,
+) -> Iterator[tuple[Node, Audience]]:
+    """A node with the README's rules and some cards, and its pages, which have not connected yet.
+
+    With TLS the pages use the WebSocket port, so that the HTTP port stays plain for the probes.
+    """
     with bench.node(tree) as node:
+        context = _restart_with_tls(node) if tls else None
         with Caller(node.http_address, DATABASE.decode(), user=USER, token=PASSWORD) as admin:
             admin.result("set_rules", text=BOARD_RULES)
             put_cards(admin, CARDS)
-        yield node
+        address = node.web_address if tls else node.http_address
+        audience = Audience(address, count, watches, has_names=has_names, tls=context)
+        with contextlib.closing(audience):
+            yield node, audience
+
+
+def _restart_with_tls(node: Node) -> ssl.SSLContext:
+    """Give the WebSocket port a certificate, and return a context that trusts it."""
+    authority = Authority(node.directory / "authority")
+    key, certificate = authority.issue(node.directory / "certificate")
+    host, port = node.web_address
+    endpoint = f"ssl:{port}:interface={host}:privateKey={key}:certKey={certificate}"
+    node.set_variables({"NUN_WS_ADDR": endpoint})
+    node.stop()
+    node.start()
+    return ssl.create_default_context(cafile=authority.file)
+
+
+@contextlib.contextmanager
+def _watchers(
+    bench: Bench, tree: Path | None, *, count: int, watch: Params, tls: bool
+) -> Iterator[tuple[Node, Audience]]:
+    """A board whose pages have one watch each, and are current."""
+    board = _board(bench, tree, count=count, watches=[watch], has_names=False, tls=tls)
+    with board as (node, audience):
+        # The arrival is not measured here. A TLS handshake costs the generator more than the node,
+        # so with too many at once, the generator would miss the node's handshake timeout.
+        for page in audience.pages:
+            page.open()
+            audience.run(0.1, lambda: len(audience.sockets) - len(audience.current) < OPENING)
+        audience.run(30, audience.is_current)
+        if not audience.is_current():
+            raise ServerError(f"only {len(audience.current)} of {count} pages could watch")
+        yield node, audience
 
 
 # -- the event -------------------------------------------------------------------------------------
@@ -84,10 +138,9 @@ def _board(bench: Bench, tree: Path | None) -> Iterator[Node]:
 
 def _event(bench: Bench, tree: Path | None) -> Iterator[Row]:
     count = bench.settings.pages
-    with (
-        _board(bench, tree) as node,
-        contextlib.closing(Audience(node.http_address, count, WATCHES, True)) as audience,
-    ):
+    tls = bench.settings.tls
+    board = _board(bench, tree, count=count, watches=WATCHES, has_names=True, tls=tls)
+    with board as (node, audience):
         for phase in (_arrive, _vote, _restart):
             for row in phase(bench, node, audience):
                 row = replace(row, name=f"crowd-{row.name}", title=f"{count:,} pages {row.title}")
@@ -112,11 +165,15 @@ def _arrive(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
     audience.arrive(seconds)
     with _probes(node) as probes:
         took = bench.sample(
-            node, partial(audience.run, seconds + _patience(bench), audience.is_current)
+            node, partial(audience.run, seconds + 4 * _patience(bench), audience.is_current)
         )
     side = Side([took.figure], took.cpu, took.generator)
     yield Row("arrival", f"arrive in {seconds:g} s: until all are current", "s", side)
     yield Row("arrival-missing", "arrive: not current by then", "pages", _missing(audience))
+    cost = Side([1000 * took.figure * took.cpu / max(1, len(audience.current))])
+    yield Row("arrival-cost", "arrive: processor time for each", "ms", cost)
+    attempts = Side([audience.attempts / len(audience.pages)])
+    yield Row("arrival-connections", "arrive: opened for each", "connections", attempts)
     yield from _rows_of_probes(probes, "arrival", "arrive")
 
 
@@ -319,6 +376,29 @@ def _rows_of_probes(probes: dict[str, _Probe], phase: str, title: str) -> Iterat
         yield Row(f"{phase}-{name}", f"{title}: longest wait of {what}", "ms", worst)
 
 
+# -- TLS beside plain connections ------------------------------------------------------------------
+
+
+def _tls_beside_plain(bench: Bench) -> Iterator[Row]:
+    """Compare the load and the delay, because pacing lowers the one by raising the other."""
+    count = min(IDLE_WATCHERS, bench.settings.pages)
+    rate = min(STEADY_VOTES, count / 2)
+    seconds = bench.settings.seconds * bench.settings.rounds
+    title = f"{count:,} watchers and {rate:g} votes a second, TLS beside plain"
+    bench.say(title)
+    shares = []
+    delays = []
+    for tls in (True, False):
+        with _watchers(bench, None, count=count, watch=TOP_CARDS, tls=tls) as (node, audience):
+            ballot = _Ballot(audience, rate, seconds)
+            busy = bench.sample(node, partial(audience.run, seconds))
+            audience.run(_patience(bench), ballot.is_over)
+            shares.append(Side([100 * busy.cpu], busy.cpu, busy.generator))
+            delays.append(_p99(ballot.all_delays()))
+    yield Row("crowd-tls", f"{title}: share of a core", "%", *shares)
+    yield Row("crowd-tls-delivery", f"{title}: delay of a delivery, p99", "ms", *delays)
+
+
 # -- one write to idle watchers --------------------------------------------------------------------
 
 
@@ -331,13 +411,8 @@ def _idle_watchers(
     with contextlib.ExitStack() as stack:
         players: list[Player] = []
         for tree in trees:
-            node = stack.enter_context(_board(bench, tree))
-            audience = Audience(node.http_address, count, [watch], False)
-            stack.callback(audience.close)
-            audience.arrive(count / 1000)
-            audience.run(30, audience.is_current)
-            if not audience.is_current():
-                raise ServerError(f"only {len(audience.current)} of {count} pages could watch")
+            watchers = _watchers(bench, tree, count=count, watch=watch, tls=bench.settings.tls)
+            node, audience = stack.enter_context(watchers)
             votes = itertools.product(range(CARDS - TOP, CARDS), audience.pages)
             players.append((node, partial(_single_votes, audience, votes)))
         return Row(f"crowd-idle-{name}", title, "ms", *bench.turns(players))

@@ -31,7 +31,7 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.internet.ssl import Certificate, trustRootFromCertificates
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
-from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOProtocol
+from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -154,11 +154,15 @@ class ReloadableContext:
         return context
 
 
-class TlsTransport(BufferingTLSTransport):
-    """A TLS transport that leaves no reference cycles behind when it is closed.
+class TlsTransport(TLSMemoryBIOProtocol):
+    """A TLS transport that encrypts at once, and leaves no reference cycles when it is closed.
 
-    Twisted's class leaves two, and each keeps the connection in memory: the closing error refers to
-    the stack frame that caught it, and the producer refers to the protocol.
+    Twisted's default, ``BufferingTLSTransport``, encrypts and sends later, in a timer. The pacing
+    of deliveries and the scheduler measure how long a write takes, and would miss that cost.
+    Sessions join their small writes already.
+
+    Twisted's class leaves two cycles, and each keeps the connection in memory: the closing error
+    refers to the stack frame that caught it, and the producer refers to the protocol.
     """
 
     transport: Any

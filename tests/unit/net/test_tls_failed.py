@@ -19,7 +19,7 @@ from nuntwist.net.connection_limits import LOG_SECONDS, ConnectionPolicy
 from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.tls import ReloadableContext, error_text
+from nuntwist.net.tls import ReloadableContext, TlsTransport, error_text
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
 from tests.support.inputs.certificates import DAY, Authority
@@ -68,6 +68,7 @@ class Place:
             self.factories[kind] = TLSMemoryBIOFactory(
                 ReloadableContext(own.options(), peer_ca), False, factory, clock
             )
+            self.factories[kind].protocol = TlsTransport
 
     def connect(self, kind: str) -> tuple[Any, MemoryTransport]:
         transport = MemoryTransport()
@@ -111,6 +112,13 @@ class Place:
 @pytest.fixture
 def place(tmp_path: Path) -> Place:
     return Place(tmp_path)
+
+
+def test_output_is_encrypted_without_a_timer_so_that_its_cost_is_measured(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(place.node.clock, "advance", lambda seconds: None)
+    assert place.shake("TCP", lambda context: None) == b"ok \n"
 
 
 def test_who_shakes_hands_is_not_counted(place: Place, told: list[str]) -> None:
