@@ -90,8 +90,11 @@ class Dispatcher:
         identity = session.identity
         if identity.admin:
             return None
+        # A visitor needs no long watch: if a request for several patterns is refused, clients
+        # request each of them separately.
+        is_long_watch_allowed = name in ("watch", "unwatch") and not identity.principal.is_visitor
         # The methods that REST offers are those that carry values.
-        if self.registry.methods[name].over_http or name in ("watch", "unwatch"):
+        if self.registry.methods[name].over_http or is_long_watch_allowed:
             # A client may send these behind a login that fails. It must get the same error as for
             # a short message, because it would give up a write that is called too large.
             return Call("write", error=NO_DATABASE) if identity.database is None else None

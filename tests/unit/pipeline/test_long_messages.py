@@ -53,3 +53,23 @@ def test_each_token_that_can_be_set_can_log_in(site: Site) -> None:
     admin = site.node.admin(f"create-db e {token}")
     assert site.node.tcp().ask(f"use-db e {token}") == "ok \n"
     assert "a token may have at most" in admin.ask(f"create-db f {token}x")
+
+
+@pytest.mark.parametrize("method", ["watch", "unwatch"])
+def test_a_long_query_of_a_visitor_is_not_decoded(site: Site, method: str) -> None:
+    query = {"pattern": "*", "where": {f"field{number}": 1 for number in range(10_000)}}
+    assert site.visitor("eve").call(method, query=query)["code"] == 413
+    assert "`where` takes at most" in site.back_end.call(method, query=query)["message"]
+    page = site.node.page()
+    assert page.call(method, query=query) == page.call(method, patterns=["k"])
+
+
+def test_a_visitor_can_resume_the_patterns_of_a_long_watch_separately(site: Site) -> None:
+    patterns = [f"{number:0250}" for number in range(300)]
+    page = site.visitor("ann")
+    since = page.call("watch", patterns=[])["position"]
+    # After a temporary error, clients would reconnect instead of requesting each pattern.
+    assert page.call("watch", patterns=patterns, since=since).get("code") == 413
+    for pattern in patterns:
+        assert page.call("watch", patterns=[pattern], since=since)["reset"] is False
+    assert "position" in site.back_end.call("watch", patterns=patterns)
