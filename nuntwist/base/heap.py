@@ -26,7 +26,8 @@ def tune_heap() -> None:
     global _may_freeze
     _may_freeze = True
     # Young generations are collected less often, because every write makes a tuple.
-    gc.set_threshold(20_000, 20, 50)
+    # The middle generation stays near 100,000 objects, because visiting 400,000 takes over 100 ms.
+    gc.set_threshold(20_000, 4, 200)
     freeze_heap()
 
 
