@@ -47,6 +47,9 @@ from nuntwist.watches.order_cache import OrderCache
 from nuntwist.watches.resume import STEP_KEYS, ChangeHistory, Keys, Patterns, position_of
 from nuntwist.watches.send_changes import ChangeSender
 
+MAX_VISITOR_PATTERNS: Final = 100
+"""The most patterns in one request of a visitor. The rules are evaluated for all of them in one
+step. After a refusal, clients request each pattern separately."""
 INTERRUPTED: Final = Error(
     ErrorKind.UNAVAILABLE, b"the rights or the database have changed meanwhile", retry=True
 )
@@ -83,7 +86,12 @@ class Watches:
         :param wanted: patterns, or a live query.
         :param since: the log position up to which the client has all changes of these patterns;
             empty if it has no earlier state.
+        :raise CommandError: if the watch is forbidden or exceeds a limit.
         """
+        is_visitor = session.identity.principal.is_visitor
+        if is_visitor and isinstance(wanted, list) and len(wanted) > MAX_VISITOR_PATTERNS:
+            text = b"a visitor may watch at most %d patterns with one request: send several"
+            raise CommandError(text % MAX_VISITOR_PATTERNS, ErrorKind.TOO_LARGE)
         if not self.history.is_ahead(since):
             return self._watch(session, wanted, since)
 

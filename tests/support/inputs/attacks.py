@@ -20,6 +20,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Protocol, Self, TypeAlias
 
+from nuntwist.operations.watches import MAX_VISITOR_PATTERNS
 from tests.support.processes.harness import CLOSE, PING, PONG, frame, frames_in
 
 HONEST, HOSTILE = "127.2.0.1", "127.3.0.1"
@@ -222,7 +223,7 @@ class HonestReader:
 
 # -- costly requests that the rules allow ----------------------------------------------------------
 
-_PATTERNS = {"patterns": [f"cards/{number:04}*" for number in range(1000)]}
+_PATTERNS = {"patterns": [f"cards/{number:04}*" for number in range(MAX_VISITOR_PATTERNS)]}
 COSTLY: Sequence[Call] = (("watch", _PATTERNS), ("unwatch", _PATTERNS))
 """The costliest requests that are known. They are sent in turn, to a node with 1,000 cards."""
 _CHECKS = [

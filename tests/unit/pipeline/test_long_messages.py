@@ -73,3 +73,12 @@ def test_a_visitor_can_resume_the_patterns_of_a_long_watch_separately(site: Site
     for pattern in patterns:
         assert page.call("watch", patterns=[pattern], since=since)["reset"] is False
     assert "position" in site.back_end.call("watch", patterns=patterns)
+
+
+def test_a_visitor_watches_few_patterns_with_one_request(site: Site) -> None:
+    patterns = [f"k{number}" for number in range(101)]
+    page = site.visitor("ann")
+    assert page.call("watch", patterns=patterns).get("code") == 413
+    assert "position" in page.call("watch", patterns=patterns[:100])
+    assert "position" in page.call("watch", patterns=patterns[100:])
+    assert "position" in site.back_end.call("watch", patterns=patterns)
