@@ -62,7 +62,7 @@ GROUPS = (
     "rules",
     "rest",
     "orders",
-    "log-volume",
+    "log",
     "filters",
     "client",
     "links",
@@ -172,7 +172,7 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield rules.run(bench)
     if "rest" in groups:
         yield rest.run(bench)
-    if "log-volume" in groups:
+    if "log" in groups:
         yield log_volume.run(bench)
     if "orders" in groups:
         yield orders.run(bench)
