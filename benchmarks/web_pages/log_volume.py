@@ -40,7 +40,7 @@ def _write(number: int, answered: int) -> bytes:
 
 
 def run(bench: Bench, tree: Path | None = None) -> Iterator[Row]:
-    """Give the rows of the group ``log-volume``.
+    """Give the rows of the group ``log``.
 
     :param tree: the source tree of the node, if it is not this one.
     """
