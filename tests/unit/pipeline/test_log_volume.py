@@ -93,6 +93,20 @@ def test_a_session_that_is_evicted_and_returns_in_one_batch_is_recovered(
     assert state(start(killed(files))) == state(node)
 
 
+def test_a_state_check_between_two_writes_of_one_turn_raises_no_alarm() -> None:
+    nodes = formed()
+    primary = nodes.members[1]
+    page = nodes.nodes[1].page("d", "t", session="s")
+    page.protocol.dataReceived(increments([1]))
+    primary.state_check._due = 0.0
+    primary.state_check.tick()
+    page.protocol.dataReceived(increments([2]))
+    nodes.run(0.5)
+    assert values(page) == [1, 2]
+    assert nodes.nodes[1].node.counters.states_differed == 0
+    assert primary.peers.progress[2].agreed is not None
+
+
 def test_a_standalone_node_does_not_log_a_message() -> None:
     node = MemoryNode()
     node.admin("create-db d tok")

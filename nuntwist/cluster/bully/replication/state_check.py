@@ -57,6 +57,8 @@ class StateCheck:
         journal = self._replica.journal
         if now >= self._due:
             self._due = now + self._peers.options.check_every
+            # Entries of the current batch can still be amended, which the checksum would miss.
+            self._replica.batches.commit()
             if journal.refusal is None and journal.index != self._index:
                 self._replica.state.decide(CHECK_STATE, ADMIN_ID, b"")
 
