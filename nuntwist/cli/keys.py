@@ -1,4 +1,4 @@
-"""``nun-db get``, ``set``, ``rm``, ``ls``, ``watch`` and ``publish``: the keys of one database.
+"""``nun-db get``, ``set``, ``rm``, ``ls``, ``watch``, ``publish`` and ``call``, for one database.
 
 Values are passed through as JSON text, without decoding, so that numbers keep their precision.
 """
@@ -153,6 +153,28 @@ def publish(name: str, token: str | None, as_json: bool, key: str, value: str | 
         db.publish(key, text)
     if as_json:
         say_json({"key": key})
+
+
+@click.command()
+@database_option
+@token_option
+@json_option
+@click.argument("function")
+@click.argument("args", default="{}")
+def call(name: str, token: str | None, as_json: bool, function: str, args: str) -> None:
+    """Call the server function FUNCTION, and print its result as JSON.
+
+    ARGS is a JSON object, such as '{"table":"t1"}'. With -, it is read from standard input.
+    """
+    text = json_value(args)
+    if not bytes(text).startswith(b"{"):
+        raise CliError("""ARGS must be a JSON object, such as '{"table":"t1"}'.""")
+    with database(name, token) as db:
+        result = _compact(db.call(function, text, type=Raw) or b"null")
+    if as_json:
+        say_json({"value": Raw(result)})
+    else:
+        say(printable(result.decode()))
 
 
 @click.command()

@@ -310,11 +310,14 @@ class Connection:
         else:
             self.state.add(subscription)
 
+    def now(self) -> int:
+        """Estimate the time on the node's clock, in milliseconds since 1970."""
+        return int(self._host.seconds() * 1000 + self._ahead_ms)
+
     def new_key(self, prefix: str) -> str:
         """Generate a key that sorts by the node's time, in the same format as the JavaScript
         client."""
-        now = int(self._host.seconds() * 1000 + self._ahead_ms)
-        self._last_key_ms = time = max(now, self._last_key_ms + 1)
+        self._last_key_ms = time = max(self.now(), self._last_key_ms + 1)
         digits = "".join(_DIGITS[time // 36**place % 36] for place in reversed(range(9)))
         return f"{prefix}{digits}{self._chance.getrandbits(32):08x}"
 

@@ -26,6 +26,7 @@ from nuntwist.client.calls.options import (
     live_params_of,
     operation_params_of,
     params_of,
+    refuse_pattern,
     require_object,
 )
 from nuntwist.client.calls.updates import has_floats, keep_unchanged
@@ -235,6 +236,10 @@ class Database:
         """The ``token`` that logs in as the same anonymous user again; None for other users."""
         return self._connection.anonymous_token
 
+    def now(self) -> int:
+        """Estimate the time on the node's clock, in milliseconds since 1970. It sends nothing."""
+        return self._connection.now()
+
     async def close(self) -> None:
         """Close the connection, which removes its ephemeral keys and closes its streams."""
         await self._driver.stop()
@@ -268,6 +273,7 @@ class Database:
         self, key: str, *, type: builtins.type[T] | None = None, **options: Unpack[Timed]
     ) -> T | None:
         """Return the value of a key; None if there is none."""
+        refuse_pattern(key, "query")
         found = await self._call("get", {"key": key}, options, Kind.READ)
         return decode(key, found.value, type) if found.value else None
 
@@ -275,6 +281,7 @@ class Database:
         self, key: str, *, type: builtins.type[T] | None = None, **options: Unpack[Timed]
     ) -> Versioned[T] | None:
         """Return the value of a key with its version; None if there is no such key."""
+        refuse_pattern(key, "query")
         found = await self._call("get", {"key": key}, options, Kind.READ)
         if found.version is None:
             return None
@@ -377,6 +384,7 @@ class Database:
 
     async def remove(self, key: str, **options: Unpack[Conditions]) -> None:
         """Remove a key, if it exists."""
+        refuse_pattern(key, "remove_matching")
         await self._call("remove", {"key": key, **params_of(options)}, options)
 
     async def remove_matching(self, pattern: str, **options: Unpack[Timed]) -> int:
@@ -485,12 +493,39 @@ class Database:
                     known = await self._call("get", {"key": key}, rest(), Kind.READ)
 
     async def call(
-        self, name: str, key: str, value: object = MISSING, **options: Unpack[Timed]
+        self,
+        name: str,
+        args: object = None,
+        value: object = MISSING,
+        *,
+        key: str | None = None,
+        type: builtins.type[T] | None = None,
+        **options: Unpack[Timed],
     ) -> Any:
-        """Run the command of a plugin, once and in order with the writes; return its result."""
-        params = {"key": key} if value is MISSING else {"key": key, "value": encode(value)}
-        answer = await self._call(name, params, options)
-        return json.decode(answer.value) if answer.value else None
+        """Call a server function, once and in order with the writes; return its result.
+
+        ``call(name, key, value)``, with a string as the key, runs the command of a plugin instead.
+
+        :param args: the function's arguments by name, as a dict or a model.
+        :param type: the type into which the result is decoded.
+        :raise WrongType: if the arguments fit neither form.
+        """
+        params: dict[str, object]
+        if key is None and isinstance(plain := plain_scalar(args), str):
+            key = plain
+            args = None
+        if key is not None and args is None:
+            method = name
+            params = {"key": key} if value is MISSING else {"key": key, "value": encode(value)}
+        elif key is None and value is MISSING:
+            text = encode({} if args is None else args)
+            require_object("args", args, text)
+            method = "call"
+            params = {"name": name, "args": text}
+        else:
+            raise WrongType("a function takes only `args`; a command takes a str as its `key`")
+        answer = await self._call(method, params, options)
+        return decode(name, answer.value, type) if answer.value else None
 
     async def command(self, text: str, **options: Unpack[Timed]) -> list[str]:
         """Run one classic command, and return the messages of its answer. It is never sent twice.
@@ -568,3 +603,7 @@ class DatabaseWrapper(Wrapper[Database]):
     def anonymous_token(self) -> str | None:
         """The ``token`` that logs in as the same anonymous user again; None for other users."""
         return self.inner.anonymous_token
+
+    def now(self) -> int:
+        """Estimate the time on the node's clock, in milliseconds since 1970. It sends nothing."""
+        return self.inner.now()

@@ -9,13 +9,20 @@ import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Session } from "./session.js";
 import { Users } from "./users.js";
-import { checked, checkOperation, copyOf, levelsOf, REMOVE } from "./values.js";
-import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, WRITE } from "./values.js";
+import { checked, checkOperation, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
+import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 
 export { NuntwistError, REMOVE };
 
 /** @import { Call } from "./requests.js" */
+/** @import { InputValue, StoredValue, Typed } from "./typed.js" */
+/** What `connect<Schema>()` returns.
+ * @template Schema @typedef {Typed<Schema>} TypedDatabase */
+/** The value of a key or of the keys of a pattern, as it is read.
+ * @template Schema, Key @typedef {StoredValue<Schema, Key>} ValueOf */
+/** The same value as it is written, without the fields that the node writes.
+ * @template Schema, Key @typedef {InputValue<Schema, Key>} InputOf */
 /**
  * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,
  *   keep_ttl?: boolean, signal?: AbortSignal}} Options
@@ -72,8 +79,10 @@ const addressesOf = ({ url }) => {
 
 /** Connect to a database. Calls wait until the connection is established. It throws `invalid` for
  * an unknown setting, and if the host lacks a global that no setting replaces.
- * @param {Settings} settings */
-export const connect = (settings) => new Database(settings);
+ * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values
+ * @param {Settings} settings
+ * @returns {unknown extends Schema ? Database : TypedDatabase<Schema>} */
+export const connect = (settings) => /** @type {any} */ (new Database(settings));
 
 /** A database, as a page sees it. */
 export class Database {
@@ -216,6 +225,7 @@ export class Database {
    * @param {string} key @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<T | undefined>} */
   async get(key, options) {
+    refusePattern(key, "query");
     return (await this.#read(checked({ key }, options))).value;
   }
 
@@ -267,6 +277,7 @@ export class Database {
   /** Remove a key.
    * @param {string} key @param {Pick<Options, "if_version" | "if_exists" | "signal">} [options] */
   async remove(key, options) {
+    refusePattern(key, "removeMatching");
     await this.#write("remove", checked({ key }, options, `signal ${CONDITIONS}`));
   }
 
@@ -288,12 +299,32 @@ export class Database {
     return this.#write("transaction", checked({ operations }, options));
   }
 
+  /** Call a server function, once and in order with the writes; returns its result. The call is
+   * stored in the outbox like a write, but watches show nothing until the node has run it.
+   * @overload
+   * @param {string} name @param {object} [args] the function's arguments, by name
+   * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
   /** Run the command of a plugin, once and in order with the writes; returns its result.
+   * @overload
    * @param {string} name @param {string} key @param {any} [value]
    * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
-  async call(name, key, value, options) {
-    const { signal } = checked({ name, key }, options);
-    return (await this.#write(name, { key, value, signal })).value;
+  /** @param {string} name @param {any[]} rest */
+  async call(name, ...rest) {
+    if (typeof rest[0] === "string" || rest.length > 2) {
+      const [key, value, options] = rest;
+      const { signal } = checked({ name, key }, options);
+      return (await this.#write(name, { key, value, signal })).value;
+    }
+    const [args = {}, options] = rest;
+    if (!isObject(args)) throw invalid("args", "must be an object");
+    return (await this.#write("call", checked({ name, args }, options))).value;
+  }
+
+  /** Estimate the time on the node's clock, in whole milliseconds since 1970. It needs no
+   * connection. Before the first login in this browser, it is the time of the device.
+   * @returns {number} */
+  now() {
+    return Math.floor(this.#session.connection.now());
   }
 
   /** Call any other JSON-RPC method of the node; returns its result. The request waits for a

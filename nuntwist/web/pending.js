@@ -114,7 +114,7 @@ export class Pending {
     this.#writes.add(write);
     for (const operation of write) {
       const { key, op } = operation;
-      // The removal of a pattern has no key.
+      // The removal of a pattern and the call of a function have no key.
       if (typeof key !== "string") continue;
       const overlay = this.#overlays.get(key) ?? {
         operations: new Set(),
@@ -205,7 +205,7 @@ export class Pending {
   }
 
   /** Predict the value after an operation, including the fields that the node fills in, such as the
-   * owner and the creation time. An existing key keeps the values of those fields.
+   * owner and the creation time. An existing key keeps those fields, except for `updated`.
    * @param {any} before @param {Timed} operation */
   #apply(before, operation) {
     const value = applied(before, operation);
@@ -213,7 +213,13 @@ export class Pending {
     if (!fields || !isObject(value)) return value;
     let written = value;
     for (const [name, initial] of Object.entries(fields.initial)) {
-      const isTime = name === fields.created;
+      const isTime = name === fields.created || name === fields.updated;
+      if (name === fields.updated && before !== undefined) {
+        if (/^(set|merge)$/.test(operation.op ?? "set")) {
+          written = withField(written, name.split("."), operation.time);
+        }
+        continue;
+      }
       const given = fields.settable?.includes(name) && fieldAt(value, name);
       if (isTime ? Number.isInteger(given) : typeof given === "string") continue;
       const old = fieldAt(before, name);

@@ -112,8 +112,8 @@ export class Session {
       if (op === "set" || op === "remove") updates.cancel(key);
     }
     const { method, params } = call;
-    const isOfKeys = /^(set|merge|increment|remove|transaction)$/.test(method) && !params.pattern;
-    call.isStored = isOfKeys && !presence.claim(call);
+    const isStorable = /^(set|merge|increment|remove|transaction|call)$/.test(method);
+    call.isStored = isStorable && !params.pattern && !presence.claim(call);
     call.time = connection.now();
     call.stamp = requests.nextStamp();
     const answer = requests.call(call, signal);

@@ -14,10 +14,11 @@ import { levelsOf, matches } from "./values.js";
  * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
  *   isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean, since?: string}} Source */
 /** The fields that the node fills in for keys that match a template, in which `*` is any segment.
- * `initial` has their values for a new key, and `created` names the field for the creation time.
+ * `initial` has their values for a new key. `created` and `updated` name the fields for times.
  * `settable` lists the fields in which the node keeps an owner or time that the page supplies. All
  * names are dotted paths.
- * @typedef {{template: string, initial: object, created?: string, settable?: string[]}} NodeFields */
+ * @typedef {{template: string, initial: object, created?: string, updated?: string,
+ *   settable?: string[]}} NodeFields */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,

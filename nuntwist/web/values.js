@@ -113,9 +113,18 @@ export const checked = (required, options, allowed = "signal") => {
   return all;
 };
 
+/** Refuse a pattern in place of a key, because the call would silently find nothing.
+ * @param {unknown} key @param {string} remedy the call that takes a pattern */
+export const refusePattern = (key, remedy) => {
+  if (typeof key === "string" && key.endsWith("/*")) {
+    throw invalid("key", `is a pattern: use ${remedy}("${key}")`);
+  }
+};
+
 /** Check an operation of a transaction, as `checked` does. @param {any} operation */
 export const checkOperation = (operation) => {
   const { op = "set", key, value } = operation ?? {};
+  if (op === "remove") refusePattern(key, "removeMatching");
   if (/^(set|merge)$/.test(op)) checked({ key, value }, operation, `op key value ${WRITE_OPTIONS}`);
   else if (op === "increment") checked({ key }, operation, `op key by ${WRITE_OPTIONS}`);
   else if (/^(remove|check)$/.test(op)) checked({ key }, operation, `op key ${CONDITIONS}`);

@@ -382,12 +382,13 @@ export class Watches {
       // though its keys are within the bounds.
       if (prefixes.has(key)) return placeOf({ pattern }, key, null);
       const found = placeOf(query, key, value);
-      const isCreated = order_by && order_by === this.#state.fieldsOf(key)?.created;
-      // When sorting by creation time, put a pending new key after all confirmed keys, as the node
+      const fields = this.#state.fieldsOf(key);
+      const isByTime = order_by && [fields?.created, fields?.updated].includes(order_by);
+      // When sorting by a node's time, put a pending time after all confirmed keys, as the node
       // will. If the time of the call were used, the key would move whenever an earlier write was
       // confirmed with a later time.
-      const time = isCreated && fieldAt(value, order_by);
-      const isNew = isCreated && time !== fieldAt(stored(key), order_by);
+      const time = isByTime && fieldAt(value, order_by);
+      const isNew = isByTime && time !== fieldAt(stored(key), order_by);
       return found && isNew && this.#pending.hasTime(key, time) ? `\xff${found}` : found;
     };
     /** @param {string} left @param {string} right */

@@ -21,6 +21,8 @@ ACTIONS: Final = ("read", "list", "create", "update", "delete", "publish")
 ANONYMOUS: Final = b"anon:"
 SIGNED_USER: Final = b"signed:"
 """The id prefixes of anonymous users, and of users whose token a database's own key has signed."""
+UNREADABLE_DIGEST: Final = b"unreadable"
+"""The digest of the empty rules that stand in for stored rules which cannot be parsed."""
 
 
 class Rate(NamedTuple):
@@ -78,11 +80,12 @@ class KeyRule:
         conditions of ``list`` also allow ``read``.
     :ivar owner: the field in which the node stores the user who created the key.
     :ivar created: the field in which the node stores the creation time, in milliseconds since 1970.
+    :ivar updated: the field in which the node stores the time of the last write, in the same unit.
     :ivar counts: maps a field to a pattern; the node stores the number of matching keys there.
     :ivar order_by: the paths of the fields by which visitors may order a query.
     :ivar where: the combinations of fields by which visitors may filter a query, each sorted.
     :ivar requirements: for each action that has any, the requirements that must all be met.
-    :ivar node_fields: the dotted paths of the fields that the node writes: owner, created, counts.
+    :ivar node_fields: the dotted paths of all fields that the node writes.
     """
 
     template: Template
@@ -90,6 +93,7 @@ class KeyRule:
     schema: Schema | None = None
     owner: str | None = None
     created: str | None = None
+    updated: str | None = None
     counts: Mapping[str, KeyForm] = field(default_factory=dict)
     order_by: frozenset[tuple[str, ...]] = frozenset()
     where: frozenset[tuple[tuple[str, ...], ...]] = frozenset()
@@ -100,7 +104,7 @@ class KeyRule:
     node_fields: tuple[str, ...] = field(init=False)
 
     def __post_init__(self) -> None:
-        self.node_fields = (*filter(None, (self.owner, self.created)), *self.counts)
+        self.node_fields = (*filter(None, (self.owner, self.created, self.updated)), *self.counts)
 
     @property
     def expressions(self) -> list[Expression]:
@@ -119,10 +123,13 @@ class KeyRule:
         described = {"template": b"/".join(segments).decode(), "initial": initial}
         if self.created is not None:
             described["created"] = self.created
+        if self.updated is not None:
+            described["updated"] = self.updated
         if self.owner is not None and principal.is_visitor:
             initial[self.owner] = principal.name
-        if not principal.is_visitor and (self.owner or self.created):
-            described["settable"] = [path for path in (self.owner, self.created) if path]
+        settable = [path for path in self.node_fields if path not in self.counts]
+        if settable and not principal.is_visitor:
+            described["settable"] = settable
         return described
 
 

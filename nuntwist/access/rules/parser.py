@@ -21,6 +21,7 @@ from nuntwist.access.rules.definitions import (
     DEFAULT_MAX_BYTES,
     DEFAULT_RATE,
     DEFAULT_UPLOAD,
+    UNREADABLE_DIGEST,
     Condition,
     KeyRule,
     Provider,
@@ -69,10 +70,10 @@ def rules_of(database: Database) -> Rules | None:
         rules = parse(json.loads(stored), is_stored=True)
     except (CommandError, ValueError, AttributeError) as error:
         # A newer release may have stored rules that this one cannot parse.
-        rules = Rules(b"unreadable")
+        rules = Rules(UNREADABLE_DIGEST)
         _logger.error(
             "the rules of the database {name} cannot be read ({error}), so visitors may do nothing"
-            " and values are not checked: set them again",
+            " and only the admin may write: upgrade this node, or set the rules again",
             name=database.name.decode(),
             error=str(error),
         )
@@ -319,6 +320,7 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
         conditions,
         owner=owner,
         created=table.get("created", _path),
+        updated=table.get("updated", _path),
         counts=table.get("counts", partial(_counts, template)) or {},
         order_by=table.get("order_by", _fields) or frozenset(),
         where=table.get("where", _filters) or frozenset(),
@@ -331,13 +333,16 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
     unseen = () if conditions["publish"] else rule.node_fields
     rule.schema = table.get("schema", partial(_schema, is_stored, unseen))
     table.finish()
-    if any(_NOT_IN_FIELDS.search(path or "") for path in (rule.owner, rule.created)):
+    if any(_NOT_IN_FIELDS.search(path or "") for path in (rule.owner, rule.created, rule.updated)):
         table.fail(
-            "", "owner and created must not contain quotes, backslashes or control characters"
+            "",
+            "owner, created and updated must not contain quotes, backslashes or control characters",
         )
     paths = sorted(f"{path}." for path in rule.node_fields)
     if any(other.startswith(path) for path, other in pairwise(paths)):
-        table.fail("", "owner, created and counts must name different fields, none within another")
+        table.fail(
+            "", "owner, created, updated and counts must name different fields, none within another"
+        )
     return rule
 
 

@@ -1,4 +1,4 @@
-"""Checks values against the rules, and adds the *node fields*: owner, creation time and counts.
+"""Checks values against the rules, and adds the *node fields*: owner, times and counts.
 
 This applies to all writers, including the back end. Fields are kept as JSON text, so that numbers
 lose no digits.
@@ -177,7 +177,7 @@ def with_fields(
     :param user: the id of the writing visitor; None if the writer is not a visitor.
     :param now: wall time in seconds since 1970.
     :param is_back_end: whether the writer is exempt from the visitor checks, and may set the owner
-        and the creation time.
+        and the creation time, and for a new key the time of the last write.
     """
     fields: dict[str, Any] = {}
     before = b"" if old is None else old[VALUE] or b""
@@ -195,6 +195,11 @@ def with_fields(
         fields[rule.created] = next(
             candidate for candidate in (given, kept, first) if type(candidate) is int
         )
+    if rule.updated is not None:
+        # An import keeps its times. For an existing key, a given time is usually the old one, which
+        # the writer has read and sent back.
+        given = plain_field(text, rule.updated) if is_back_end and old is None else None
+        fields[rule.updated] = given if type(given) is int else int(now * 1000)
     # A visitor may create a key only while its counts are zero, which the policy has checked.
     are_zero = old is None and not is_back_end
     counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database, key)

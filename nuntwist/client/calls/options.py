@@ -147,9 +147,20 @@ def operation_params_of(operation: object) -> dict[str, Any]:
     for name in ("value", "by", *_LIFETIME):
         if name in params and name not in _FIELDS[kind]:
             raise Invalid(f"the operation `{kind}` takes no `{name}`")
+    if kind == "remove":
+        refuse_pattern(params["key"], "remove_matching")
     if kind == "merge" and "value" in params:
         require_object("value", operation["value"], params["value"])
     return params
+
+
+def refuse_pattern(key: str, remedy: str) -> None:
+    """Refuse a pattern in place of a key, because the call would silently find nothing.
+
+    :param remedy: the name of the call that takes a pattern.
+    """
+    if key.endswith("/*"):
+        raise Invalid(f"`key` is a pattern: use {remedy}({key!r})")
 
 
 def require_object(name: str, value: object, text: Raw) -> None:

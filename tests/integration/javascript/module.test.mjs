@@ -819,3 +819,10 @@ test("what a call does not understand is an error that names it, and nothing is 
   const query = { order_by: "owner", equal: null, limit: undefined };
   assert.equal((await db.query("understood*", query)).entries.size, 1);
 });
+
+test("a pattern in place of a key names the right call", async () => {
+  const db = open();
+  await assert.rejects(db.get("users/*"), /use query/);
+  await assert.rejects(db.remove("users/*"), /use removeMatching/);
+  await assert.rejects(db.transaction([{ op: "remove", key: "users/*" }]), /use removeMatching/);
+});

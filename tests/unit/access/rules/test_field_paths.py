@@ -89,3 +89,22 @@ def test_counting_does_not_change_what_linked_sites_exchange(
 def test_a_wrong_path_is_refused(settings: str, why: str) -> None:
     with pytest.raises(CommandError, match=why):
         parse(f"[keys.a]\n{settings}")
+
+
+def test_every_write_gets_the_time_of_the_node() -> None:
+    site = Site(RULES + 'updated = "edited"')
+    clock = site.node.clock
+    ann = site.visitor("ann")
+    for writer in (ann, site.back_end):
+        for method in ("set", "merge"):
+            clock.advance(2)
+            writer.call(method, key="posts/1", value={"edited": 5})
+            assert site.value("posts/1")["edited"] == int(clock.wall() * 1000)
+
+
+def test_an_import_and_a_count_keep_the_time_of_the_last_write() -> None:
+    site = Site(RULES + 'updated = "edited"')
+    site.set({"posts/1": {"edited": 5}})
+    site.set({"likes/1/bob": True})
+    post = site.value("posts/1")
+    assert (post["edited"], post["meta"]["likes"]) == (5, {"all": 1})

@@ -44,7 +44,7 @@ P = '[auth.providers.p]\nissuer = "https://p/"\n'
         (A + 'read = "exists b*"', """[keys."a/{x}"] read: the segment 'b*'"""),
         (A + 'update = "owner"', '[keys."a/{x}"] update: the condition owner needs a setting'),
         (A + 'owner = "o"\nwrite = "owner"', '[keys."a/{x}"] write: owner is a condition only'),
-        (A + 'owner = "o"\ncreated = "o"', '[keys."a/{x}"]: owner, created and counts must'),
+        (A + 'owner = "o"\ncreated = "o"', '[keys."a/{x}"]: owner, created, updated and counts'),
         (A + 'counts.n = "b/*"', '[keys."a/{x}"] counts: "b/*" must end in /*, and use exactly'),
         (A + 'counts.n = "b/{x}"', '[keys."a/{x}"] counts: "b/{x}" must end in /*'),
         (A + 'counts.n = "b/{x}/{me}/*"', '[keys."a/{x}"] counts: "b/{x}/{me}/*" must'),

@@ -1,0 +1,56 @@
+"""``nun-db pack``: the npm package, built from the JavaScript that is installed with nuntwist."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import tarfile
+from pathlib import Path
+from typing import Final
+
+import click
+
+from nuntwist import __version__, web
+from nuntwist.cli.output import CliError, say
+
+PACKAGE_FILE: Final = f"nuntwist-{__version__}.tgz"
+"""The name that ``npm pack`` would give to the package."""
+
+
+def npm_package() -> bytes:
+    """Return the npm package as a gzipped tar file.
+
+    It records no times or owners, because a project's lock file holds the checksum of its bytes.
+    """
+    root = Path(web.__file__).parent
+    manifest = json.loads((root / "package.json").read_bytes())
+    paths = set()
+    for pattern in ("package.json", "LICENSE", *manifest["files"]):
+        for match in root.glob(pattern):
+            paths.update([match, *match.rglob("*")])
+    output = io.BytesIO()
+    with tarfile.open(fileobj=output, mode="w") as archive:
+        for path in sorted(filter(Path.is_file, paths)):
+            content = path.read_bytes()
+            header = tarfile.TarInfo(f"package/{path.relative_to(root).as_posix()}")
+            header.size = len(content)
+            archive.addfile(header, io.BytesIO(content))
+    return gzip.compress(output.getvalue(), mtime=0)
+
+
+@click.command()
+@click.argument(
+    "folder",
+    metavar="[DIR]",
+    default=".",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+)
+def pack(folder: Path) -> None:
+    """Write the npm package into DIR, and print the file's path, which npm install takes."""
+    target = folder / PACKAGE_FILE
+    try:
+        target.write_bytes(npm_package())
+    except OSError as error:
+        raise CliError(f"{target} cannot be written: {error.strerror}.") from None
+    say(str(target))
