@@ -6,11 +6,14 @@ import secrets
 import shlex
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 import click
 
 from nuntwist import client
+from nuntwist.access.rules import parser
+from nuntwist.access.rules.lint import warnings_of
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import (
@@ -36,6 +39,7 @@ from nuntwist.cli.python_client import (
 )
 from nuntwist.client.values import MISSING
 from nuntwist.database.json_values import parsed
+from nuntwist.errors import CommandError
 
 MAX_RULES: Final = 1 << 19
 """The maximum size of a rules file, in bytes. A node's own limit is lower."""
@@ -117,6 +121,14 @@ def read_rules(file: str) -> str:
         raise CliError(f"{printable(file)} is not text in UTF-8.") from None
 
 
+def warn_of_rules(text: str) -> None:
+    """Print the likely mistakes of rules to standard error."""
+    # A node of a newer release accepts rules that this program cannot parse.
+    with suppress(CommandError):
+        for warning in warnings_of(parser.parse(text, is_stored=True)):
+            remark(printable(f"Warning: {warning}"))
+
+
 @rules.command("set")
 @database_option
 @click.argument("file")
@@ -132,6 +144,7 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
         is_first = calls.get_rules(name) is None
         calls.set_rules(name, text)
         say(f"Set the rules of {printable(name)}.")
+        warn_of_rules(text)
         if is_first:
             command = f"use-db {name} OLD_TOKEN; set-token close {secrets.token_hex(16)}"
             say(
@@ -205,6 +218,7 @@ def check_access(
         verdict = calls.check_access(
             name, action, key, given, user=user, roles=roles, claims=fields
         )
+        warn_of_rules(calls.get_rules(name) or "")
     if verdict.allowed:
         say(printable(f'Allowed by [keys."{verdict.template}"] {verdict.reason}'))
     else:

@@ -388,13 +388,20 @@ def chosen_mode(force: bool, merge: bool) -> str:
 
 
 def send(
-    node: RemoteNode, mode: str, file: IO[bytes], held: Iterable[str], names: Sequence[str] = ()
+    node: RemoteNode,
+    mode: str,
+    file: IO[bytes],
+    held: Iterable[str],
+    names: Sequence[str] = (),
+    keys: int | None = None,
 ) -> None:
     """Restore an archive, and print the result.
 
     :param mode: a key of :data:`nuntwist.storage.backups.restore.MODES`.
     :param held: the names of the databases in the archive.
     :param names: the databases to restore; empty for all.
+    :param keys: a number of keys to print instead of the number of entries, which includes the
+        token and the rules.
     :raise CliError: if it failed.
     """
     began = time.monotonic()
@@ -416,7 +423,8 @@ def send(
                 why = str(error).rstrip(".")
                 raise CliError(f"{why}; some entries may have been applied.") from None
             raise
-    sums = f"{counted(int(done[1]), 'database')}, {counted(int(done[2]), 'entry', 'entries')}"
+    amount = counted(int(done[2]), "entry", "entries") if keys is None else counted(keys, "key")
+    sums = f"{counted(int(done[1]), 'database')}, {amount}"
     say(f"restored {sums} {_since(began)}")
     if done[3]:
         _print_left_out(done[3])

@@ -86,7 +86,7 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
     """Validate a rules file, create the database and set its rules; return the response."""
     # Import late: the other subcommands here need neither the client nor the rules parser.
     from nuntwist.access.rules import parser
-    from nuntwist.cli.admin import read_rules
+    from nuntwist.cli.admin import read_rules, warn_of_rules
     from nuntwist.cli.python_client import admin, client_errors, sentence
 
     text = read_rules(file)
@@ -100,6 +100,7 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
             admin(node, node.urls).set_rules(name, text)
     except CliError as error:
         raise CliError(f"{name} was created, but may have no rules; drop it: {error}") from None
+    warn_of_rules(text)
     return f"valid auth\n;{answer}"
 
 

@@ -14,15 +14,17 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 import click
+from msgspec import Raw
 
 from nuntwist import __version__
 from nuntwist.access.rules import parser
@@ -30,7 +32,7 @@ from nuntwist.access.rules.templates import Template
 from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.admin import read_rules
+from nuntwist.cli.admin import read_rules, warn_of_rules
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading
 from nuntwist.cli.backup import (
     INTERRUPTED,
@@ -56,7 +58,13 @@ from nuntwist.database.database import (
 from nuntwist.errors import counted
 from nuntwist.storage.backups import sources
 from nuntwist.storage.backups.entries import LARGEST, WrongEntry, entry
-from nuntwist.storage.backups.firebase import MAX_KEY, Conversion, WrongExport, read_export
+from nuntwist.storage.backups.firebase import (
+    MAX_KEY,
+    Conversion,
+    WrongExport,
+    proposed_templates,
+    read_export,
+)
 from nuntwist.storage.backups.format import DatabaseHead, Head, archive_of
 
 COST: Final = 14
@@ -129,6 +137,7 @@ def import_data(
     mode = chosen_mode(force, merge)
     for_new = strategy or (token and (source_token or not host))
     copy: _Copy | None = None
+    conversion: Conversion | None = None
     with ExitStack() as opened:
         if host is not None:
             if not (source_token or token):
@@ -147,10 +156,10 @@ def import_data(
         elif file is not None:
             databases = [_named(names[0], strategy, _lines(file, opened))]
         else:
-            entries = _Firebase(**of_firebase).read(node, names[0], mode, token)
+            conversion, entries = _Firebase(**of_firebase).read(node, names[0], mode, token)
             databases = [_named(names[0], strategy, entries)]
         existing = node.databases() if merge and for_new else {}
-        _restore(node, mode, databases, token)
+        _restore(node, mode, databases, token=token, conversion=conversion)
     for name in sorted(existing.keys() & {head.name.decode() for head, _ in databases}):
         remark(f"The database {shown(name)} existed, so it has kept its token and its strategy.")
     return 0 if copy is None else copy.report()
@@ -188,10 +197,17 @@ def _named(name: str, strategy: str | None, entries: Iterable[LogEntry]) -> Data
     return DatabaseHead(name.encode(), chosen), entries
 
 
-def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str | None) -> None:
+def _restore(
+    node: RemoteNode,
+    mode: str,
+    databases: list[Database],
+    token: str | None,
+    conversion: Conversion | None,
+) -> None:
     """Make an archive in a temporary file, with hashed tokens, and restore it.
 
     :param token: the token of a new database; None if the entries hold it.
+    :param conversion: produces the entries and counts the keys, if the source is Firebase.
     """
 
     def prepared(name: bytes, entries: Iterable[LogEntry]) -> Iterable[LogEntry]:
@@ -208,7 +224,8 @@ def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str 
         with file_errors("a temporary file"):
             file.writelines(pieces)
             file.seek(0)
-        send(node, mode, file, [database.name.decode() for database in head.databases])
+        held = [database.name.decode() for database in head.databases]
+        send(node, mode, file, held=held, keys=None if conversion is None else conversion.keys)
 
 
 def _lines(name: str, opened: ExitStack) -> Iterator[LogEntry]:
@@ -236,8 +253,10 @@ class _Firebase:
     partial: bool
     max_value: int
 
-    def read(self, node: RemoteNode, name: str, mode: str, token: str | None) -> Iterator[LogEntry]:
-        """Check the options against the node, and return an iterator that converts the export."""
+    def read(
+        self, node: RemoteNode, name: str, mode: str, token: str | None
+    ) -> tuple[Conversion, Iterator[LogEntry]]:
+        """Check the options against the node; return a conversion, and an iterator that runs it."""
         exists = name in node.databases()
         # The restore would refuse these too, but only after a long conversion.
         if exists and mode == "new":
@@ -254,19 +273,34 @@ class _Firebase:
         rules = None if text is None else parser.parse(text, is_stored=self.rules is None)
         templates = self.templates or [rule.template for rule in (rules.keys if rules else ())]
         if not templates:
+            self._propose_templates()
             raise CliError("No rules say which paths become keys: give --template or --rules.")
+        warn_of_rules(text or "")
         stored = None if exists and mode == "merge" else text
-        return self._entries(Conversion(templates, rules, self.max_value), stored)
+        conversion = Conversion(templates, rules, self.max_value)
+        return conversion, self._entries(conversion, stored)
+
+    @contextmanager
+    def _export(self) -> Iterator[Raw]:
+        try:
+            with reading(self.firebase) as file:
+                yield read_export(file)
+        except WrongExport as error:
+            where = _shown_file(self.firebase)
+            raise CliError(f"Cannot import {where}: {error}; nothing was changed.") from None
+
+    def _propose_templates(self) -> None:
+        with self._export() as export:
+            templates = proposed_templates(export)
+        if templates:
+            remark("The export suggests these templates:")
+            remark("  " + " ".join(f"--template {shlex.quote(text)}" for text in templates))
 
     def _entries(self, conversion: Conversion, rules: str | None) -> Iterator[LogEntry]:
         if rules is not None:
             yield entry(RULES_KEY, parser.stored_form(rules), 0)
-        try:
-            with reading(self.firebase) as file:
-                yield from conversion.entries(read_export(file))
-        except WrongExport as error:
-            where = _shown_file(self.firebase)
-            raise CliError(f"Cannot import {where}: {error}; nothing was changed.") from None
+        with self._export() as export:
+            yield from conversion.entries(export)
         for line in conversion.left_out.lines():
             remark(line)
         if conversion.left_out.count:

@@ -146,6 +146,10 @@ class Admin:
         """Return the rules of a database as they were set; None if it has none."""
         return (await self._call(database, "get_rules", Kind.READ)).text
 
+    async def rule_warnings(self, database: str) -> list[str]:
+        """Return a warning for each look-up in a database's rules that matches no template."""
+        return list((await self._call(database, "get_rules", Kind.READ)).warnings)
+
     async def check_access(
         self,
         database: str,

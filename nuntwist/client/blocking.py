@@ -183,6 +183,7 @@ class Admin(Wrapper[admin.Admin]):
     users = _blocking(admin.Admin.users)
     set_rules = _blocking(admin.Admin.set_rules)
     get_rules = _blocking(admin.Admin.get_rules)
+    rule_warnings = _blocking(admin.Admin.rule_warnings)
     check_access = _blocking(admin.Admin.check_access)
     check_values = _blocking(admin.Admin.check_values)
     link_database = _blocking(admin.Admin.link_database)

@@ -12,6 +12,7 @@ import secrets
 import subprocess
 import sys
 import time
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -65,6 +66,8 @@ class TemporaryDatabase(Database):
         """
         text = rules if isinstance(rules, str) else rules.read_text(encoding="utf-8")
         self.admin.set_rules(self.name, text)
+        for warning in self.admin.rule_warnings(self.name):
+            warnings.warn(warning, stacklevel=2)
 
     def visitor(self, name: str | None = None, *, roles: Sequence[str] = ()) -> Database:
         """Connect as a visitor, until the end of the test.

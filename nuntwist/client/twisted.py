@@ -199,6 +199,7 @@ class Admin(Wrapper[admin.Admin]):
     users = _deferred(admin.Admin.users)
     set_rules = _deferred(admin.Admin.set_rules)
     get_rules = _deferred(admin.Admin.get_rules)
+    rule_warnings = _deferred(admin.Admin.rule_warnings)
     check_access = _deferred(admin.Admin.check_access)
     check_values = _deferred(admin.Admin.check_values)
     link_database = _deferred(admin.Admin.link_database)

@@ -81,6 +81,7 @@ class Body(Struct, gc=False):
     template: str | None = None
     invalid: int = 0
     examples: dict[str, str] | None = None
+    warnings: tuple[str, ...] = ()
 
 
 class Refusal(Struct):

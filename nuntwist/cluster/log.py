@@ -54,6 +54,10 @@ class SetLog:
     def answered_index(self) -> Deferred[int]:
         return self.read_index.read_index(is_confirmed=False)
 
+    def rule_settings(self) -> dict[str, tuple[str, ...]]:
+        peers = self.peers
+        return {peers.address_of(node): known for node, known in peers.rule_settings.items()}
+
     def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
         needed = index, self.sync_sender.keep_after(), self.installer.release(index)
         freed: Deferred[int] = self.oplog.forget(min(n for n in needed if n is not None), keep)

@@ -107,6 +107,9 @@ class ReplicatedLog(Protocol):
     def arbiters_changed(self) -> None:
         """Called when an arbiter has connected to this node, or has disconnected."""
 
+    def rule_settings(self) -> dict[str, tuple[str, ...]]:
+        """The new settings of rules that each connected node can read, by its address."""
+
     def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
         """Trim the log up to an index that completed snapshots cover, except for entries that a
         full sync still needs. Arguments and result are those of :meth:`IOplog.forget`."""

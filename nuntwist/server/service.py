@@ -180,6 +180,7 @@ class NodeService(Service):
         config = self.config
         plugins = [*find_plugins(config.plugins), *self._plugins]
         files = self._files = DiskFiles(config.dbs_dir)
+        files.ignore_in_git()
         files.lock()
         self._closing.callback(files.unlock)
         identity = Identity(files, random.SystemRandom())

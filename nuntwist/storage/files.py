@@ -21,6 +21,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.errors import StartError
 
+GITIGNORE_NAME = ".gitignore"
 LOCK_NAME = "lock"
 SPARE_NAME: Final = "spare"
 """A file of one disk block, which :meth:`DiskFiles.spare_block` frees when space is needed."""
@@ -165,7 +166,7 @@ class DiskFiles:
         return sorted(
             entry.name
             for entry in os.scandir(self._directory)
-            if entry.is_file() and entry.name not in (LOCK_NAME, SPARE_NAME)
+            if entry.is_file() and entry.name not in (LOCK_NAME, SPARE_NAME, GITIGNORE_NAME)
         )
 
     def size(self, name: str) -> int:
@@ -221,6 +222,17 @@ class DiskFiles:
         finally:
             with suppress(OSError), DiskHandle(path) as spare:
                 spare.write(bytes(_BLOCK))
+
+    def ignore_in_git(self) -> None:
+        """Give an empty directory a ``.gitignore``, so that no data is committed by accident.
+
+        Any other directory may hold the user's own files, which git must go on seeing. A failure is
+        ignored, because the node does not need the file.
+        """
+        with suppress(OSError):
+            if not os.listdir(self._directory):
+                with DiskHandle(self._path(GITIGNORE_NAME)) as file:
+                    file.write(b"*\n")
 
     def lock(self) -> None:
         """Lock the directory until ``unlock`` or the end of this process.

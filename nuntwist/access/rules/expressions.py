@@ -103,6 +103,7 @@ class Expression:
     :ivar text: the expression on one line, for messages.
     :ivar roles: the roles that it names.
     :ivar claims: the claims that it names.
+    :ivar lookups: the arguments of its calls of ``get``, ``after`` and ``count``.
     """
 
     def __init__(self, text: str, places: Mapping[str, int]) -> None:
@@ -115,6 +116,7 @@ class Expression:
         self.text = " ".join(text.split())
         self.roles = _named_roles(tree)
         self.claims = frozenset(compiler.claims)
+        self.lookups = compiler.lookups
 
     def holds(self, scope: Scope) -> bool:
         """Evaluate the expression.
@@ -329,6 +331,7 @@ class _Compiler:
         self._places = places
         self.nodes = 0
         self.claims: set[str] = set()
+        self.lookups: list[ast.expr] = []
 
     def compile(self, node: ast.expr, levels: int) -> _Code:
         """Compile a node that may have ``levels`` levels; raise ValueError if it is not allowed."""
@@ -375,6 +378,8 @@ class _Compiler:
                 no = part(otherwise)
                 return lambda scope: (yes if _truth("if", asked(scope)) else no)(scope)
             case ast.Call(ast.Name(name), arguments, []):
+                if name in ("get", "after", "count"):
+                    self.lookups += arguments
                 return self._call(name, [part(argument) for argument in arguments])
         raise ValueError(
             "an expression has only literals, fields, subscripts, ==, !=, <, <=, >, >=, in, and,"

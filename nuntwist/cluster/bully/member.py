@@ -284,6 +284,7 @@ class Member:
     def _forget(self, node: int) -> None:
         del self.peers.connections[node]
         hello = self.peers.hellos.pop(node, None)
+        self.peers.rule_settings.pop(node, None)
         if self.running:
             self._lost(node)
         if hello is None or hello.reader:
@@ -311,6 +312,7 @@ class Member:
             return
         if isinstance(message, Hello):
             peers.hellos[node] = message
+            peers.rule_settings[node] = message.rule_settings
             self.discovery.compare_plugins(node, message)
             if message.set_id != peers.set_id:
                 self._lost(node)

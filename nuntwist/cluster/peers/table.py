@@ -193,6 +193,7 @@ class Peers:
     :ivar connections: the connections, by node id.
     :ivar handlers: the handler of each message class. It is called with the sender's id and the
         message.
+    :ivar rule_settings: the new settings of rules that each connected node has announced.
     :ivar number: the number of the current epoch.
     :ivar primary: the id of the primary of that epoch; None if there is none.
     :ivar in_sync_with: the id of the primary with whose log this node is in sync. It is this node's
@@ -210,6 +211,7 @@ class Peers:
         self.is_followed = options.has_workers or not options.is_alone
         self.connections = ConnectionTable(me, clock)
         self.handlers: dict[type, Callable[[int, Any], None]] = {}
+        self.rule_settings: dict[int, tuple[str, ...]] = {}
         self.number = 0
         self.primary: int | None = None
         self.in_sync_with: int | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nuntwist.access.rules.compatibility import NEW_SETTINGS
 from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal
@@ -16,6 +17,7 @@ class Standing(Message):
     :ivar is_reader: whether the sender is configured never to become primary.
     :ivar resigned: the last epoch in which the sender resigned as primary. Other nodes then take
         over without waiting for a timeout.
+    :ivar rule_settings: the settings of rules that it knows beyond those of release 1.1.0.
     """
 
     index: int
@@ -23,6 +25,7 @@ class Standing(Message):
     is_reader: bool
     resigned: int
     plugins: tuple[str, ...]
+    rule_settings: tuple[str, ...] = ()
 
 
 class Standings(dict[int, Standing]):
@@ -44,6 +47,7 @@ class Standings(dict[int, Standing]):
             is_reader=peers.options.is_reader,
             resigned=0,
             plugins=peers.options.plugins,
+            rule_settings=NEW_SETTINGS,
         )
         self.lags: dict[int, int] = {}
         self._sent_at = peers.clock.seconds()
@@ -61,11 +65,13 @@ class Standings(dict[int, Standing]):
     def record(self, node: int, standing: Standing) -> None:
         """Store a status that a peer has sent."""
         self[node] = standing
+        self._peers.rule_settings[node] = standing.rule_settings
         self.lags[node] = max(0, self._journal.committed - standing.index)
 
     def forget(self, node: int) -> Standing | None:
         """Remove and return the status of a peer that has disconnected."""
         self.lags.pop(node, None)
+        self._peers.rule_settings.pop(node, None)
         return self.pop(node, None)
 
     def send(self, epoch: int, may_lead: bool, resigned: int, force: bool) -> None:
@@ -86,6 +92,7 @@ class Standings(dict[int, Standing]):
                 is_reader=own.is_reader,
                 resigned=resigned,
                 plugins=own.plugins,
+                rule_settings=own.rule_settings,
             )
             self._sent_at = now
             peers.send_to_all(self.own)

@@ -8,10 +8,13 @@ from itertools import chain
 from typing import Final
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules import parser, value_checks
+from nuntwist.access.rules.compatibility import refuse_unreadable
 from nuntwist.access.rules.definitions import Condition, KeyRule, Rules, ranges_of
+from nuntwist.access.rules.lint import warnings_of
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.requirements import listed_claims
 from nuntwist.access.rules.visitor_policy import (
@@ -43,6 +46,7 @@ NAMED: Final = 10
 RETRY_SECONDS: Final = 1.0
 _DONE: Final = object()
 NO_RULES: Final = Error(ErrorKind.NOT_FOUND, b"this database has no rules")
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -63,12 +67,19 @@ class RuleOperations:
         database = selected(session)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
-        parser.parse(text.decode())
+        rules = parser.parse(text.decode())
         stored = parser.stored_form(text.decode())
         # Storing unchanged rules, as every deployment does, must not trigger a write or a recount.
         if stored != database.value(RULES_KEY):
+            refuse_unreadable(stored, self.journal.log.rule_settings())
             self.writer.decide(database, RULES_KEY, stored)
             self.recount(database)
+            for warning in warnings_of(rules):
+                _logger.warn(
+                    "in the rules of the database {name}, {warning}",
+                    name=database.name.decode(),
+                    warning=warning,
+                )
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def remove_rules(self, session: Session) -> None:
@@ -80,9 +91,12 @@ class RuleOperations:
 
     @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
     def get_rules(self, session: Session) -> RulesText:
-        """Return the rules of the selected database as they were set."""
-        depends_on_all(session, selected(session))
-        return RulesText(parser.text_of(selected(session)))
+        """Return the rules of the selected database as they were set, and their warnings."""
+        database = selected(session)
+        depends_on_all(session, database)
+        rules = rules_of(database)
+        warnings = () if rules is None else tuple(warnings_of(rules))
+        return RulesText(parser.text_of(database), warnings)
 
     @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
     def check_access(self, session: Session, question: Question) -> Verdict:

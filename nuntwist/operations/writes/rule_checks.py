@@ -9,7 +9,7 @@ from msgspec import structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
-from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.rules.definitions import UNREADABLE_DIGEST, KeyRule, Rules
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.requirements import RequirementChecker
 from nuntwist.access.rules.visitor_policy import (
@@ -20,7 +20,7 @@ from nuntwist.access.rules.visitor_policy import (
 )
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import Database
-from nuntwist.errors import SORTING, CommandError, Error
+from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.writes.plan import Author, Plan
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import Write
@@ -60,6 +60,25 @@ def refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> No
             or rules.counting_keys(key)
         ):
             raise CommandError(SORTING)
+
+
+def refuse_unchecked(author: Author, database: Database, rules: Rules, write: Write) -> None:
+    """Refuse an authorised write that would evade the schema that is meant for its key.
+
+    :raise CommandError: if this node cannot read the rules, or if only a leading slash keeps a new
+        key from matching a template.
+    """
+    if rules.digest == UNREADABLE_DIGEST and not author.principal.admin:
+        raise CommandError(
+            b"the primary cannot read the rules of this database, so only the admin may write:"
+            b" upgrade that node, or set the rules again",
+            ErrorKind.UNAVAILABLE,
+        )
+    if write.key[:1] == b"/" and write.source == "json" and KINDS[write.kind].compute:
+        meant = write.key.lstrip(b"/")
+        if rules.of_key(meant) is not None and database.value(write.key) is None:
+            text = b'a key with a leading slash matches no template; did you mean "%b"?'
+            raise CommandError(text % shorten(meant))
 
 
 def measure(

@@ -167,6 +167,8 @@ class Writer:
             if write.key in plan.allowed:
                 raise CommandError(b"a transaction may have only one operation per key")
             plan.allowed[write.key] = self.authorise(author, database, write)
+            if plan.rules is not None:
+                rule_checks.refuse_unchecked(author, database, plan.rules, write)
 
     def _check_sizes_and_rates(
         self, author: Author, database: Database, writes: Sequence[Write], plan: Plan

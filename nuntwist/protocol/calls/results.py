@@ -122,10 +122,11 @@ class LoggedIn(Struct, omit_defaults=True):
 # -- rules -----------------------------------------------------------------------------------------
 
 
-class RulesText(Struct):
+class RulesText(Struct, omit_defaults=True):
     """The rules of a database as they were set; None if it has none."""
 
     text: str | None
+    warnings: tuple[str, ...] = ()
 
 
 class Verdict(Struct):

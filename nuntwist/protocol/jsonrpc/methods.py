@@ -517,8 +517,8 @@ METHODS: Final = {
         RulesParams, _set_rules, "text", "", "For admins: sets the rules; null removes them.",
     ),
     "get_rules": Method(
-        NoParams, lambda _: Call("get_rules", (), "json-rules", _struct), "", "text",
-        "For admins: gives the rules as they were set, or null.",
+        NoParams, lambda _: Call("get_rules", (), "json-rules", _struct), "", "text warnings",
+        "For admins: gives the rules as they were set, or null, and their warnings if any.",
     ),
     "check_access": Method(
         QuestionParams, _check_access, "action key [user] [roles] [claims] [value]",

@@ -16,6 +16,7 @@ import zlib
 from codecs import BOM_UTF8, getincrementaldecoder
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import IO, Any, Final
 
 from msgspec import DecodeError, Raw, json
@@ -35,6 +36,13 @@ MAX_EXPORT: Final = 4 << 30
 MAX_GROUPS: Final = 50
 """How many groups of paths a report names; further paths are only counted."""
 MAX_KEY: Final = Limits().key
+MAX_PROPOSED: Final = 50
+"""How many templates are proposed for an export."""
+_MAX_VARIABLES: Final = 4
+_SAMPLE: Final = 100
+"""How many subtrees of each level a proposal is based on."""
+_ID: Final = re.compile(r"^[-0-9]|[0-9]$|[0-9].*[0-9]|^[A-Za-z0-9]{28}$")
+"""Matches names that look generated, such as push ids, numbers and the ids of Firebase's users."""
 _MAX_SHOWN: Final = 300
 _CHUNK: Final = 1 << 20
 _GZIP: Final = b"\x1f\x8b"
@@ -86,6 +94,54 @@ def read_export(file: IO[bytes]) -> Raw:
         raise WrongExport("it is nested too deeply") from None
 
 
+def proposed_templates(export: Raw) -> list[str]:
+    """Guess a template for each top-level name of an export, for the first ``MAX_PROPOSED`` names.
+
+    Each level below that name that looks like a collection of records becomes a variable.
+    """
+    templates = []
+    for name, tree in islice(_children(export).items(), MAX_PROPOSED):
+        segments = [_segment(name, is_first=True)]
+        level = _sample([tree])
+        while len(segments) <= _MAX_VARIABLES and _is_collection(level):
+            segments.append("{id}" if len(segments) == 1 else f"{{id{len(segments)}}}")
+            level = _sample([child for _, child in level])
+        templates.append("/".join(segments))
+    return templates
+
+
+def _children(tree: Raw) -> dict[str, Raw]:
+    """Return the children of an object or of an array of objects, without nulls and metadata."""
+    children: dict[str, Raw] = {}
+    if memoryview(tree)[0] == _OBJECT:
+        children = _fields(tree)
+    elif memoryview(tree)[0] == _ARRAY:
+        items = _items(tree)
+        if all(memoryview(item)[0] in (_OBJECT, _NULL) for item in items):
+            children = {str(index): item for index, item in enumerate(items)}
+    return {
+        name: child
+        for name, child in children.items()
+        if name not in ("", _PRIORITY, _VALUE) and memoryview(child)[0] != _NULL
+    }
+
+
+def _sample(trees: Sequence[Raw]) -> list[tuple[str, Raw]]:
+    """Return the first children of each tree; none at all if a tree is a single value."""
+    share = max(_SAMPLE // len(trees), 10)
+    groups = [list(islice(_children(tree).items(), share)) for tree in trees[:_SAMPLE]]
+    return [child for group in groups for child in group] if all(groups) else []
+
+
+def _is_collection(level: Sequence[tuple[str, Raw]]) -> bool:
+    """Whether the names of a level are ids. The names of fields repeat, or hold single values."""
+    names = {name for name, _ in level}
+    if 2 * sum(bool(_ID.search(name)) for name in names) > len(names):
+        return True
+    has_only_objects = all(memoryview(child)[0] == _OBJECT for _, child in level)
+    return has_only_objects and 2 * len(names) > len(level)
+
+
 @dataclass
 class LeftOut:
     """The paths that did not become keys, grouped by their cause and their place in the tree.
@@ -123,6 +179,7 @@ class Conversion:
     :ivar templates: the paths that become keys.
     :ivar rules: the rules of the database, which the values must satisfy; None if it has none.
     :ivar max_value: the maximum size of a stored value, in bytes.
+    :ivar keys: how many keys were produced.
     :ivar priorities: how many ``.priority`` fields were dropped.
     :ivar renamed: how many keys have a percent-encoded name.
     """
@@ -131,6 +188,7 @@ class Conversion:
     rules: Rules | None
     max_value: int
     left_out: LeftOut = field(default_factory=LeftOut)
+    keys: int = 0
     priorities: int = 0
     renamed: int = 0
 
@@ -226,6 +284,7 @@ class Conversion:
                 self.left_out.add(path, place, loss)
             else:
                 yield entry(key, text, 0)
+                self.keys += 1
                 self.renamed += b"%" in key
         except (CommandError, WrongEntry) as error:
             self.left_out.add(path, place, str(error))

@@ -28,6 +28,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from nuntwist.access.rules.compatibility import refuse_unreadable
 from nuntwist.access.tokens.user_ids import proof_key_to_save
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, memory_growth
 from nuntwist.base.log_entry import (
@@ -52,8 +53,11 @@ from nuntwist.database.database import (
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
     HAD_RULES_KEY,
+    JOB_PREFIX,
+    JOBS_HELD_KEY,
     LIFETIME_PREFIX,
     RESOLVED,
+    RULES_KEY,
     SERVER_PREFIXES,
     SHARDS,
     TOKEN_KEY,
@@ -124,6 +128,20 @@ def _refuse_linked(database: Database) -> None:
     if database.links is not None:
         text = b"%b is linked, so nothing can be merged into it: write the keys with a client"
         raise CommandError(text % shorten(database.name), ErrorKind.CONFLICT)
+
+
+def hold_jobs(state: StateMachine, database: Database) -> None:
+    """Make the jobs of a restored database wait for the admin, because they may have run already.
+
+    :raise CommandError: if writes are refused.
+    """
+    if database.jobs:
+        state.change(database, SET, JOBS_HELD_KEY, b"")
+        Logger().warn(
+            "the restored jobs of the database {name} are held, except for repeating ones; retry"
+            " or discard them with nun-db jobs",
+            name=database.name.removeprefix(STAGED).decode(),
+        )
 
 
 class Restore:
@@ -308,6 +326,8 @@ class Restore:
             if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
                 continue
             check_entry(entry)
+            if key == RULES_KEY:
+                refuse_unreadable(value or b"", self._journal.log.rule_settings())
             if database.number == ADMIN_ID and self._admin is not None:
                 self._admin[key] = entry
                 self._admin_bytes += len(key) + len(value or b"")
@@ -317,6 +337,9 @@ class Restore:
                 if key.startswith(LIFETIME_PREFIX):
                     self._reserve_lifetime(database, key)
                     self._lifetimes.append((database, entry))
+                elif key.startswith(JOB_PREFIX) and self._mode != MERGE:
+                    self._check_room(database, entry)
+                    self._state.change(database, SET, key, value)
             elif key.startswith(CONFLICT_PREFIX):
                 self._set_conflict(database, entry, merging)
             elif not merging:
@@ -508,6 +531,7 @@ class Restore:
                     " refuse it as unrelated; to get their data, link an empty database",
                     name=name.decode(),
                 )
+            hold_jobs(self._state, database)
             old = b"" if there is None else b"%d" % there.number
             self._state.decide(NAME_DATABASE, database.number, name, old)
         if self._admin is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import shlex
 import struct
 import sys
 from collections.abc import Callable
@@ -365,6 +366,42 @@ FIREBASE = (*HERE, "import", "--db", "d", "--firebase", "export.json")
 BY_TEMPLATE = (*FIREBASE, "--template", "m/{id}")
 
 
+def test_the_proposed_templates_import_the_export(run: Run, net: Network) -> None:
+    export = {
+        "users": {"ann": {"name": "Ann", "home": {"city": "Oslo"}}, "bob": {"name": "Bob"}},
+        "messages": {"lobby": {"-Na": {"text": "hi"}, "-Nb": {"text": "ho"}}},
+        "scores": {"u1": 3, "u2": 4},
+        "levels": [None, {"size": 3}],
+        "site settings": {"open": True},
+        "gone": None,
+    }
+    Path("export.json").write_text(json.dumps(export))
+    outcome = run(*FIREBASE, "-t", "t")
+    _, proposal, refusal = outcome.err.splitlines()
+    assert outcome.status == 1
+    assert "give --template or --rules" in refusal
+    assert net.sent("restore-") == 0
+    options = shlex.split(proposal)
+    assert options[1::2] == [
+        "users/{id}",
+        "messages/{id}/{id2}",
+        "scores/{id}",
+        "levels/{id}",
+        "site%20settings",
+    ]
+    assert run(*FIREBASE, "-t", "t", *options).out == "restored 1 database, 8 keys in T s\n"
+
+
+def test_imported_rules_are_checked_like_others(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.cluster.log.SetLog.rule_settings", lambda _: {"old:3014": ()})
+    Path("export.json").write_text("{}")
+    Path("rules.toml").write_text('[auth]\ngrowth = "off"\nbanned = "exists ban/{me}"')
+    outcome = run(*BY_TEMPLATE, "-t", "t", "--rules", "rules.toml")
+    assert outcome.status == 1
+    assert 'Warning: [auth] banned looks up "ban/{me}"' in outcome.err
+    assert "the older release on old:3014 cannot read" in outcome.err
+
+
 def test_paths_that_are_left_out_need_partial(run: Run, net: Network, fresh: MemoryNode) -> None:
     Path("export.json").write_text('{"m": {"a b": 1, "c": "long", ".priority": 1}, "logs": [1]}')
     words = (*BY_TEMPLATE, "--token", "t", "--max-value", "3")
@@ -373,7 +410,7 @@ def test_paths_that_are_left_out_need_partial(run: Run, net: Network, fresh: Mem
     assert run(*words) == (1, "", report + refusal)
     assert net.sent("restore-") == 0
     remarks = "Leaving out 2 paths.\nDropping 1 priority.\nPercent-encoding names in 1 key.\n"
-    assert run(*words, "--partial") == (0, RESTORED.format(2), report + remarks)
+    assert run(*words, "--partial") == (0, "restored 1 database, 1 key in T s\n", report + remarks)
     assert fresh.post("use-db d t; get m/a%20b") == "empty;value 1\n"
 
 
@@ -381,7 +418,7 @@ def test_paths_that_are_left_out_need_partial(run: Run, net: Network, fresh: Mem
     ("words", "reason"),
     [
         (BY_TEMPLATE, "needs a token"),
-        ((*FIREBASE, "-t", "t"), "give --template or --rules"),
+        ((*FIREBASE, "-t", "t"), "it is not one JSON value"),
         ((*FIREBASE, "-t", "t", "--template", "m/*"), "neither a word nor a whole {variable}"),
         ((*FIREBASE, "-t", "t", "--rules", "export.json"), "the rules are not TOML"),
         ((*BY_TEMPLATE, "-t", "t"), "Cannot import export.json: it is not one JSON value"),

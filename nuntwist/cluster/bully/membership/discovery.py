@@ -28,6 +28,7 @@ from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
+from nuntwist.access.rules.compatibility import NEW_SETTINGS
 from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import (
@@ -112,7 +113,9 @@ class Discovery:
         """Build the message with this node's set, role and log position."""
         options = self._peers.options
         last = self._replica.last
-        return Hello(*(*self._hello_fields(), last, options.plugins, options.is_reader))
+        return Hello(
+            *(*self._hello_fields(), last, options.plugins, options.is_reader, NEW_SETTINGS)
+        )
 
     def _hello_fields(self) -> tuple[Any, ...]:
         peers = self._peers

@@ -60,6 +60,7 @@ class Hello(Message):
     :ivar position: where the sender's log ends.
     :ivar plugins: the names of its plugins, in their order.
     :ivar reader: whether it is a reader, which never becomes a member.
+    :ivar rule_settings: the settings of rules that it knows beyond those of release 1.1.0.
     """
 
     set_id: int
@@ -74,6 +75,7 @@ class Hello(Message):
     position: Position
     plugins: tuple[str, ...] = ()
     reader: bool = False
+    rule_settings: tuple[str, ...] = ()
 
 
 class JoinRequest(Message):

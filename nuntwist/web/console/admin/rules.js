@@ -155,6 +155,13 @@ async function readRules({ db, signal }) {
   return (text ?? "").replaceAll("\r\n", "\n");
 }
 
+/** Make a notice for each likely mistake in the stored rules.
+ * @param {Context} context */
+async function ruleWarnings({ db, signal }) {
+  const { warnings = [] } = await db.request("get_rules", {}, { signal });
+  return warnings.map((/** @type {string} */ warning) => notice("warn", warning));
+}
+
 /** Confirm before overwriting newer rules, or removing all rules.
  * @param {string} current the rules on the node @param {string} saved the rules before the edit
  * @param {string} text the edited rules */
@@ -229,13 +236,14 @@ export function rulesCard(context) {
     if (!saved) area.value = "";
     editor.paint();
     showState();
-    fill(outcome);
+    fill(outcome, await ruleWarnings(context));
     toast(saved ? "The rules are in force." : "The database has no rules now.");
     await session.refresh();
   };
 
   const discard = button("Discard", () => load(), { kind: "quiet" });
-  const showCheck = async () => fill(outcome, await checkValues(context));
+  const showCheck = async () =>
+    fill(outcome, await ruleWarnings(context), await checkValues(context));
   const check = button("Check stored values", showCheck);
   const saveButton = button("Save rules", save, { kind: "primary" });
   discard.hidden = true;

@@ -1,0 +1,51 @@
+"""Keeps rules out of the log while a connected node could not read them.
+
+Each node tells its peers which of ``NEW_SETTINGS`` it knows; release 1.1.0 names none. Names are
+compared instead of version numbers, so the check also holds for builds between two releases.
+"""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from nuntwist.errors import CommandError
+
+NEW_SETTINGS: Final = (
+    "auth.growth",
+    "functions",
+    "keys.*.updated",
+)
+"""The paths of the settings that were added after release 1.1.0; ``*`` stands for any name. Add
+each new setting here. Never change an entry, because other releases compare its text."""
+
+
+def refuse_unreadable(stored: bytes, known_by_node: Mapping[str, Collection[str]]) -> None:
+    """Check that other nodes know all settings of some rules.
+
+    :param stored: the rules in their stored form.
+    :param known_by_node: the new settings that each node knows, by its address.
+    :raise CommandError: if a node lacks a setting that the rules use.
+    """
+    try:
+        document = tomllib.loads(str(json.loads(stored)))
+    except (ValueError, RecursionError):
+        return  # An archive may hold any text. No release can read this one.
+    used = {setting for setting in NEW_SETTINGS if _has(document, setting.split("."))}
+    too_old = sorted(node for node, known in known_by_node.items() if used.difference(known))
+    if too_old:
+        unknown = {setting for node in too_old for setting in used.difference(known_by_node[node])}
+        raise CommandError(
+            f"these rules use {', '.join(sorted(unknown))}, which the older release on"
+            f" {', '.join(too_old)} cannot read: upgrade all nodes first".encode()
+        )
+
+
+def _has(table: object, path: Sequence[str]) -> bool:
+    if not path:
+        return True
+    if not isinstance(table, dict):
+        return False
+    return any(_has(value, path[1:]) for name, value in table.items() if path[0] in ("*", name))

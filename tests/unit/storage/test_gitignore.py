@@ -1,0 +1,16 @@
+"""A data directory ignores itself in git."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from nuntwist.storage.files import DiskFiles
+
+
+def test_only_an_empty_directory_is_ignored(tmp_path: Path) -> None:
+    files = DiskFiles(str(tmp_path / "data"))
+    files.ignore_in_git()
+    assert (tmp_path / "data" / ".gitignore").read_text() == "*\n"
+    assert files.names() == []
+    DiskFiles(str(tmp_path)).ignore_in_git()
+    assert not (tmp_path / ".gitignore").exists()
