@@ -485,6 +485,14 @@ class ICommandProvider(Interface):
     commands = Attribute("Its commands: a sequence of nuntwist.plugins.Command.")
 
 
+class IApplication(Interface):
+    """A plugin with the functions of one database. ``nuntwist.app.App`` provides it."""
+
+    name = Attribute("Its name in NUN_PLUGINS, which is the name of its database: str.")
+    transactions = Attribute("The functions that clients can call, by name.")
+    jobs = Attribute("Its jobs, by name.")
+
+
 class IWriteValidator(Interface):
     """A plugin that checks writes on the primary, before they are applied.
 

@@ -14,6 +14,7 @@ unless its operation declares ``sets_index`` or ``reads=False``.
 - ``connection``          write and read concerns, ``ping`` and ``help``
 - ``presence``            named sessions, and the removal of their ephemeral keys
 - ``admin/``              databases, users, rules, backups, links, the status and the set
+- ``functions/``          the transactions of applications
 - ``in_process/``         database access for plugins and for the program that embeds a node
 - ``common``              shared helpers
 

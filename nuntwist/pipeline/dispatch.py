@@ -146,7 +146,7 @@ class Dispatcher:
             # A rule may have read any key, so the answer depends on the database's last write.
             session.output.depend_on(database.last_index)
         outcome = _run(session, operation, call)
-        if isinstance(outcome, Error) and outcome.details is not None:
+        if isinstance(outcome, Error) and outcome.details and "action" in outcome.details:
             self._counters.note_refusal(database.name, outcome.details, outcome.kind.value)
         return outcome
 

@@ -26,7 +26,14 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
-from nuntwist.interfaces import IChangeListener, ICommandProvider, IOplog, IStorage, IWriteValidator
+from nuntwist.interfaces import (
+    IApplication,
+    IChangeListener,
+    ICommandProvider,
+    IOplog,
+    IStorage,
+    IWriteValidator,
+)
 from nuntwist.links import dialer
 from nuntwist.links.exchange import Parts
 from nuntwist.links.registry import Sites
@@ -43,6 +50,7 @@ from nuntwist.operations.admin.status import Status
 from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
 from nuntwist.operations.connection import Connection
+from nuntwist.operations.functions.calls import Functions
 from nuntwist.operations.in_process.listeners import Listening
 from nuntwist.operations.in_process.local_database import LocalDatabase, LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
@@ -329,6 +337,13 @@ class Node:
         )
         add_methods(self.registry.methods)
         self.registry.write_kinds.update(KINDS)
+        self._add_plugin_operations(reads)
+
+    def _add_plugin_operations(self, reads: Reads) -> None:
+        """Register the functions of applications, and the commands of plugins."""
+        apps = filter(IApplication.providedBy, self.plugins)
+        self.functions = Functions(apps, reads, self.writer, self.plugin_calls)
+        self.registry.add(self.functions)
         commands = PluginCommands(self.registry, reads, self.writer, self.plugin_calls)
         for provider in filter(ICommandProvider.providedBy, self.plugins):
             commands.add(provider)

@@ -11,11 +11,11 @@ from twisted.logger import Logger
 from twisted.plugin import getPlugins
 
 from nuntwist.errors import StartError
-from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
+from nuntwist.interfaces import IApplication, IChangeListener, ICommandProvider, IWriteValidator
 from nuntwist.operations.plugin_types import Command
 
 _logger = Logger()
-INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener)
+INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener, IApplication)
 _PATTERN: Final = re.compile(r"\*|[^\s*$][^\s*]*\*?")
 
 
@@ -50,7 +50,7 @@ def check_plugins(plugins: Sequence[Any]) -> None:
         if not provided:
             raise StartError(
                 f"{about} is not an object that provides ICommandProvider, IWriteValidator or"
-                " IChangeListener."
+                " IChangeListener, nor an App."
             )
         needed = {name for interface in provided for name in interface.names()}
         if missing := sorted(name for name in needed if not hasattr(plugin, name)):
@@ -58,6 +58,8 @@ def check_plugins(plugins: Sequence[Any]) -> None:
         if not isinstance(plugin.name, str) or plugin.name in names:
             raise StartError(f"{about} needs a name that is a text, and that no other plugin has.")
         names.add(plugin.name)
+        if IApplication in provided and plugin.name[:1] in "$":
+            raise StartError(f"{about} needs the name of a database, which does not begin with $.")
         if "patterns" in needed:
             _check_keys(plugin, about)
         _check_functions(plugin, about)

@@ -70,6 +70,8 @@ MIN_WORK: Final = 200
 _STEPS_AT_ONCE: Final = 2
 """How many steps of an index build run within the request. Two complete a small index: one reads
 the keys, and one finds that there are no more."""
+_MAX_STEPS_AT_ONCE: Final = 64
+"""The same for a caller that cannot wait. So many steps read about 4 MiB of values."""
 _RIGHTS_PER_KEY: Final = 40
 """Checking a key against this many bytes of a permission list costs as much as indexing the key."""
 _NO_ROOM: Final = b"there is no room for this order: use a longer prefix"
@@ -155,17 +157,25 @@ class OrderCache:
         return self._when_built(order, session)
 
     def select(
-        self, session: Session, database: Database, query: Query
+        self,
+        session: Session,
+        database: Database,
+        query: Query,
+        policy: Policy | None = None,
+        keys_at_once: int = 0,
     ) -> Selection | Deferred[None]:
         """Find the sorted index, and the ranges in it, that answer a query of a session.
 
+        :param policy: the rights to read with, in place of those of the session.
+        :param keys_at_once: a missing index of up to this many keys is built before this returns,
+            unless their values are very long.
         :return: the selection; or, while the index is being built, a Deferred after which to call
             this again. The Deferred fails with CommandError if the index turns out too large.
         :raise CommandError: if an index would have to be built, and a limit forbids it.
         """
         if (unsorted := self.when_sorted(database, session)) is not None:
             return unsorted
-        policy = session.identity.policy
+        policy = policy or session.identity.policy
         shown = EVERYTHING
         if isinstance(policy, VisitorPolicy):
             policy.check_query(query)
@@ -180,7 +190,8 @@ class OrderCache:
             if not ranges or (is_exact and not query.paths):
                 return Selection(query, database.order, ranges)
             identity = _Identity(database.order, ranges, None if is_exact else policy, query.paths)
-        cached = self._cached.get(identity) or self._begin(session, database, identity)
+        if (cached := self._cached.get(identity)) is None:
+            cached = self._begin(session, database, identity, keys_at_once)
         cached.used = self._scheduler.seconds()
         self._cached.move_to_end(identity)
         return self._when_built(cached.order, session) or Selection(query, cached.order, shown)
@@ -191,7 +202,9 @@ class OrderCache:
 
     # -- building ------------------------------------------------------------------------------
 
-    def _begin(self, session: Session, database: Database, identity: _Identity) -> _Cached:
+    def _begin(
+        self, session: Session, database: Database, identity: _Identity, keys_at_once: int
+    ) -> _Cached:
         keys, ranges, rights, paths = identity
         prefix = common_prefix(ranges)
         shows: Callable[[bytes], object] | None = None
@@ -224,7 +237,7 @@ class OrderCache:
         if self._timer is None:
             self._timer = self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
         steps = self._build(cached, weight, charge, session)
-        deque(islice(steps, _STEPS_AT_ONCE), 0)
+        deque(islice(steps, _MAX_STEPS_AT_ONCE if count <= keys_at_once else _STEPS_AT_ONCE), 0)
         if not order.is_complete:
             self._start(order, steps)
         return cached

@@ -20,7 +20,7 @@ BASE = {"", "base", "errors", "interfaces", "config"}
 PURE = BASE | {"database", "access", "protocol"}
 PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
 OPERATIONS = PIPELINE | {"client", "links", "storage", "operations"}
-TOP = OPERATIONS | {"net", "cluster", "server"}
+TOP = OPERATIONS | {"net", "cluster", "server", "app"}
 
 MAY_IMPORT = {
     "base": set(),
@@ -43,6 +43,7 @@ MAY_IMPORT = {
     "client": set(),
     "pytest_plugin": {"client"},
     "server": TOP,
+    "app": OPERATIONS,
     "plugins": TOP,
     "testing": TOP,
     "tap": TOP,

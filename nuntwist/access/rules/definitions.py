@@ -18,6 +18,7 @@ from nuntwist.access.rules.templates import KeyForm, Template
 from nuntwist.database.ranges import Ranges, range_of, union
 
 ACTIONS: Final = ("read", "list", "create", "update", "delete", "publish")
+FUNCTION_NAME: Final = re.compile(r"[A-Za-z_]\w{0,63}", re.ASCII)
 ANONYMOUS: Final = b"anon:"
 SIGNED_USER: Final = b"signed:"
 """The id prefixes of anonymous users, and of users whose token a database's own key has signed."""
@@ -172,12 +173,14 @@ class Rules:
     :param superusers: a visitor who meets one of these conditions may do every action.
     :param banned: a visitor who meets one of these conditions may do none.
     :param claims: the names of the claims of a token that requirements can see.
-    :ivar granting: the conditions of all templates, and those of ``superusers``.
+    :param functions: the rule of each function that visitors may call, by name. Its template is
+        that name, and its only action is ``call``.
+    :ivar granting: the conditions of all templates and functions, and those of ``superusers``.
     :ivar has_requirements: whether any template has a requirement.
     :ivar has_node_fields: whether the node writes a field of any template.
     :ivar counting: the key rules whose values have a field that counts other keys.
     :ivar roles: the roles that occur in any condition or requirement.
-    :ivar granting_roles: those that occur in ``granting``. Only they exempt a user from ``rate``,
+    :ivar granting_roles: those that grant a right to keys. Only they exempt a user from ``rate``,
         because a ban or a requirement may name a role to restrict its users.
     :ivar match: takes a key, and returns a true value if it matches a template.
     """
@@ -194,6 +197,7 @@ class Rules:
         superusers: tuple[Condition, ...] = (),
         banned: tuple[Condition, ...] = (),
         claims: Sequence[str] = (),
+        functions: Mapping[str, KeyRule] | None = None,
     ) -> None:
         self.digest = digest
         self.keys = keys
@@ -202,6 +206,7 @@ class Rules:
         self.growth = growth
         self.providers = providers
         self.claims = claims
+        self.functions = functions or {}
         self.has_node_fields = any(rule.node_fields for rule in keys)
         self.has_requirements = any(rule.requirements for rule in keys)
         self.counting = [rule for rule in keys if rule.counts]
@@ -215,7 +220,9 @@ class Rules:
         self.banned = banned
         self.granting = (*conditions, *superusers)
         self.granting_roles = _roles_of(self.granting)
-        self.roles = self.granting_roles | _roles_of(banned)
+        for function in self.functions.values():
+            self.granting += function.conditions["call"]
+        self.roles = _roles_of(self.granting) | _roles_of(banned)
         self.roles.update(*(expression.roles for rule in keys for expression in rule.expressions))
         groups = b"|".join(b"(%b)" % rule.template.regex for rule in keys)
         self.match = re.compile(rb"(?!\$)(?:%b)" % groups).fullmatch

@@ -22,6 +22,7 @@ from nuntwist.access.rules.definitions import (
     DEFAULT_RATE,
     DEFAULT_UPLOAD,
     UNREADABLE_DIGEST,
+    FUNCTION_NAME,
     Condition,
     KeyRule,
     Provider,
@@ -45,6 +46,7 @@ from nuntwist.errors import CommandError
 MAX_FILE: Final = 64 << 10
 """The maximum size of the text of the rules, in bytes."""
 MAX_TEMPLATES: Final = 200
+MAX_FUNCTIONS: Final = 200
 MAX_CLAIMS: Final = 16
 MAX_MESSAGE: Final = 200
 """The maximum length of the message of a requirement, in characters."""
@@ -124,6 +126,7 @@ def parse(text: str, is_stored: bool = False) -> Rules:
         raise CommandError(f"the rules are not TOML: {error}".encode()) from None
     auth = top.table("auth")
     keys = top.table("keys").tables(MAX_TEMPLATES)
+    functions = top.table("functions").tables(MAX_FUNCTIONS)
     top.finish()
     anonymous = auth.get("anonymous", _rate)
     upload = auth.get("upload", _byte_rate)
@@ -160,6 +163,7 @@ def parse(text: str, is_stored: bool = False) -> Rules:
         providers=providers,
         growth=None if growth == "off" else growth,
         claims=claims,
+        functions={name: _function_rule(name, table) for name, table in functions.items()},
         **for_all,
     )
 
@@ -346,6 +350,18 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
     return rule
 
 
+def _function_rule(name: str, table: _Table) -> KeyRule:
+    if not FUNCTION_NAME.fullmatch(name):
+        table.fail("", "the name of a function has up to 64 ASCII letters, digits and underscores")
+    conditions = table.get("call", _conditions_without_key)
+    rate = table.get("rate", _rate) or DEFAULT_RATE
+    max_bytes = table.get("max_bytes", _size) or DEFAULT_MAX_BYTES
+    table.finish()
+    if conditions is None:
+        table.fail("call", "this setting is missing")
+    return KeyRule(Template(name), {"call": conditions}, rate=rate, max_bytes=max_bytes)
+
+
 def _conditions(
     template: Template, action: str, has_owner: bool, value: object
 ) -> tuple[Condition, ...]:
@@ -361,16 +377,20 @@ def _conditions(
     return tuple(conditions)
 
 
-def _conditions_for_all(value: object) -> tuple[Condition, ...]:
-    """Read ``superusers`` or ``banned``."""
+def _conditions_without_key(value: object) -> tuple[Condition, ...]:
     for text in _texts(value):
         if "owner" in " ".join(text.split()).split(" and "):
             raise ValueError("owner is a condition only for update and delete")
     try:
-        conditions = _conditions(NO_VARIABLES, "", False, value)
+        return _conditions(NO_VARIABLES, "", False, value)
     except ValueError as error:
         why = str(error).replace("the template has no variable", "this setting has no variable")
         raise ValueError(why) from None
+
+
+def _conditions_for_all(value: object) -> tuple[Condition, ...]:
+    """Read ``superusers`` or ``banned``."""
+    conditions = _conditions_without_key(value)
     for term in (term for condition in conditions for term in condition.terms):
         if term.kind in ("anyone", "not exists"):
             raise ValueError(f"{term.kind} is not allowed here, because it holds for a new user")

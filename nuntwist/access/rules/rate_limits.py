@@ -14,7 +14,7 @@ from msgspec import structs
 
 from nuntwist.access.policy import Principal
 from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
-from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.access.tokens.secrets import Recent
 from nuntwist.base.clock import IClock
 from nuntwist.errors import CommandError, Error, ErrorKind
@@ -85,6 +85,28 @@ class TokenBuckets:
         if error.kind is ErrorKind.RATE_LIMITED or error.code == NEVER_FITS or error.retry:
             return
         self.adjust((database, visitor.user), rules.upload, size)
+
+    def spend_call(
+        self, policy: VisitorPolicy, rule: KeyRule, size: int
+    ) -> dict[Hashable, tuple[Rate, int]]:
+        """Charge a visitor's call to the ``rate`` of the function, and to ``upload``.
+
+        :param size: the bytes of the arguments.
+        :return: what was charged, as :meth:`spend` takes it.
+        :raise CommandError: if a limit would be exceeded; nothing is charged in that case.
+        """
+        upload = (policy.database.number, policy.principal.user)
+        costs: dict[Hashable, tuple[Rate, int]] = {
+            (*upload, "call", rule.template.text): (rule.rate, 1),
+            upload: (policy.rules.upload, size),
+        }
+        if (lack := self.spend(costs)) is None:
+            return costs
+        name, wait = lack
+        what = "a user may write" if name == upload else f'the rate for "{rule.template.text}" is'
+        why = f"{what} {costs[name][0].text}"
+        error = rule_error(rule, "call", why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+        raise CommandError(error)
 
     def spend_writes(
         self,

@@ -19,7 +19,7 @@ from nuntwist.database.database import Database
 from nuntwist.database.json_values import plain_field
 from nuntwist.database.queries.query import Query
 from nuntwist.database.ranges import Ranges, intersection, matched_by
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 
 NO_RULES: Final = Rules(b"none")
 _NO_RULE: Final = KeyRule(NO_VARIABLES, {})
@@ -305,6 +305,21 @@ class VisitorPolicy(Policy):
         rule = self._writable(key, "publish")
         if not self.allowing(rule, "publish", key.split(b"/")):
             raise CommandError(rule_error(rule, "publish"))
+
+    def check_call(self, name: bytes) -> KeyRule:
+        """Require the right to call a function, and return its rule.
+
+        :raise CommandError: if it is not allowed.
+        """
+        rule = self.rules.functions.get(name.decode())
+        if rule is None:
+            why = f"the rules have no [functions.{shorten(name).decode()}]"
+            raise CommandError(rule_error(None, "call", why))
+        if self.principal.user is None:
+            raise CommandError(rule_error(rule, "call", "only a user can call a function: sign in"))
+        if not self.allowing(rule, "call", ()):
+            raise CommandError(rule_error(rule, "call"))
+        return rule
 
     def check_removal(self, pattern: bytes) -> list[KeyRule]:
         """Require the rights to list and to delete all keys of a pattern, whichever keys exist.

@@ -39,8 +39,9 @@ _REQUESTS: Final = {
     **{"remove_matching": "remove", "link_frame": "link"},
 }
 """Maps the internal names of operations to the names that clients use."""
-_ON_KEYS: Final = ("get", "keys", "watch", "publish", "remove_matching")
-"""Operations whose first argument is a key or a pattern. In others it may be a secret."""
+_ON_KEYS: Final = ("get", "keys", "watch", "publish", "remove_matching", "call")
+"""Operations whose first argument is a key, a pattern or the name of a function. In others it may
+be a secret."""
 
 
 @dataclass(eq=False)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from msgspec import structs
+
 from nuntwist.access.policy import Action
 from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.database import json_values
@@ -11,6 +15,8 @@ from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
 from nuntwist.protocol.calls.requests import Write
+
+NOT_MET: Final = Error(ErrorKind.CONFLICT, b"the key is not as the condition says")
 
 
 def check_condition(
@@ -28,8 +34,7 @@ def check_condition(
         return write.version if is_named else current + 1
     if not _is_met(author, database, write, old):
         shown = old if author.policy.allows(Action.READ, write.key) else None
-        text = b"the key is not as the condition says"
-        raise CommandError(Error(ErrorKind.CONFLICT, text, current=shown))
+        raise CommandError(structs.replace(NOT_MET, current=shown))
     if write.kind == "check":
         return current
     if conventions.counts_versions and write.kind != "remove":

@@ -34,9 +34,12 @@ class PluginCalls:
         self._clock = clock
         self._logged_at: dict[tuple[object, ...], float] = {}
 
-    def call(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+    def call(
+        self, name: str, function: Callable[..., _Result], *arguments: Any, kind: str = "plugin"
+    ) -> _Result:
         """Call a function of a plugin.
 
+        :param kind: what ``name`` is the name of, for messages.
         :raise CommandError: if the function has raised one; any other exception is converted to an
             internal error.
         """
@@ -50,12 +53,12 @@ class PluginCalls:
             raise
         except BaseException:
             # Even SystemExit must not leave a request half done and unanswered.
-            self.failed(name, Failure(), "a request was refused")
-            text = f"the plugin {name} has failed: see the log of the node"
+            self.failed(name, Failure(), "a request was refused", kind)
+            text = f"the {kind} {name} has failed: see the log of the node"
             raise CommandError(text.encode(), ErrorKind.INTERNAL) from None
         return result
 
-    def failed(self, name: str, failure: Failure, effect: str) -> None:
+    def failed(self, name: str, failure: Failure, effect: str, kind: str = "plugin") -> None:
         """Count and log an exception of a plugin; a CommandError is logged without a traceback. The
         same exception from the same line is logged at most once a minute."""
         self._counters.plugin_errors += 1
@@ -63,7 +66,7 @@ class PluginCalls:
         place = name, failure.type, *lines[-1:]
         if self._clock.seconds() >= self._logged_at.get(place, -math.inf) + TELL_SECONDS:
             self._logged_at[place] = self._clock.seconds()
-            text = "the plugin {name} has failed, so {effect}"
+            text = "the " + kind + " {name} has failed, so {effect}"
             if failure.check(CommandError):
                 _logger.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))
             else:

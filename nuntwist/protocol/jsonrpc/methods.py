@@ -137,6 +137,13 @@ class PluginParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     value: Raw = MISSING
 
 
+class CallParams(Numbered, kw_only=True, forbid_unknown_fields=True):
+    """A call of an application's function, with an object of its arguments."""
+
+    name: Annotated[str, Meta(max_length=64)]
+    args: Raw = Raw(b"{}")
+
+
 class GetParams(QueryParams):
     """Read a key, or ask a query."""
 
@@ -301,6 +308,11 @@ def _written(written: Written, *_: object) -> bytes:
     return b'{"version":%b%b}' % (json.encode(written.version), value)
 
 
+def _returned(written: Written, *_: object) -> bytes:
+    # The version is left out, because it would reveal writes to keys that the caller may not read.
+    return b'{"value":%b}' % (written.values[0].encode() if written.values else b"null")
+
+
 def _all_written(written: Written, *_: object) -> bytes:
     values = ",".join(written.values).encode()
     return b'{"version":%b,"values":[%b]}' % (json.encode(written.version), values)
@@ -369,6 +381,11 @@ def remove_matching(pattern: str, numbering: Numbering | None = None) -> Call:
 
 def _publish(params: PublishParams) -> Call:
     return Call("publish", (params.key.encode(), bytes(params.value)), "json-publish")
+
+
+def _call(params: CallParams) -> Call:
+    arguments = (params.name.encode(), bytes(params.args))
+    return Call("call", arguments, "json-call", _returned, numbering=numbering_of(params))
 
 
 def _set_rules(params: RulesParams) -> Call:
@@ -510,6 +527,10 @@ METHODS: Final = {
     "unwatch": Method(WatchParams, _unwatch, "[patterns] [query]", "", "Ends watches."),
     "publish": Method(
         PublishParams, _publish, "key value", "", "Sends a message to watchers of a key.",
+        over_http=True,
+    ),
+    "call": Method(
+        CallParams, _call, "name [args]", "value", "Runs a function of the application.",
         over_http=True,
     ),
     "command": Method(CommandParams, None, "text", "[messages]", "Runs a classic command."),

@@ -1,0 +1,7 @@
+"""What the ``functions.py`` of an application imports; docs/guide/functions.md has examples."""
+
+from nuntwist.operations.functions.context import Context
+from nuntwist.operations.functions.definitions import App, Id
+from nuntwist.operations.plugin_types import Refused
+
+__all__ = ["App", "Context", "Id", "Refused"]

@@ -1,0 +1,125 @@
+"""The operation ``call``, which runs a transaction of an application."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.access.rules.definitions import KeyRule
+from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.base.limits import TELL_SECONDS
+from nuntwist.client.values import encode
+from nuntwist.database.json_values import to_text
+from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+from nuntwist.operations.common import selected
+from nuntwist.operations.functions.context import Context
+from nuntwist.operations.functions.definitions import App, Function
+from nuntwist.operations.in_process.staged_writes import StagedWrites
+from nuntwist.operations.reads import Reads
+from nuntwist.operations.writes.validators import PluginCalls
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Written
+from nuntwist.sessions.session import Session
+
+SLOW_SECONDS: Final = 0.1
+"""A call that takes longer is logged."""
+_logger = Logger()
+
+
+class Functions:
+    """Runs the transactions of a node's applications.
+
+    :ivar apps: the applications, by the name of their database.
+    """
+
+    def __init__(
+        self, apps: Iterable[App], reads: Reads, writer: Writer, calls: PluginCalls
+    ) -> None:
+        self.apps = {app.name.encode(): app for app in apps}
+        self._reads = reads
+        self._writer = writer
+        self._calls = calls
+        self._told_at: dict[Function, float] = {}
+
+    @operation(Needs.DATABASE, writes=True)
+    def call(self, session: Session, name: bytes, value: bytes) -> Written | Error:
+        """Run a transaction.
+
+        :param value: its arguments, as a JSON object.
+        :return: a result whose value, if it has one, is what the function has returned.
+        """
+        policy = session.identity.policy
+        if isinstance(policy, VisitorPolicy):
+            return self._call_for_visitor(session, policy, policy.check_call(name), value)
+        # A function may use all keys, so it would lift the restrictions of a permission list.
+        if policy.text is not None:
+            text = b"a client with a permission list cannot call functions"
+            raise CommandError(text, ErrorKind.FORBIDDEN)
+        return self._run(session, self._find(session, name.decode()), value)
+
+    def _call_for_visitor(
+        self, session: Session, policy: VisitorPolicy, rule: KeyRule, arguments: bytes
+    ) -> Written | Error:
+        buckets = self._writer.buckets
+        is_too_long = len(arguments) > (most := min(rule.max_bytes, policy.rules.upload.amount))
+        size = most if is_too_long else len(arguments)
+        costs = buckets.spend_call(policy, rule, size)
+        if is_too_long:
+            why = f'the rules for "{rule.template.text}" allow {most} bytes of arguments'
+            return rule_error(rule, "call", why, ErrorKind.TOO_LARGE)
+        result = self._run(session, self._find(session, rule.template.text), arguments)
+        if isinstance(result, Error) and result.retry:
+            # The client repeats this call, and must pay for it only once.
+            for bucket, (rate, amount) in costs.items():
+                buckets.adjust(bucket, rate, -amount)
+        return result
+
+    def _find(self, session: Session, name: str) -> Function:
+        app = self.apps.get(selected(session).name)
+        if app is None:
+            text = b"the primary has no functions for this database: start it with --app"
+        elif name in app.transactions:
+            return app.transactions[name]
+        elif name in app.jobs:
+            text = b"%b is a job: call a transaction that schedules it" % name.encode()
+        else:
+            text = b"there is no such function: " + shorten(name.encode())
+        raise CommandError(text, ErrorKind.NOT_FOUND)
+
+    def _run(self, session: Session, function: Function, arguments: bytes) -> Written | Error:
+        began = self._reads.clock.seconds()
+        staged = StagedWrites(self._reads, session, is_trusted=True)
+        context = Context(self._reads, session, staged)
+        try:
+            returned = self._calls.call(
+                function.name, _invoke, function, context, arguments, kind="function"
+            )
+            return staged.apply(self._writer, returned, is_counted=True)
+        except CommandError as error:
+            return staged.failure or error.error
+        finally:
+            self._log_if_slow(function, began)
+
+    def _log_if_slow(self, function: Function, began: float) -> None:
+        now = self._reads.clock.seconds()
+        if now - began <= SLOW_SECONDS:
+            return
+        if now >= self._told_at.get(function, -math.inf) + TELL_SECONDS:
+            self._told_at[function] = now
+            _logger.warn(
+                "the function {name} took {milliseconds} ms, while all clients waited; read fewer"
+                " keys in it, or move its slow work to a job",
+                name=function.name,
+                milliseconds=round((now - began) * 1000),
+            )
+
+
+def _invoke(function: Function, context: Context, arguments: bytes) -> bytes | None:
+    """Call a function, and return its result as a stored text. Decoding and encoding belong here,
+    because they can run the application's code too, such as a ``__post_init__``."""
+    returned = function.function(context, **function.decode(arguments))
+    return None if returned is None else to_text(bytes(encode(returned)))

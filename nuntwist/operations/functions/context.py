@@ -1,0 +1,264 @@
+"""What a transaction can read and write."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Mapping
+from typing import Any, Final, NoReturn, TypedDict, Unpack
+
+from msgspec import Raw, json
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import UNRESTRICTED, Action
+from nuntwist.base.log_entry import VALUE
+from nuntwist.client.calls.arguments import check_fields
+from nuntwist.client.calls.options import Query, Range, params_of, require_object
+from nuntwist.client.database import Entries
+from nuntwist.client.values import decode, encode
+from nuntwist.client.watches import T
+from nuntwist.database.json_values import key_of, parsed, to_json, version_of
+from nuntwist.database.queries.query import Selection
+from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.operations.common import selected
+from nuntwist.operations.in_process.staged_writes import RequiredAction, StagedWrites
+from nuntwist.operations.reads import Reads, check_length
+from nuntwist.operations.writes.conditions import NOT_MET
+from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.protocol.calls.requests import MAX_WRITES, Write
+from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
+from nuntwist.sessions.session import Session
+
+MAX_READS: Final = 10_000
+"""The most keys that one call reads. A missing order of up to so many keys is built in the call."""
+MAX_READ_LINES: Final = 4
+"""The values that one call reads may have this many times the bytes of the longest request."""
+REPEAT_MS: Final = 100
+"""After how many milliseconds a client repeats a call that waits for an order."""
+# With this kind, clients repeat a request on the same connection.
+_BUILDING: Final = Error(
+    ErrorKind.RATE_LIMITED,
+    b"the node sorts the keys that this function queries: try again soon",
+    retry=True,
+    details={"retry_after_ms": REPEAT_MS},
+)
+
+
+class Conditions(TypedDict, total=False):
+    """The conditions of a write, as in the Python client."""
+
+    if_version: str
+    if_exists: bool | None
+
+
+class WriteOptions(Conditions, total=False):
+    """The conditions and the lifetime of a write, as in the Python client."""
+
+    ttl_ms: int | None
+    ephemeral: bool | None
+    keep_ttl: bool | None
+
+
+class Context:
+    """The database and the caller, for one call of a transaction.
+
+    The methods have the options of the Python client, and may use all keys. Their writes are
+    applied atomically when the function returns. They raise ``TypeError`` for an unknown option,
+    and ``nuntwist.errors.CommandError`` for a refusal that the function should let pass.
+
+    :ivar user: the id of the calling visitor; None for the admin, the database's token and jobs.
+    :ivar roles: the roles of the calling visitor.
+    :ivar now: the time of the call on the primary, in milliseconds since 1970.
+    """
+
+    def __init__(self, reads: Reads, session: Session, staged: StagedWrites) -> None:
+        principal = session.identity.principal
+        self.user = principal.name if principal.is_visitor else None
+        self.roles = tuple(map(bytes.decode, principal.roles))
+        self.now = int(reads.clock.wall() * 1000)
+        self._reads = reads
+        self._session = session
+        self._database = selected(session)
+        self._staged = staged
+        self._read_keys = 0
+        self._read_bytes = 0
+        self._written_bytes = 0
+
+    def get(self, key: str, *, type: builtins.type[T] | None = None) -> T | None:
+        """Return the value of a key, after the earlier writes of this call; None if it has none.
+
+        :param type: a dataclass, a struct or another type to decode the value into.
+        """
+        text = self._read(_single_key(key, instead="query"))
+        return None if text is None else decode(key, Raw(text), type)
+
+    def query(
+        self, pattern: str, *, type: builtins.type[T] | None = None, **options: Unpack[Query]
+    ) -> Entries[T]:
+        """Return the keys of a pattern with their values: all, or up to ``limit``.
+
+        :raise ValueError: if this call has written to a key of the pattern.
+        """
+        self._refuse_written(pattern)
+        selection = self._select(pattern, params_of(check_fields(Query, options, "query()")))
+        limit = min(options.get("limit") or MAX_READS + 1, MAX_READS + 1)
+        names = selection.names(limit + 1)
+        entries: Entries[T] = Entries()
+        if len(names) > limit:
+            names.pop()
+            entries.next = cursor_of(selection.query, names[-1])
+        self._charge_read(keys=len(names) or 1)
+        for name in names:
+            stored_key = selection.order.key_of(name)
+            key = stored_key.decode("utf-8", "replace")
+            if selection.is_level(name):
+                entries.prefixes[key] = selection.count(name)
+            elif (entry := self._reads.get(self._session, stored_key)) is not None:
+                text = entry[VALUE] or b""
+                self._charge_read(size=len(text))
+                entries[key] = (
+                    parsed(text) if type is None else decode(key, Raw(to_json(text)), type)
+                )
+        return entries
+
+    def count(self, pattern: str, **options: Unpack[Range]) -> int:
+        """Return the number of keys of a pattern, or of a range of them. This counts as one read.
+
+        :raise ValueError: if this call has written to a key of the pattern.
+        """
+        self._refuse_written(pattern)
+        self._charge_read(keys=1)
+        params = params_of(check_fields(Range, options, "count()"))
+        return self._select(pattern, params | {"count": True}).count()
+
+    def set(self, key: str, value: object, **options: Unpack[WriteOptions]) -> None:
+        """Set a key."""
+        name = key_of(key)
+        if options:
+            self._check_options(name, WriteOptions, options)
+        self._set(name, bytes(encode(value)), options, keep_ttl=bool(options.get("keep_ttl")))
+
+    def merge(self, key: str, members: object, **options: Unpack[WriteOptions]) -> None:
+        """Merge fields into an existing object; a field set to None is removed."""
+        name = key_of(key)
+        self._check_options(name, WriteOptions, options)
+        patch = encode(members)
+        require_object("members", members, patch)
+        compute = KINDS["merge"].compute
+        assert compute is not None
+        merged = compute(self._read(name), Write("json", "merge", name, bytes(patch)))
+        self._set(name, merged, options, keep_ttl=True)
+
+    def remove(self, key: str, **options: Unpack[Conditions]) -> None:
+        """Remove a key, if it exists."""
+        name = _single_key(key, instead="remove_matching")
+        self._check_options(name, Conditions, options)
+        self._stage(Write("json", "remove", name))
+
+    def remove_matching(self, pattern: str) -> int:
+        """Remove all keys of a pattern, also those that this call has set; return their number."""
+        stored = self._select(pattern, {}).names(MAX_WRITES + 1)
+        keys = dict.fromkeys(stored + self._written_keys(pattern))
+        self._charge_read(keys=len(keys) or 1)
+        removed = sum(map(self._exists, keys))
+        for key in keys:
+            self._stage(Write("json", "remove", key))
+        return removed
+
+    def require(self, action: RequiredAction, key: str) -> None:
+        """Refuse the call unless the conditions of the rules allow the caller an action itself.
+
+        They see the state before the call. The expressions in ``require`` are not evaluated.
+
+        :param action: ``create`` also requires that the key is missing, and ``update`` that it
+            exists. ``set`` is whichever of the two applies.
+        :raise ValueError: if the action is unknown.
+        """
+        self._charge_read(keys=1)
+        self._staged.require(action, key)
+
+    def _read(self, key: bytes) -> bytes | None:
+        text = self._staged.text_of(key)
+        self._charge_read(keys=1, size=len(text or b""))
+        return text
+
+    def _exists(self, key: bytes) -> bool:
+        if (write := self._staged.writes.get(key)) is not None:
+            return write.value is not None
+        UNRESTRICTED.check(Action.READ, key)
+        return self._reads.get(self._session, key) is not None
+
+    def _written_keys(self, pattern: str) -> list[bytes]:
+        prefix = pattern.removesuffix("*").encode()
+        if not pattern.endswith("*"):
+            return [prefix] if prefix in self._staged.writes else []
+        return [key for key in self._staged.writes if key.startswith(prefix)]
+
+    def _refuse_written(self, pattern: str) -> None:
+        if self._written_keys(pattern):
+            raise ValueError(f"this call has written to {pattern!r:.200}: query before writing")
+
+    def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
+        query = query_with(pattern, json.encode(params))
+        check_length(self._reads.limits, query.pattern)
+        UNRESTRICTED.check(Action.LIST, query.pattern)
+        selection = self._reads.orders.select(
+            self._session, self._database, query, policy=UNRESTRICTED, keys_at_once=MAX_READS
+        )
+        if isinstance(selection, Deferred):
+            # If the build fails at a limit, a repetition of this call gets that error.
+            selection.addErrback(lambda failure: failure.trap(CommandError))
+            self._staged.abort(_BUILDING)
+        return selection
+
+    def _check_options(self, key: bytes, described: type, options: Mapping[str, object]) -> None:
+        """Check the types of options, and then the conditions. The writer cannot check those,
+        because it gets only the last write of each key."""
+        check_fields(described, options, "this write")
+        if (must_exist := options.get("if_exists")) is not None and must_exist != self._exists(key):
+            raise CommandError(NOT_MET)
+        if "if_version" in options:
+            is_stored = key not in self._staged.writes and self._exists(key)
+            entry = self._database.find(key) if is_stored else None
+            if entry is None or version_of(entry).decode() != options["if_version"]:
+                raise CommandError(NOT_MET)
+
+    def _set(self, key: bytes, text: bytes, options: WriteOptions, keep_ttl: bool) -> None:
+        write = Write(
+            source="json",
+            kind="set",
+            key=key,
+            value=text,
+            ttl_ms=options.get("ttl_ms"),
+            ephemeral=bool(options.get("ephemeral")),
+            keep_ttl=keep_ttl and self._exists(key),
+        )
+        self._stage(write)
+
+    def _stage(self, write: Write) -> None:
+        earlier = self._staged.writes.get(write.key)
+        self._written_bytes += len(write.value or b"")
+        if earlier is not None:
+            self._written_bytes -= len(earlier.value or b"")
+        self._staged.add(write)
+        if len(self._staged.writes) > MAX_WRITES:
+            self._exceed(f"write {MAX_WRITES:,} keys")
+        if self._written_bytes > self._reads.limits.line:
+            self._exceed(f"write {self._reads.limits.line:,} bytes")
+
+    def _charge_read(self, keys: int = 0, size: int = 0) -> None:
+        self._read_keys += keys
+        self._read_bytes += size
+        if self._read_keys > MAX_READS:
+            self._exceed(f"read {MAX_READS:,} keys")
+        if self._read_bytes > (most := MAX_READ_LINES * self._reads.limits.line):
+            self._exceed(f"read {most:,} bytes")
+
+    def _exceed(self, limit: str) -> NoReturn:
+        text = f"a function may {limit} in one call: use a limit, or leave the work to a job"
+        self._staged.abort(Error(ErrorKind.TOO_LARGE, text.encode()))
+
+
+def _single_key(key: str, instead: str) -> bytes:
+    if key.endswith("/*"):
+        raise ValueError(f"{key!r:.200} is a pattern: use {instead}()")
+    return key_of(key)

@@ -1,0 +1,174 @@
+"""An application, and the functions that it declares."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Any, Final, TypeAlias, TypeVar, get_type_hints, overload
+
+from msgspec import NODEFAULT, Meta, MsgspecError, Struct, defstruct, json, structs
+from twisted.plugin import IPlugin
+from zope.interface import implementer
+
+from nuntwist.access.rules.definitions import FUNCTION_NAME
+from nuntwist.access.rules.templates import MAX_SEGMENT
+from nuntwist.errors import shorten, wrong_parameters
+from nuntwist.interfaces import IApplication
+
+DEFAULT_DATABASE: Final = "app"
+DEFAULT_TIMEOUT: Final = 60.0
+"""The seconds after which a job is cancelled, unless it declares another time."""
+_MAX_REASON: Final = 300
+# A segment of more than MAX_SEGMENT bytes matches no template, and so would evade the schema. A
+# pattern counts characters, which have up to four bytes.
+_ID_PATTERN: Final = (
+    rf"^(?=(?:[!-~]{{1,{MAX_SEGMENT}}}|.{{1,{MAX_SEGMENT // 4}}})\Z)"
+    r"(?!\$|(?:\.|%2[eE]){1,2}\Z)[^\s\x00-\x1f\x7f/\\*{}]+\Z"
+)
+Id: TypeAlias = Annotated[str, Meta(pattern=_ID_PATTERN)]
+"""The type of an argument that is safe as one segment of a key."""
+_Transaction = TypeVar("_Transaction", bound=Callable[..., Any])
+_Job = TypeVar("_Job", bound=Callable[..., Awaitable[Any]])
+
+
+class Function:
+    """A declared function.
+
+    :ivar arguments: a struct with a field for each parameter after the first.
+    :ivar returns: the type hint of the result; ``Any`` if there is none.
+    :raise TypeError: if the name or the parameters are not suitable.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self.function = function
+        self.name = function.__name__
+        if not FUNCTION_NAME.fullmatch(self.name):
+            raise TypeError(f"{self.name} needs a name of up to 64 ASCII letters, digits and _")
+        hints = get_type_hints(function, include_extras=True)
+        self.arguments = _arguments_of(function, hints)
+        self.returns: Any = hints.get("return", Any)
+        self._decoder = json.Decoder(self.arguments)
+
+    def decode(self, text: bytes) -> dict[str, Any]:
+        """Validate a JSON object of arguments, and return them by name.
+
+        :raise CommandError: if an argument is missing, unknown or of the wrong type.
+        """
+        try:
+            return structs.asdict(self._decoder.decode(text))
+        except (MsgspecError, ValueError, RecursionError) as error:
+            why = str(error).replace(
+                f"`str` matching regex {_ID_PATTERN!r}", "an `Id`, which is one segment of a key"
+            )
+        why = shorten(why.encode(), _MAX_REASON).decode()
+        raise wrong_parameters(f"wrong arguments for {self.name}: {why}")
+
+
+def _arguments_of(function: Callable[..., Any], hints: dict[str, Any]) -> type[Struct]:
+    name = function.__name__
+    parameters = list(inspect.signature(function).parameters.values())
+    if not parameters or parameters[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
+        raise TypeError(f"{name} needs a first parameter: `context`, or `db` for a job")
+    fields = []
+    for parameter in parameters[1:]:
+        about = f"the parameter `{parameter.name}` of {name}"
+        if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+            raise TypeError(f"{about} must be a single argument that is passed by name")
+        if parameter.name not in hints:
+            raise TypeError(f"{about} needs a type hint, such as Id, str, int or Any")
+        try:
+            # A decoder accepts any class, and would refuse each call only later.
+            json.schema(hints[parameter.name])
+        except TypeError as error:
+            raise TypeError(f"{about} has a type that msgspec cannot decode") from error
+        default = NODEFAULT if parameter.default is parameter.empty else parameter.default
+        fields.append((parameter.name, hints[parameter.name], default))
+    return defstruct(name, fields, kw_only=True, forbid_unknown_fields=True)
+
+
+class Job(Function):
+    """A declared job; :meth:`App.job` explains ``every`` and ``timeout``."""
+
+    def __init__(self, function: Callable[..., Any], every: float | None, timeout: float) -> None:
+        super().__init__(function)
+        self.every = every
+        self.timeout = timeout
+        if not inspect.iscoroutinefunction(function):
+            raise TypeError(f"the job {self.name} must be declared with `async def`")
+        if not 0 < timeout < math.inf or not (every is None or 0 < every < math.inf):
+            raise ValueError(f"`every` and `timeout` of {self.name} must be seconds above 0")
+        if every is not None and any(field.required for field in structs.fields(self.arguments)):
+            raise TypeError(f"the job {self.name} repeats, so it cannot require arguments")
+
+
+@implementer(IPlugin, IApplication)
+class App:
+    """The functions of one database. A node takes it as a plugin.
+
+    :param database: the name of the database. By default, it is the one that the node's settings
+        give for the application's folder, or else ``app``.
+    :ivar transactions: the functions that clients can call, by name.
+    :ivar jobs: the jobs, by name.
+    """
+
+    def __init__(self, database: str | None = None) -> None:
+        self.database = database
+        self.transactions: dict[str, Function] = {}
+        self.jobs: dict[str, Job] = {}
+
+    @property
+    def name(self) -> str:
+        """The name of the plugin, which is the name of its database."""
+        return DEFAULT_DATABASE if self.database is None else self.database
+
+    def transaction(self, function: _Transaction) -> _Transaction:
+        """Declare a function that clients call by its name, and return it unchanged.
+
+        :param function: takes a ``Context``, and arguments with type hints. It must not wait, and
+            must have no effects outside the context.
+        :raise TypeError: if it is ``async`` or a generator, or its parameters are not suitable.
+        :raise ValueError: if the application has a function of this name already.
+        """
+        kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+        if any(is_kind(function) for is_kind in kinds):
+            raise TypeError(f"the transaction {function.__name__} must not wait: use @app.job")
+        self.transactions[self._unused_name(function)] = Function(function)
+        return function
+
+    @overload
+    def job(self, function: _Job, /) -> _Job: ...
+
+    @overload
+    def job(
+        self, *, every: float | None = None, timeout: float = DEFAULT_TIMEOUT
+    ) -> Callable[[_Job], _Job]: ...
+
+    def job(
+        self,
+        function: _Job | None = None,
+        /,
+        *,
+        every: float | None = None,
+        timeout: float = DEFAULT_TIMEOUT,
+    ) -> _Job | Callable[[_Job], _Job]:
+        """Declare an ``async`` function for slow or outside work, and return it unchanged.
+
+        :param function: takes the database, and arguments with type hints.
+        :param every: the job repeats this many seconds after each run has ended.
+        :param timeout: the seconds after which a run is cancelled.
+        :raise TypeError: if the function is not ``async``, or its parameters are not suitable.
+        :raise ValueError: if its name is taken, or a time is not above 0.
+        """
+
+        def declare(function: _Job) -> _Job:
+            self.jobs[self._unused_name(function)] = Job(function, every=every, timeout=timeout)
+            return function
+
+        return declare if function is None else declare(function)
+
+    def _unused_name(self, function: Callable[..., Any]) -> str:
+        name = function.__name__
+        if name in self.transactions or name in self.jobs:
+            raise ValueError(f"the application has two functions called {name}")
+        return name

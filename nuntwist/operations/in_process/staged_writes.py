@@ -1,0 +1,115 @@
+"""Collects the writes of a plugin's command or of a function, to apply them atomically."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NoReturn, TypeAlias
+
+from msgspec import structs
+
+from nuntwist.access.policy import UNRESTRICTED, Action
+from nuntwist.access.rules.visitor_policy import Attempt, VisitorPolicy, rule_error
+from nuntwist.base.log_entry import VALUE
+from nuntwist.database.json_values import key_of, to_json
+from nuntwist.errors import DENIED, CommandError, Error
+from nuntwist.operations.common import selected
+from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.reads import Reads
+from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.results import Written
+from nuntwist.sessions.session import Session
+
+RequiredAction: TypeAlias = Literal["read", "create", "update", "set", "delete"]
+_RIGHTS: Final = {
+    "read": Action.READ,
+    "create": Action.WRITE,
+    "update": Action.WRITE,
+    "set": Action.WRITE,
+    "delete": Action.REMOVE,
+}
+"""The actions of ``context.require``, with the right that each needs in a permission list."""
+
+
+class StagedWrites:
+    """The writes of one call that are not applied yet, and reads that see them.
+
+    :param is_trusted: whether the call may use all keys, whatever the rights of the session.
+    :ivar writes: the last write of each key, which is a ``set`` or a ``remove``.
+    :ivar failure: the error with which the call was aborted, if it was.
+    """
+
+    def __init__(self, reads: Reads, session: Session, is_trusted: bool) -> None:
+        self.writes: dict[bytes, Write] = {}
+        self.failure: Error | None = None
+        self._reads = reads
+        self._session = session
+        self._author = Author.of(session)
+        if is_trusted:
+            self._author = structs.replace(self._author, policy=UNRESTRICTED)
+
+    def text_of(self, key: bytes) -> bytes | None:
+        """Return the value of a key as JSON text; None if it has none.
+
+        :raise CommandError: if the call may not read the key.
+        """
+        if key in self.writes:
+            return self.writes[key].value
+        self._author.policy.check(Action.READ, key)
+        entry = self._reads.get(self._session, key)
+        return None if entry is None else to_json(entry[VALUE] or b"")
+
+    def add(self, write: Write) -> None:
+        """Add a write in place of an earlier one of its key, whose lifetime ``keep_ttl`` keeps."""
+        if write.keep_ttl and (earlier := self.writes.get(write.key)) is not None:
+            write.keep_ttl = earlier.keep_ttl
+            write.ephemeral |= earlier.ephemeral
+            if write.ttl_ms is None:
+                write.ttl_ms = earlier.ttl_ms
+        self.writes[write.key] = write
+
+    def require(self, action: str, key: str) -> None:
+        """Check a right of the session; see :meth:`nuntwist.plugins.CommandContext.require`."""
+        if action not in _RIGHTS:
+            raise ValueError(f"the action must be one of {', '.join(_RIGHTS)}")
+        policy = self._session.identity.policy
+        name = key_of(key)
+        policy.check(_RIGHTS[action], name)
+        # The answer may reveal whether the key exists, so it must wait as that of a read does.
+        self._reads.get(self._session, name)
+        exists = selected(self._session).value(name) is not None
+        is_allowed = action != ("create" if exists else "update")
+        if not is_allowed and policy.allows(Action.READ, name):
+            if exists:
+                raise Refused("the key exists already", "conflict")
+            raise Refused("the key does not exist", "not_found")
+        if isinstance(policy, VisitorPolicy) and action != "read":
+            # Lifetimes are left out: the command decides them.
+            attempt = Attempt(name, action == "delete", keeps_lifetime=True, is_ephemeral=True)
+            if not (is_allowed and policy.check_write(attempt)):
+                raise CommandError(rule_error(policy.rules.of_key(name), "write"))
+        elif not is_allowed:
+            raise CommandError(DENIED)
+
+    def abort(self, error: Error) -> NoReturn:
+        """Raise CommandError, and make the call fail even if its code catches that."""
+        self.failure = self.failure or error
+        raise CommandError(error)
+
+    def apply(
+        self, writer: Writer, returned: bytes | None, is_counted: bool = False
+    ) -> Written | Error:
+        """Apply all writes or none, and return the result of the call.
+
+        :param returned: the value for the client, as a stored text.
+        :param is_counted: whether the call has been charged to a visitor's rate limits already.
+        :raise CommandError: if that value is too long, or the node is not accepting writes.
+        """
+        if self.failure is not None:
+            return self.failure
+        writer.check_size(returned)
+        writes = list(self.writes.values())
+        result = writer.write(self._author, selected(self._session), writes, is_counted)
+        if isinstance(result, Error):
+            return structs.replace(result, index=None)
+        return Written(result.version, () if returned is None else (to_json(returned).decode(),))
