@@ -4,6 +4,7 @@
 receives as click's context object. A subcommand's module is imported only when the subcommand is
 used, because importing the server code is slow. Read this module first, then the subcommands:
 
+- ``app/`` has ``init``, ``dev``, ``apply`` and ``types``, for the folder of an application.
 - ``start`` turns this process into a node.
 - ``keys`` has ``get``, ``set``, ``rm``, ``ls``, ``watch`` and ``publish``; ``admin`` has ``dbs``,
   ``drop-db``, ``rules`` and ``status``; ``links`` has ``link`` and ``conflicts``. They use
@@ -40,19 +41,26 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 _SUBCOMMANDS: Final = {
+    "init": ("app.init:init", "Create an application"),
+    "dev": ("app.dev:dev", "Run an application, and follow its files"),
+    "apply": ("app.apply:apply", "Store the rules of an application"),
     "start": ("start:start", "Run a node"),
     "status": ("admin:status", "Show the members of the replica set"),
     "create-db": ("exec:create_db", "Create a database"),
     "dbs": ("admin:list_databases", "List the databases"),
     "drop-db": ("admin:drop_database", "Remove a database"),
     "rules": ("admin:rules", "Set, print or test the rules for visitors"),
+    "jobs": ("app.jobs:jobs", "List, retry or discard the jobs of an application"),
     "link": ("links:link", "Link a database to another site"),
     "conflicts": ("links:conflicts", "List the conflicts of a linked database"),
+    "types": ("app.types:types", "Write the TypeScript types of an application"),
+    "pack": ("app.pack:pack", "Write the npm package to a file"),
     "get": ("keys:get", "Print the value of a key"),
     "set": ("keys:set_key", "Set a key to a JSON value"),
     "rm": ("keys:remove", "Remove a key, or the keys of a pattern"),
     "ls": ("keys:list_keys", "List keys with their values"),
     "watch": ("keys:watch", "Print keys, then follow their changes"),
+    "call": ("keys:call", "Call a server function"),
     "publish": ("keys:publish", "Send a message to listening clients"),
     "exec": ("exec:run_commands", "Run classic commands"),
     "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
@@ -65,7 +73,7 @@ _SUBCOMMANDS: Final = {
     "help": ("help", "Explain a subcommand"),
 }
 """For each subcommand: its location (module:function) and its summary in ``--help``."""
-_NEED_UNIX: Final = ("start", "backup", "import_data", "oplog")
+_NEED_UNIX: Final = ("start", "backup", "import_data", "oplog", "app.dev")
 """The modules that import the node's file handling, which works only on Unix."""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"
 """The environment variable that a shell's completion script sets to request completions."""

@@ -21,7 +21,7 @@ MODULES: Final = {
 }
 """The content types of the JavaScript client and of its type declarations, by URL path."""
 
-_IMPORT: Final = re.compile(rb'^import \{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
+_IMPORT: Final = re.compile(rb'^import (?:type )?\{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
 
 
@@ -40,7 +40,8 @@ def _joined(template: str, entry: str = "nuntwist") -> bytes:
     def add(name: str) -> None:
         text = files("nuntwist.web").joinpath(template.format(name)).read_text("utf-8").encode()
         for imported in _IMPORT.findall(text):
-            if imported.decode() not in texts:
+            # The types of a schema refer back to the entry file.
+            if imported.decode() not in (entry, *texts):
                 add(imported.decode())
         texts[name] = _IMPORT.sub(b"", text)
 

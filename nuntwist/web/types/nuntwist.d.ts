@@ -1,6 +1,10 @@
 import { NuntwistError } from "./errors.js";
 import { REMOVE } from "./values.js";
 export { NuntwistError, REMOVE };
+import type { InputValue, StoredValue, Typed } from "./typed.js";
+export type TypedDatabase<Schema> = Typed<Schema>;
+export type ValueOf<Schema, Key> = StoredValue<Schema, Key>;
+export type InputOf<Schema, Key> = InputValue<Schema, Key>;
 export type Options = {
     if_version?: string;
     if_exists?: boolean;
@@ -63,8 +67,10 @@ export type Patch<T> = unknown extends T ? any : {
 export type Updated<T> = T | typeof REMOVE | undefined | void;
 /** Connect to a database. Calls wait until the connection is established. It throws `invalid` for
  * an unknown setting, and if the host lacks a global that no setting replaces.
- * @param {Settings} settings */
-export declare const connect: (settings: Settings) => Database;
+ * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values
+ * @param {Settings} settings
+ * @returns {unknown extends Schema ? Database : TypedDatabase<Schema>} */
+export declare const connect: <Schema = unknown>(settings: Settings) => unknown extends Schema ? Database : TypedDatabase<Schema>;
 /** A database, as a page sees it. */
 export declare class Database {
     #private;
@@ -190,12 +196,16 @@ export declare class Database {
         version: string;
         values: number[];
     }>;
-    /** Run the command of a plugin, once and in order with the writes; returns its result.
-     * @param {string} name @param {string} key @param {any} [value]
-     * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
+    call(name: string, args?: object, options?: {
+        signal?: AbortSignal;
+    }): Promise<any>;
     call(name: string, key: string, value?: any, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
+    /** Estimate the time on the node's clock, in whole milliseconds since 1970. It needs no
+     * connection. Before the first login in this browser, it is the time of the device.
+     * @returns {number} */
+    now(): number;
     /** Call any other JSON-RPC method of the node; returns its result. The request waits for a
      * connection and is sent once. If the connection is lost before the response, it fails with
      * `outcome_unknown`.

@@ -1,6 +1,8 @@
 // This file is written by hand. `npm run types` does not cover the bindings.
 
 import type { Database, NuntwistError, Query, Status } from "./nuntwist.js";
+import type { AnyDatabase, HasSchema, Known, StoredValue } from "./typed.js";
+import type { TypedQuery, WatchedValue } from "./typed.js";
 
 /** What `useWatch` returns. It is the same object until something in it changes. */
 export interface Watched<Data> {
@@ -74,15 +76,33 @@ export function useWatch<Value = any>(
   pattern: string | Nothing,
   options: Query & HookOptions,
 ): Watched<Map<string, Value>>;
+/** Keep the number of keys that match a query current, checked against a schema. */
+export function useWatch<Schema, Key extends string>(
+  db: HasSchema<Schema> | Nothing,
+  pattern: Known<Schema, Key> | Nothing,
+  options: TypedQuery<Schema, Key> & HookOptions & { count: true },
+): Watched<number>;
+/** Keep a key or the keys of a pattern current, with the types of a schema. */
+export function useWatch<Schema, Key extends string>(
+  db: HasSchema<Schema> | Nothing,
+  pattern: Known<Schema, Key> | Nothing,
+  options?: HookOptions & { [Name in keyof Query]?: never },
+): Watched<WatchedValue<Schema, Key, never>>;
+/** Keep the result of a query current, with the types of a schema. */
+export function useWatch<Schema, Key extends string>(
+  db: HasSchema<Schema> | Nothing,
+  pattern: Known<Schema, Key> | Nothing,
+  options: TypedQuery<Schema, Key> & HookOptions,
+): Watched<Map<string, StoredValue<Schema, Key>>>;
 
 /**
  * Follow the status of a connection. It is `connecting` on a server and without a database.
  */
-export function useStatus(db: Database | Nothing): Status;
+export function useStatus(db: AnyDatabase | Nothing): Status;
 
 /**
  * Follow the user of a connection. `user` is undefined until the login, also on a server.
  */
-export function useUser(db: Database | Nothing): Pick<Database, "user" | "roles">;
+export function useUser(db: AnyDatabase | Nothing): Pick<Database, "user" | "roles">;
 
 export {};

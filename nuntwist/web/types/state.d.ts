@@ -15,6 +15,7 @@ export type NodeFields = {
     template: string;
     initial: object;
     created?: string;
+    updated?: string;
     settable?: string[];
 };
 export type Window = {

@@ -2,6 +2,7 @@
 
 import type { CollectionConfig } from "@tanstack/db";
 import type { Database, Query } from "./nuntwist.js";
+import type { HasSchema, InputValue, Known, StoredValue, TypedQuery } from "./typed.js";
 
 export interface CollectionSettings {
   /** Without a database, as on a server, the collection stays `loading`. */
@@ -26,7 +27,20 @@ export interface CollectionSettings {
  */
 export function nuntwistCollectionOptions<Value extends object = Record<string, any>>(
   settings: CollectionSettings,
-): CollectionConfig<Value & { id: string }, string, never, { retry: () => void }> & {
-  schema?: never;
-  utils: { retry: () => void };
-};
+): RowOptions<Value>;
+/**
+ * Make the options with the types of a schema. The fields that the node writes are optional,
+ * because a row lacks them while it is being inserted.
+ */
+export function nuntwistCollectionOptions<Schema, Key extends `${string}*`>(settings: {
+  db: HasSchema<Schema> | null | undefined;
+  pattern: Known<Schema, Key>;
+  query?: Omit<TypedQuery<Schema, Key>, "shallow">;
+}): RowOptions<InputValue<Schema, Key> & Partial<StoredValue<Schema, Key>>>;
+
+export type RowOptions<Value> = CollectionConfig<
+  Value & { id: string },
+  string,
+  never,
+  { retry: () => void }
+> & { schema?: never; utils: { retry: () => void } };

@@ -22,6 +22,9 @@ export declare const QUERY_OPTIONS = "where order_by reverse after from to equal
  * @param {object} required the arguments, by name @param {any} [options]
  * @param {string} [allowed] the names of the call's options @returns {any} */
 export declare const checked: (required: object, options?: any, allowed?: string) => any;
+/** Refuse a pattern in place of a key, because the call would silently find nothing.
+ * @param {unknown} key @param {string} remedy the call that takes a pattern */
+export declare const refusePattern: (key: unknown, remedy: string) => void;
 /** Check an operation of a transaction, as `checked` does. @param {any} operation */
 export declare const checkOperation: (operation: any) => void;
 /** Entries from the server whose value has a number with more digits than JavaScript keeps.

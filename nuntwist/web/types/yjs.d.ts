@@ -2,7 +2,8 @@
 
 import type { Awareness } from "y-protocols/awareness";
 import type { Doc } from "yjs";
-import type { Database, NuntwistError } from "./nuntwist.js";
+import type { NuntwistError } from "./nuntwist.js";
+import type { AnyDatabase } from "./typed.js";
 
 export interface ProviderOptions {
   /** The awareness to share. By default the provider makes one, and destroys it with itself. */
@@ -38,7 +39,7 @@ export class NuntwistProvider {
    *   `notes/1/awareness/*`.
    * @throws NuntwistError of the kind `invalid` for a wrong argument or an unknown option.
    */
-  constructor(db: Database, prefix: string, doc: Doc, options?: ProviderOptions);
+  constructor(db: AnyDatabase, prefix: string, doc: Doc, options?: ProviderOptions);
   readonly prefix: string;
   readonly doc: Doc;
   readonly awareness: Awareness;

@@ -1,0 +1,240 @@
+// The types of `connect<Schema>()`; see docs/guide/types.md. Nothing in this file runs.
+//
+// `S` is the schema that `nun-db types` writes, and `K` is the type of a key or of a pattern.
+
+import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
+
+/** A property of each member of a union. */
+type Part<T, Name> = T extends unknown ? T[Name & keyof T] : never;
+
+type SegmentMatches<Given, Segment> = Segment extends `{${string}}`
+  ? Given extends "" | `${string}${"/" | "*" | "{" | "}"}${string}`
+    ? false
+    : true
+  : Given extends Segment
+    ? true
+    : false;
+
+/** Whether a key matches a template, or a pattern can. It compares one segment at a time, because
+ * the type `rooms/${string}` alone would include `rooms/1/x`. */
+type Matches<K, Template> = K extends `${infer Given}/${infer Rest}`
+  ? Template extends `${infer Segment}/${infer Others}`
+    ? SegmentMatches<Given, Segment> extends true
+      ? Matches<Rest, Others>
+      : false
+    : false
+  : K extends `${infer Start}*`
+    ? Template extends `${Start | "{"}${string}`
+      ? true
+      : false
+    : Template extends `${string}/${string}`
+      ? false
+      : SegmentMatches<K, Template>;
+
+type Matching<Keys, K> = {
+  [Template in keyof Keys]: Matches<K, Template> extends true ? Keys[Template] : never;
+}[keyof Keys];
+
+type Unchecked = { value: any; input: any; order_by: string; where: string[] };
+
+/** The entries of the schema for a key or a pattern. If its type still fits after text is put in
+ * front, it begins with any string, so it could match any template and is not checked. */
+type Entry<S, K> = K extends string
+  ? `?${K}` extends K
+    ? Unchecked
+    : Matching<Part<S, "keys">, K>
+  : never;
+
+type Unmatched<S, K> = K extends string ? ([Entry<S, K>] extends [never] ? K : never) : never;
+
+/** `Given` if `K` matches a template, and else a sentence that the compiler shows in its error. */
+export type Known<S, K, Given = K> = [Unmatched<S, K>] extends [never]
+  ? Given
+  : `No template of the rules matches ${NoInfer<Unmatched<S, K>>}`;
+
+type KnownKey<S, K> = [Extract<K, `${string}*`>] extends [never]
+  ? Known<S, K>
+  : "This call takes a key, not a pattern";
+type KnownPrefix<S, Prefix extends string> = Known<S, `${Prefix}${string}`, Prefix>;
+
+/** A value as it is read, with the fields that the node writes. */
+export type StoredValue<S, K> = Part<Entry<S, K>, "value">;
+/** A value as it is written or published. */
+export type InputValue<S, K> = Part<Entry<S, K>, "input">;
+/** A write copies its value, so it takes read-only arrays too. */
+type Accepted<S, K> = DeepReadonly<InputValue<S, K>>;
+type DeepReadonly<T> = T extends object ? { readonly [Name in keyof T]: DeepReadonly<T[Name]> } : T;
+type CounterKey<S, K> = [
+  Extract<InputValue<S, K>, number> | Extract<number, InputValue<S, K>>,
+] extends [never]
+  ? "This call takes a key that holds a number"
+  : KnownKey<S, K>;
+
+/** A merge replaces an array whole, and must not remove a required field. */
+type StrictPatch<T> = T extends readonly unknown[]
+  ? T
+  : T extends object
+    ? { [Name in keyof T]?: StrictPatch<T[Name]> | ({} extends Pick<T, Name> ? null : never) }
+    : T;
+
+/** The values by which the field at a dotted path can be filtered. */
+type FieldAt<T, Path> = unknown extends T
+  ? Bound
+  : Path extends "."
+    ? Extract<T, Bound> | (undefined extends T ? null : never)
+    : Path extends `${infer Name}.${infer Rest}`
+      ? FieldAt<FieldOf<T, Name>, Rest>
+      : FieldAt<FieldOf<T, Path>, ".">;
+type FieldOf<T, Name> = T extends unknown ? (Name extends keyof T ? T[Name] : undefined) : never;
+
+/** A filter has all fields of one list, and no field of the other lists. */
+type Filter<T, List, All = Part<List, number>> = List extends string[]
+  ? { [Path in List[number]]: FieldAt<T, Path> } & {
+      [Path in Exclude<All, List[number]> & string]?: never;
+    }
+  : never;
+
+/** The options of a query, with the orders and filters that the rules allow. */
+export type TypedQuery<S, K> = Omit<Query, "order_by" | "where"> & {
+  order_by?: Part<Entry<S, K>, "order_by">;
+  where?: Filter<StoredValue<S, K>, Part<Entry<S, K>, "where">>;
+};
+
+/** A Map for a pattern, and for a key its value or `Missing`. */
+export type WatchedValue<S, K, Missing = undefined> = K extends `${string}*`
+  ? Map<string, StoredValue<S, K>>
+  : StoredValue<S, K> | Missing;
+
+type TypedOperation<S, K> = Omit<Options, "signal"> & { key: KnownKey<S, K> } & (
+    | { op?: "set"; value: Accepted<S, K> }
+    | { op: "merge"; value: StrictPatch<Accepted<S, K>> }
+    | { op: "increment"; key: CounterKey<S, K>; by?: number }
+    | { op: "remove" | "check" }
+  );
+
+type Abortable = Pick<Options, "signal">;
+type Signature<S, Name> = Part<Part<S, "functions">, Name>;
+type CallArguments<Args> = {} extends Args
+  ? [args?: Args, options?: Abortable]
+  : [args: Args, options?: Abortable];
+
+/** The methods of `Database` that a schema restricts. `Database` describes them in full. */
+interface TypedMethods<S> {
+  /** The value of a key on the node; undefined if there is none. */
+  get<K extends string>(
+    key: KnownKey<S, K>,
+    options?: Abortable,
+  ): Promise<StoredValue<S, K> | undefined>;
+  /** Run a query once. If there are more entries, pass `next` as `after` to get them. */
+  query<K extends string>(
+    pattern: Known<S, K>,
+    options?: Omit<TypedQuery<S, K>, "last"> & Abortable,
+  ): Promise<{
+    entries: Map<string, StoredValue<S, K>>;
+    prefixes: Map<string, number>;
+    next?: string;
+  }>;
+  /** The number of keys that match a query. */
+  count<K extends string>(
+    pattern: Known<S, K>,
+    options?: Pick<TypedQuery<S, K>, "where" | "order_by" | "from" | "to" | "equal"> & Abortable,
+  ): Promise<number>;
+  /** Set a key; returns its version. */
+  set<K extends string>(
+    key: KnownKey<S, K>,
+    value: Accepted<S, K>,
+    options?: Options,
+  ): Promise<string>;
+  /** Merge fields into an object, and leave its other fields; returns its version. */
+  merge<K extends string>(
+    key: KnownKey<S, K>,
+    value: StrictPatch<Accepted<S, K>>,
+    options?: Options,
+  ): Promise<string>;
+  /** Add to a whole number; returns the sum. */
+  increment<K extends string>(
+    key: CounterKey<S, K>,
+    by?: number,
+    options?: Options,
+  ): Promise<number>;
+  /** Remove a key. */
+  remove<K extends string>(
+    key: KnownKey<S, K>,
+    options?: Parameters<Database["remove"]>[1],
+  ): Promise<void>;
+  /** Remove up to 1,000 keys of a pattern. Call it again while there are `more`. */
+  removeMatching<K extends string>(
+    pattern: Known<S, K>,
+    options?: Abortable,
+  ): ReturnType<Database["removeMatching"]>;
+  /** Apply several operations atomically; returns the sums of the increments. */
+  transaction<const Keys extends readonly string[]>(
+    operations: { [Index in keyof Keys]: TypedOperation<S, Keys[Index]> },
+    options?: Abortable,
+  ): ReturnType<Database["transaction"]>;
+  /** Run the command of a plugin. Commands are not in the schema. */
+  call<Name extends string>(
+    name: Exclude<Name, keyof Part<S, "functions">>,
+    key: string,
+    value?: any,
+    options?: Abortable,
+  ): Promise<any>;
+  /** Run a function of the application, once and in order with the writes; returns its result. */
+  call<Name extends keyof Part<S, "functions">>(
+    name: Name,
+    ...rest: CallArguments<Part<Signature<S, Name>, "args">>
+  ): Promise<Part<Signature<S, Name>, "returns">>;
+  /** Change a value with compare-and-set: `change` is called again after a concurrent write. */
+  update<K extends string, const Result extends Updated<Accepted<S, K>>>(
+    key: KnownKey<S, K>,
+    change: (value: StoredValue<S, K> | undefined) => Result | Promise<Result>,
+    options?: Parameters<Database["update"]>[2],
+  ): Promise<InputValue<S, K> | undefined>;
+  /** Add a value under a new key that begins with a prefix; returns the key. */
+  add<Prefix extends string>(
+    prefix: KnownPrefix<S, Prefix>,
+    value: Accepted<S, `${Prefix}${string}`>,
+    options?: Options,
+  ): Promise<`${Prefix}${string}`>;
+  /** A new key that begins with a prefix, as `add` would make it. */
+  newKey<Prefix extends string>(prefix: KnownPrefix<S, Prefix>): `${Prefix}${string}`;
+  /** Send a value to the pages that listen to a key now. It is not stored. */
+  publish<K extends string>(key: KnownKey<S, K>, value: Accepted<S, K>): void;
+  /** Watch the number of keys that match a query; returns a function that ends the watch. */
+  watch<K extends string>(
+    pattern: Known<S, K>,
+    query: TypedQuery<S, K> & { count: true },
+    tell: Tell<number>,
+    onError?: OnError,
+  ): () => void;
+  /** Watch a key, or all keys of a pattern; returns a function that ends the watch. */
+  watch<K extends string>(
+    pattern: Known<S, K>,
+    tell: Tell<WatchedValue<S, K>>,
+    onError?: OnError,
+  ): () => void;
+  /** Watch a query; returns a function that ends the watch. */
+  watch<K extends string>(
+    pattern: Known<S, K>,
+    query: TypedQuery<S, K>,
+    tell: Tell<Map<string, StoredValue<S, K>>>,
+    onError?: OnError,
+  ): () => void;
+  /** Receive the messages of a key or a pattern; returns a function that unsubscribes. */
+  listen<K extends string>(
+    pattern: Known<S, K>,
+    tell: (key: string, value: InputValue<S, K>, from: string) => void,
+    onError?: OnError,
+  ): () => void;
+}
+
+/** A database with or without a schema. */
+export type AnyDatabase = Omit<Database, keyof TypedMethods<unknown>>;
+
+/** What a binding needs to infer the schema of a database. */
+export interface HasSchema<S> {
+  /** This property exists only for the compiler. */
+  readonly "~schema": S;
+}
+
+export interface Typed<S> extends AnyDatabase, HasSchema<S>, TypedMethods<S> {}

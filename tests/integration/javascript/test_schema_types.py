@@ -1,0 +1,198 @@
+"""With the output of ``nun-db types``, the compiler accepts right calls and refuses wrong ones."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from nuntwist.cli import main
+from nuntwist.net.http.nuntwist_js import module_response
+from tests.support.documents import ROOT
+from tests.support.npm import add_nuntwist, link_packages, run
+
+RULES = """
+[keys."rooms/{room}"]
+owner = "by.id"
+created = "at"
+counts = { seats = "seats/{room}/*" }
+order_by = ["at"]
+where = [["state"], ["name", "by.id"]]
+schema.type = "object"
+schema.required = ["name"]
+schema.properties.name.type = "string"
+schema.properties.state.enum = ["open", "closed"]
+schema.properties.tags = { type = "array", items.type = "string" }
+[keys."seats/{room}/{user}"]
+schema.const = true
+[keys."games/{game}"]
+schema.type = "string"
+[keys."games/{game}/score"]
+schema.type = "integer"
+[keys.free]
+read = "anyone"
+"""
+
+FUNCTIONS = """
+from nuntwist.app import App, Id
+
+app = App()
+
+@app.transaction
+def sit(context, room: Id, seat: int = 0) -> list[int]:
+    return [seat]
+
+@app.transaction
+def leave(context) -> None:
+    pass
+"""
+
+RIGHT = """
+import { connect, REMOVE, type InputOf, type TypedDatabase, type ValueOf } from "nuntwist";
+import type { Schema } from "./schema.js";
+const db: TypedDatabase<Schema> = connect<Schema>({ database: "app" });
+declare const id: string;
+declare const room: ValueOf<Schema, "rooms/*">;
+const input: InputOf<Schema, "rooms/*"> = { name: "a", state: "open" };
+(await db.get(`rooms/${id}`))?.by.id?.length;
+(await db.get(`games/${id}`))?.length;
+(await db.get(`games/${id.length}/score`))?.toFixed();
+(await db.get(id)).anything;
+(await db.get(`${id}/x`)).anything;
+(await db.get(await db.add("rooms/", input)))?.seats.toFixed();
+db.set(db.newKey(`seats/${id}/`), true);
+db.set(`seats/${id}/${db.user}`, true, { ephemeral: true });
+db.set("rooms/1", { ...room, name: "b" });
+db.set("free", [1]);
+db.merge("rooms/1", { state: null, tags: ["a"] });
+db.merge(id, { any: 1 });
+db.increment(`games/${id}/score`);
+db.increment(id);
+db.update(`rooms/${id}`, (old) => (old ? { ...old, state: "closed" } : REMOVE));
+db.update("games/1/score", (old = 0) => old + 1);
+db.removeMatching(`seats/${id}/*`);
+db.query("rooms/*", { where: { name: "a", "by.id": id }, order_by: "at" });
+db.query(id, { where: { any: 1 }, order_by: "any" });
+db.count("ro*");
+db.count(`rooms/${id}*`);
+db.watch("rooms/*", (rooms) => rooms.get(id)?.at.toFixed(), (error) => error.kind);
+db.watch(`rooms/${id}`, (found) => found?.name.length);
+db.watch("rooms/*", { count: true }, (count) => count.toFixed());
+db.watch("rooms/*", { where: { state: "open" }, last: 5 }, (rooms) => rooms.size);
+db.listen("rooms/*", (key, message) => message.name);
+db.transaction([{ key: `rooms/${id}`, value: input }, { op: "increment", key: "games/1/score" }]);
+db.transaction([id].map((key) => ({ op: "remove", key })));
+db.transaction([{ key: "games/1", value: "a" }, ...[id].map((key) => ({ key, value: 1 }))]);
+(await db.call("sit", { room: id }))[0].toFixed();
+db.call("leave");
+db.update("rooms/1", async (old) => old && { ...old, state: "open", tags: [id] });
+db.update("rooms/1", (old) => ({ name: id, tags: [...(old?.tags ?? []), id] }));
+db.transaction([{ op: "merge", key: `rooms/${id}`, value: { state: "open", tags: [id] } }]);
+db.transaction([{ key: `seats/${id}/${db.user}`, value: true }, { op: "increment", key: id }]);
+db.transaction([id].map((name) => ({ key: `rooms/${name}`, value: { name } })));
+db.increment("free");
+db.call("command", "key", 1);
+"""
+
+WRONG = """
+db.get(`room/${id}`);
+db.get(`rooms/${id}/x`);
+db.get(id ? "rooms/1" : "room/1");
+db.get("rooms/*");
+db.remove(`seats/${id}`);
+db.set("/rooms/1", input);
+db.add("seats/", true);
+db.removeMatching("seat/*");
+db.watch(`rooms/${id}/*`, () => {});
+(await db.get(`rooms/${id}`))?.title;
+(await db.get(`rooms/${id}`)).name;
+db.watch("rooms/*", (rooms) => rooms.get(id)?.title);
+db.set(`rooms/${id}`, {});
+db.set(`rooms/${id}`, { name: 1 });
+db.set(`rooms/${id}`, { name: "a", title: "b" });
+db.set(`rooms/${id}`, { name: "a", at: 1 });
+db.set(`games/${id}/score`, "a");
+db.add("rooms/", { name: "a", state: "shut" });
+db.merge("rooms/1", { seats: 1 });
+db.merge("rooms/1", { name: null });
+db.merge("rooms/1", { tags: [1] });
+db.increment(`games/${id}`);
+db.update("rooms/1", (old) => ({ ...old, name: 1 }));
+db.publish("games/1", 1);
+db.query("rooms/*", { order_by: "name" });
+db.query("seats/*", { where: { state: "open" } });
+db.count("rooms/*", { where: { state: "shut" } });
+db.count("rooms/*", { where: { name: "a" } });
+db.watch("rooms/*", { where: { state: "open", name: "a" } }, () => {});
+db.transaction([{ op: "remove", key: `room/${id}` }]);
+db.transaction([{ key: `games/${id}`, value: 1 }, { key: "games/1/score", value: 1 }]);
+db.transaction([{ key: `rooms/${id}`, value: { name: "a", at: 1 } }]);
+db.transaction([{ op: "increment", key: `games/${id}` }]);
+db.update("rooms/1", async (old) => old && { ...old, state: "shut" });
+db.call("sitt", { room: id });
+db.call("sit");
+db.call("sit", id);
+db.call("sit", { room: 1 });
+db.call("sit", { room: id, sead: 1 });
+db.call("leave", { room: id });
+(await db.call("sit", { room: id })).seat;
+"""
+
+RIGHT_IN_BINDINGS = """
+import { createCollection } from "@tanstack/db";
+import { useStatus, useUser, useWatch } from "nuntwist/react";
+import { nuntwistCollectionOptions } from "nuntwist/tanstack";
+import { NuntwistProvider } from "nuntwist/yjs";
+import { Doc } from "yjs";
+console.log(useStatus(db), useUser(db), new NuntwistProvider(db, "notes/1", new Doc()));
+useWatch(id ? db : null, id ? `rooms/${id}` : null).data?.name.length;
+useWatch(db, `seats/${id}/*`).data?.size;
+useWatch(db, "rooms/*", { order_by: "at", keepPreviousData: true }).data?.get(id)?.at;
+useWatch(db, "rooms/*", { count: true }).data?.toFixed();
+const rooms = createCollection(nuntwistCollectionOptions({ db, pattern: "rooms/*" }));
+rooms.insert({ id, name: "a" });
+"""
+
+WRONG_IN_BINDINGS = """
+useWatch(db, `room/${id}`);
+useWatch(db, id ? `rooms/${id}` : null).data?.title;
+useWatch(db, "rooms/*", { order_by: "name" });
+nuntwistCollectionOptions({ db, pattern: "room/*" });
+rooms.insert({ id, name: 1 });
+"""
+
+
+def refused(lines: str) -> str:
+    """Make the compiler fail unless each line has an error."""
+    return "".join(f"// @ts-expect-error\n{line}\n" for line in lines.strip().splitlines())
+
+
+def compile_page(folder: Path, *, rules: str, functions: str, page: str) -> None:
+    link_packages(folder)
+    add_nuntwist(folder)
+    (folder / "rules.toml").write_text(rules)
+    (folder / "functions.py").write_text(functions)
+    (folder / "page.mts").write_text(page)
+    assert main(["types", str(folder)]) == 0
+    run(folder, "node_modules/.bin/tsc", "--strict", "--noEmit", "--module", "preserve", "page.mts")
+
+
+def test_the_package_refuses_each_mistake(tmp_path: Path) -> None:
+    page = RIGHT + refused(WRONG) + RIGHT_IN_BINDINGS + refused(WRONG_IN_BINDINGS)
+    compile_page(tmp_path, rules=RULES, functions=FUNCTIONS, page=page)
+
+
+def test_the_declarations_that_a_node_serves_refuse_each_mistake(tmp_path: Path) -> None:
+    (tmp_path / "served.d.ts").write_bytes(module_response(b"/nuntwist.d.ts")[0])
+    page = RIGHT.replace('"nuntwist"', '"./served.js"') + refused(WRONG)
+    compile_page(tmp_path, rules=RULES, functions=FUNCTIONS, page=page)
+
+
+def test_the_guide_compiles(tmp_path: Path) -> None:
+    guide = (ROOT / "docs/guide/types.md").read_text()
+
+    def code(language: str) -> str:
+        blocks = re.findall(f"```{language}\n(.*?)```", guide, re.DOTALL)
+        assert blocks
+        return "".join(blocks)
+
+    compile_page(tmp_path, rules=code("toml"), functions=code("python"), page=code("ts"))
