@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.cli.app.pack import PACKAGE_FILE, npm_package
 from tests.support.documents import ROOT
 
 WEB = ROOT / "nuntwist" / "web"
@@ -64,7 +65,7 @@ def link_packages(project: Path) -> None:
 
 def add_nuntwist(project: Path) -> str:
     """Pack the npm package, unpack it into a project, and return the name of the archive."""
-    archive = run(project, "npm", "pack", str(WEB)).split()[-1]
-    run(project, "tar", "-xzf", archive)
+    (project / PACKAGE_FILE).write_bytes(npm_package())
+    run(project, "tar", "-xzf", PACKAGE_FILE)
     (project / "package").rename(project / "node_modules" / "nuntwist")
-    return archive
+    return PACKAGE_FILE

@@ -1,0 +1,9 @@
+"""The subcommands for an application: a folder with rules, pages and functions.
+
+In reading order:
+
+- ``init`` copies one of the folders in ``templates/``; ``pack`` builds the npm package for it.
+- ``apply`` stores the rules in a node.
+- ``types`` writes ``schema.d.ts``; ``typescript`` translates JSON Schema for it.
+- ``dev`` repeats those two steps whenever a file changes; ``processes`` runs its node and Vite.
+"""

@@ -1,0 +1,70 @@
+"""``nun-db init``: writes a new application from a template."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+from typing import Final
+
+import click
+
+from nuntwist.cli.app.pack import PACKAGE_FILE, npm_package
+from nuntwist.cli.app.types import write_types
+from nuntwist.cli.output import CliError, printable, say
+
+TEMPLATES: Final = Path(__file__).with_name("templates")
+
+
+@click.command()
+@click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.option(
+    "--template",
+    type=click.Choice(["plain", "react"]),
+    default="plain",
+    help="plain needs no build step; react uses Vite and TypeScript",
+)
+def init(folder: Path, template: str) -> None:
+    """Write a small working application into DIR. If one of its files exists, write nothing."""
+    files = _files(template)
+    existing = [name for name in (*files, "schema.d.ts") if os.path.lexists(folder / name)]
+    if existing:
+        raise CliError(printable(f"Nothing was written: {folder} has {', '.join(existing)}."))
+    try:
+        for name, content in files.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_bytes(content)
+    except OSError as error:
+        raise CliError(printable(f"{folder} cannot be written: {error.strerror}.")) from None
+    write_types(folder)
+    say(printable(f"Created an application in {folder.resolve()}. To run it:"))
+    if folder.resolve() != Path.cwd():
+        say(printable(f"  cd {shlex.quote(str(folder))}"))
+    if "package.json" in files:
+        say("  npm install")
+    say("  nun-db dev")
+
+
+def _files(template: str) -> dict[str, bytes]:
+    """Return the contents of a new application, by relative path."""
+    plain = _read_template("plain")
+    if template == "plain":
+        return plain
+    # The templates share their rules, functions and test, and differ in the page.
+    files = {name: content for name, content in plain.items() if not name.startswith("public/")}
+    files |= _read_template(template)
+    files[PACKAGE_FILE] = npm_package()
+    files["package.json"] = files["package.json"].replace(b"PACKAGE_FILE", PACKAGE_FILE.encode())
+    return files
+
+
+def _read_template(template: str) -> dict[str, bytes]:
+    source = TEMPLATES / template
+    files = {
+        str(path.relative_to(source)): path.read_bytes()
+        for path in sorted(source.rglob("*"))
+        if path.is_file() and "__pycache__" not in path.parts
+    }
+    # Packaging tools leave out files whose names begin with a dot.
+    files[".gitignore"] = files.pop("gitignore")
+    return files

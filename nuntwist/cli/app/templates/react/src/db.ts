@@ -1,0 +1,5 @@
+import { connect } from "nuntwist";
+import type { Schema } from "../schema";
+
+// `nun-db dev` and `nun-db types` write the schema from rules.toml and functions.py.
+export const db = connect<Schema>({ database: "app" });

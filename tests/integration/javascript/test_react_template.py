@@ -1,0 +1,50 @@
+"""``nun-db init --template react`` and ``nun-db pack`` give a project all that a bundler needs."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from pathlib import Path
+from typing import Any
+
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.documents import ROOT
+from tests.support.npm import WEB, install, link_packages, run
+from tests.support.processes.command_line import nun_db, url
+from tests.support.processes.harness import Process
+from tests.support.processes.wire import create_with_rules
+
+
+def test_the_package_has_the_files_that_npm_would_pack(tmp_path: Path) -> None:
+    install(ROOT)
+    (packed,) = json.loads(run(WEB, "npm", "pack", "--dry-run", "--json"))
+    file = tmp_path / packed["filename"]
+    assert nun_db("pack", str(tmp_path)).stdout == f"{file}\n"
+    with tarfile.open(file) as archive:
+        assert set(archive.getnames()) == {f"package/{entry['path']}" for entry in packed["files"]}
+
+
+def test_the_template_compiles_and_runs(browser: Any, tmp_path: Path) -> None:
+    project = tmp_path / "project"
+    assert nun_db("init", "--template", "react", str(project)).returncode == 0
+    manifest = json.loads((project / "package.json").read_text())
+    wanted = manifest["dependencies"] | manifest["devDependencies"]
+    link_packages(project)
+    run(project, "tar", "-xzf", wanted.pop("nuntwist").removeprefix("file:"))
+    (project / "package").rename(project / "node_modules" / "nuntwist")
+    tested = json.loads((ROOT / "package.json").read_text())["devDependencies"]
+    assert wanted.items() <= tested.items()
+    run(project, "npm", "run", "build")
+    with Process(tmp_path, "--app", str(project)) as node, browser.new_context() as context:
+        create_with_rules(node, "app", (project / "rules.toml").read_text())
+        writer = context.new_page()
+        reader = context.new_page()
+        for page in (writer, reader):
+            page.goto(url(node))
+        writer.get_by_label("A new note").fill("milk")
+        writer.get_by_role("button", name="Add").click()
+        writer.get_by_role("button", name="Roll the die").click()
+        expect(reader.get_by_role("listitem")).to_have_text("milk")
+        expect(reader.get_by_label("The die")).not_to_have_text("?")
