@@ -93,12 +93,18 @@ class NodeConfig(Settings):
                 and "password" in sources
             ):
                 put(setting.field, setting.read(every_interface(setting.default)))
+        if self.app:
+            is_given = "public_dir" in sources
+            public = self.public_dir if is_given else os.path.join(self.app, self.public_dir)
+            # An absolute path differs from the default, so a copy of the configuration keeps it.
+            put("public_dir", os.path.abspath(public))
         reword = str if _origin else _with_field_names
         try:
             _check_credentials(self, sources)
             _check_listeners(self, sources)
             _check_s3(self, sources)
             _check_engine(self, sources)
+            _check_app(self, sources)
         except ConfigError as error:
             raise ConfigError(reword(str(error))) from None
         put("warnings", tuple(map(reword, _warnings(self, sources, environment))))
@@ -257,6 +263,11 @@ def _check_s3(config: NodeConfig, sources: dict[str, str]) -> None:
         if getattr(config, name) == "s3" and not config.s3_bucket:
             source = sources.get(f"storage_{name}") or sources["storage_strategy"]
             raise ConfigError(f"{source} is 's3' but no bucket is named: set NUN_S3_BUCKET.")
+
+
+def _check_app(config: NodeConfig, sources: dict[str, str]) -> None:
+    if "app_database" in sources and not config.app:
+        raise ConfigError(f"{sources['app_database']} is set but no application is: set NUN_APP.")
 
 
 def _check_engine(config: NodeConfig, sources: dict[str, str]) -> None:

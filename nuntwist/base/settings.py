@@ -312,8 +312,16 @@ class Settings:
         option="declutter-interval",
     )
 
+    app: str = setting(
+        "NUN_APP", path, "", "Folder of an application, whose functions and pages the node serves",
+        option="app",
+    )
+    app_database: str = setting(
+        "NUN_APP_DB", str, "app", "Database of the application's functions", option="db",
+    )
     public_dir: str = setting(
-        "NUN_PUBLIC_DIR", path, "public", "Directory whose files the HTTP port serves",
+        "NUN_PUBLIC_DIR", path, "public",
+        "Directory whose files the HTTP port serves; with NUN_APP, the default is in that folder",
         option="public-dir",
     )
     presence_grace: float = setting(

@@ -151,7 +151,12 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
                 "The database's token bypasses all rules. If it was ever in a web page, replace it:"
             )
             say(printable(f"  nun-db exec {shlex.quote(command)}"))
-        found = calls.check_values(name)
+        report_invalid_values(calls, name)
+
+
+def report_invalid_values(calls: client.Admin, name: str) -> None:
+    """Print the stored values of a database that its rules would refuse, if there are any."""
+    found = calls.check_values(name)
     if found.invalid:
         say(f"The rules would refuse {counted(found.invalid, 'stored value')}; none was removed:")
         for key, reason in found.examples.items():

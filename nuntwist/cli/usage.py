@@ -12,6 +12,8 @@ OF_A_NODE: Final = ("user", "pwd", "host", "ca_file", "timeout")
 """The parameters that say how to reach a node."""
 _UNUSED: Final = {
     "start": ("host", "ca_file", "timeout"),
+    "init": OF_A_NODE,
+    "dev": OF_A_NODE,
     "oplog stat": OF_A_NODE,
     "oplog verify": OF_A_NODE,
     "oplog dump": OF_A_NODE,

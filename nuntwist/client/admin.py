@@ -186,6 +186,48 @@ class Admin:
         answer = await self._call(database, "check_values", Kind.READ)
         return InvalidValues(answer.invalid, answer.examples or {})
 
+    async def functions(self, database: str) -> list[dict[str, Any]]:
+        """Return the node's functions for a database, with ``name``, ``kind`` and ``every``."""
+        return list((await self._call(database, "functions", Kind.READ)).functions)
+
+    async def jobs(self, database: str, *, state: str | None = None) -> list[dict[str, Any]]:
+        """Return the stored jobs of a database, in the order in which they are due.
+
+        :param state: ``scheduled``, ``running``, ``failed``, ``held`` or ``missing``; None for all.
+        :return: each job has ``id``, ``name``, ``state``, ``due`` (milliseconds since 1970),
+            ``attempts``, ``error`` and ``args`` (JSON text, which may be truncated).
+        """
+        found: list[dict[str, Any]] = []
+        after: str | None = ""
+        while after is not None:
+            answer = await self._call(database, "jobs", Kind.READ, state=state, after=after)
+            found += answer.jobs
+            after = answer.next
+        return sorted(found, key=lambda job: job["due"])
+
+    async def retry_job(self, database: str, job_id: str) -> None:
+        """Run a job now, with all its attempts. A held job is released, and keeps its time.
+
+        :raise NotFound: if there is no such job.
+        :raise Conflict: if it is running.
+        """
+        await self._call(database, "retry_job", Kind.UNNUMBERED, id=job_id)
+
+    async def discard_job(self, database: str, job_id: str) -> None:
+        """Remove a job, and cancel it if it is running.
+
+        :raise NotFound: if there is no such job.
+        :raise Conflict: if it repeats.
+        """
+        await self._call(database, "discard_job", Kind.UNNUMBERED, id=job_id)
+
+    async def refusals(self) -> list[dict[str, Any]]:
+        """Return the requests that this node has refused lately in any database, newest first.
+
+        Each has the fields of the JSON method ``refusals``, such as ``key`` and ``reason``.
+        """
+        return list((await self._call("$admin", "refusals", Kind.READ)).refusals)
+
     async def link_database(
         self, database: str, url: str | Sequence[str], user: str, token: str
     ) -> None:

@@ -1,4 +1,4 @@
-"""A real node in a child process, and databases on it, for the fixture ``nuntwist_db``.
+"""A real node in a child process, and databases on it, for the pytest fixtures.
 
 The node cannot run in the process of the tests: it needs ``autobahn.twisted``, which excludes
 ``autobahn.asyncio`` from a process.
@@ -29,7 +29,7 @@ VISIT_SECONDS: Final = 86_400
 _USER: Final = "admin"
 _READY: Final = re.compile(r"listening for HTTP on (\S+)\n.* is ready\n", re.DOTALL)
 # The child exits when its stdin closes, which happens even if the parent gets SIGKILL.
-_PROGRAM: Final = """
+CHILD_PROGRAM: Final = """
 import os, runpy, threading
 def end_with_parent():
     os.read(0, 1)
@@ -106,19 +106,22 @@ class TemporaryNode:
     It has the default settings, whatever ``NUN_`` variables this process has.
 
     :param directory: an empty directory for the data and for ``node.log``.
+    :param app: the folder of an application, whose functions the database ``app`` gets.
     :ivar url: the URL of the node's HTTP port.
     :raise Unavailable: if the node does not start; the message includes its server log.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, app: Path | None = None) -> None:
         password = secrets.token_hex(16)
         log = directory / "node.log"
         variables = {name: text for name, text in os.environ.items() if not name.startswith("NUN_")}
         variables |= {"NUN_USER": _USER, "NUN_PWD": password}
         variables |= {f"NUN_{port}_ADDR": "127.0.0.1:0" for port in ("WS", "HTTP", "TCP")}
+        if app is not None:
+            variables["NUN_APP"] = str(app.resolve())
         with log.open("wb") as output:
             self._child = subprocess.Popen(
-                [sys.executable, "-c", _PROGRAM, "start"],
+                [sys.executable, "-c", CHILD_PROGRAM, "start"],
                 cwd=directory,
                 env=variables,
                 stdin=subprocess.PIPE,
@@ -147,12 +150,12 @@ class TemporaryNode:
             time.sleep(0.02)
 
     @contextmanager
-    def database(self) -> Iterator[TemporaryDatabase]:
+    def database(self, name: str | None = None) -> Iterator[TemporaryDatabase]:
         """Create a database and connect to it; drop it at the end.
 
-        Each database has a new name, so a client left over from an earlier test cannot reach it.
+        :param name: by default a new one, which no client of an earlier test can reach.
         """
-        name = f"test-{secrets.token_hex(6)}"
+        name = name or f"test-{secrets.token_hex(6)}"
         token = secrets.token_hex(16)
         self._admin.create_database(name, token)
         try:

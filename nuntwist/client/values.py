@@ -79,8 +79,11 @@ class Body(Struct, gc=False):
     text: str | None = None
     allowed: bool = False
     template: str | None = None
+    functions: tuple[dict[str, Any], ...] = ()
+    jobs: tuple[dict[str, Any], ...] = ()
     invalid: int = 0
     examples: dict[str, str] | None = None
+    refusals: tuple[dict[str, Any], ...] = ()
     warnings: tuple[str, ...] = ()
 
 

@@ -18,6 +18,7 @@ In reading order:
 - ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
+- ``application`` loads the functions of an application's folder.
 - ``logger`` writes the server log and the audit file.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd.
 - ``deleted_files`` detects that files of the data directory were deleted.

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
@@ -30,6 +31,7 @@ class ReadyNotice:
     :param not_serving: returns why the node cannot serve clients yet; None once it can.
     :param notify: sends a state to the service manager.
     :param logger: the logger of the node's service.
+    :ivar ready: fires when the node first serves clients.
     """
 
     def __init__(
@@ -39,6 +41,7 @@ class ReadyNotice:
         clock: IClock,
         logger: Logger,
     ) -> None:
+        self.ready: Deferred[None] = Deferred()
         self._not_serving = not_serving
         self._notify = notify
         self._clock = clock
@@ -67,6 +70,7 @@ class ReadyNotice:
         why = self._not_serving()
         if why is None:
             self.stop()
+            self.ready.callback(None)
             self._logger.info("nuntwist {version} is ready", version=__version__)
             self._notify(b"STATUS=" if self._is_late else READY)
         elif not self._is_late and self._clock.seconds() >= self._deadline:

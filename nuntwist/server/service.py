@@ -61,6 +61,7 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
+from nuntwist.server.application import app_plugins, warn_of_other_rules
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.logger import AuditFile
@@ -178,7 +179,7 @@ class NodeService(Service):
 
     def _build(self) -> None:
         config = self.config
-        plugins = [*find_plugins(config.plugins), *self._plugins]
+        plugins = [*find_plugins(config.plugins), *app_plugins(config), *self._plugins]
         files = self._files = DiskFiles(config.dbs_dir)
         files.ignore_in_git()
         files.lock()
@@ -504,6 +505,10 @@ class NodeService(Service):
 
     def _ready(self) -> None:
         if self._started:
+            # Before a member has caught up, its stored rules may be old.
+            self._ready_notice.ready.addCallback(
+                lambda _: warn_of_other_rules(self.config, self.node.catalogue)
+            )
             self._ready_notice.start()
 
     def _notify(self, state: bytes) -> None:

@@ -14,10 +14,14 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from nuntwist import __version__
+from tests.support.browsers.browser import CHROMIUM, expect
+from tests.support.browsers.browser import browser as browser
+from tests.support.processes.dev import Dev
 from tests.support.sources import SOURCES
 
 ROOT = Path(__file__).parents[3]
@@ -173,3 +177,47 @@ def test_every_file_of_the_package_is_installed(programs: Path) -> None:
     assert (site / "twisted/plugins/nuntwist_plugin.py").exists()
     assert not (site / "tests").exists()
     assert not (site / "benchmarks").exists()
+
+
+@pytest.mark.browser
+@pytest.mark.skipif(CHROMIUM is None, reason="no chromium is installed")
+def test_two_open_pages_follow_the_development_of_a_new_application(
+    programs: Path, tmp_path: Path, browser: Any
+) -> None:
+    folder = tmp_path / "empty"
+    folder.mkdir()
+    created = run(programs / "nun-db", "init", ".", cwd=folder)
+    assert created.returncode == 0, created.stderr
+    with Dev(folder, programs) as dev, browser.new_page() as ann, browser.new_page() as ben:
+        ann.goto(dev.url)
+        ben.goto(dev.url)
+
+        def add(text: str) -> None:
+            ann.fill("input", text)
+            ann.press("input", "Enter")
+
+        def roll(number: int) -> None:
+            ben.click("#roll")
+            expect(ann.locator("#die")).to_have_text(str(number))
+
+        add("the first note")
+        expect(ben.locator("li")).to_have_text(["the first note"])
+
+        dev.edit("rules.toml", "maxLength = 280", "maxLength = 5", prints="Reloaded rules.toml")
+        add("too long")
+        dev.wait_for(r"Refused set notes/.*\[rule notes/\{id\}\]")
+        expect(ann.locator("#problem")).not_to_be_empty()
+        dev.edit("rules.toml", "maxLength = 5", "maxLength = ?", prints=r"rules.toml.*line 19")
+        add("short")
+        expect(ben.locator("li")).to_have_text(["short", "the first note"])
+        dev.edit("rules.toml", "maxLength = ?", "maxLength = 99", prints="Reloaded rules.toml")
+        add("long again")
+        expect(ben.locator("li").first).to_have_text("long again")
+
+        counting = '(context.get("die") or 40) + 1'
+        dev.edit("functions.py", "random.randint(1, sides)", counting, prints="Reloaded functions")
+        roll(41)
+        dev.edit("functions.py", "+ 1", "+ ?", prints="functions.py, line 15: SyntaxError")
+        roll(42)
+        dev.edit("functions.py", "+ ?", "+ 8", prints="Reloaded functions.py")
+        roll(50)

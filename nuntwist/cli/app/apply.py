@@ -1,0 +1,79 @@
+"""``nun-db apply``: stores the rules of an application, and creates its database if necessary."""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+from typing import Final
+
+import click
+
+from nuntwist import client
+from nuntwist.access.rules import parser
+from nuntwist.cli.admin import read_rules, report_invalid_values, warn_of_rules
+from nuntwist.cli.classic_client import RemoteNode
+from nuntwist.cli.output import CliError, printable, say
+from nuntwist.cli.python_client import admin, client_errors
+from nuntwist.errors import CommandError
+from nuntwist.server.application import RULES_FILE
+
+folder_argument: Final = click.argument(
+    "folder",
+    metavar="[DIR]",
+    default=".",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+)
+database_option: Final = click.option(
+    "--db", "-d", "name", default="app", envvar="NUN_APP_DB", help="The database  [NUN_APP_DB]"
+)
+
+
+@click.command()
+@folder_argument
+@database_option
+@click.pass_obj
+def apply(node: RemoteNode, folder: Path, name: str) -> None:
+    """Store the rules of the application in DIR, and create its database if it is missing.
+
+    Repeating this changes nothing. Functions and pages are not sent: a node loads them with --app.
+    """
+    text = checked_rules(folder)
+    with client_errors():
+        if not store_rules(admin(node, node.urls), name, text):
+            say(f"The rules of {printable(name)} are up to date.")
+
+
+def checked_rules(folder: Path) -> str:
+    """Return the text of an application's rules.
+
+    :raise CliError: if the rules are missing or invalid.
+    """
+    file = folder / RULES_FILE
+    if not file.is_file():
+        raise CliError(printable(f"There is no {file}; nun-db init creates an application."))
+    text = read_rules(str(file))
+    try:
+        parser.parse(text)
+    except CommandError as error:
+        raise CliError(printable(f"{file}: {str(error).rstrip('.')}.")) from None
+    return text
+
+
+def store_rules(calls: client.Admin, name: str, text: str) -> bool:
+    """Give a database rules, creating it if necessary, and print what was done.
+
+    :return: False if the database had these rules already.
+    :raise NuntwistError: the client's error, if the node refuses or cannot be reached.
+    """
+    warn_of_rules(text)
+    try:
+        if calls.get_rules(name) == text:
+            return False
+    except client.NotFound:
+        token = secrets.token_hex(16)
+        calls.create_database(name, token)
+        say(f"Created the database {printable(name)}. Its secret token, for back ends: {token}")
+    calls.set_rules(name, text)
+    say(f"Set the rules of {printable(name)}.")
+    report_invalid_values(calls, name)
+    return True

@@ -1,0 +1,174 @@
+"""``nun-db dev``: runs an application, and follows the changes of its files."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import watchfiles
+
+from nuntwist import client
+from nuntwist.cli.app.apply import checked_rules, database_option, folder_argument, store_rules
+from nuntwist.cli.app.processes import NodeProcess, page_server
+from nuntwist.cli.output import CliError, flush, printable, remark, say
+from nuntwist.cli.python_client import client_errors
+from nuntwist.config import NodeConfig
+from nuntwist.server.application import RULES_FILE
+
+POLL_MS: Final = 400
+"""How often the node is asked for its refusals."""
+LOAD_SECONDS: Final = 60
+"""How long ``functions.py`` may take to load."""
+_DEFAULTS: Final = NodeConfig()
+
+
+@click.command()
+@folder_argument
+@database_option
+@click.option("--port", default=3013, type=click.IntRange(1, 65_535), help="The node's HTTP port")
+def dev(folder: Path, name: str, port: int) -> None:
+    """Run the application in DIR on this machine until Ctrl-C, and print each refused request.
+
+    Changed rules are applied, changed Python restarts the node, and schema.d.ts follows both. While
+    a file is broken, the last good version goes on serving. The data is in DIR/.nuntwist. If the
+    application uses Vite, Vite runs too.
+    """
+    folder = folder.resolve()
+    # Check this first, because watching a wrong folder such as the home directory takes long.
+    checked_rules(folder)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    batches = watchfiles.watch(
+        folder,
+        # With a filter, steady writes to the data directory would keep the loop from running.
+        watch_filter=None,
+        debounce=POLL_MS,
+        rust_timeout=POLL_MS,
+        yield_on_timeout=True,
+        ignore_permission_denied=True,
+    )
+    server = _DevServer(folder=folder, database=name, port=port)
+    with suppress(KeyboardInterrupt), closing(batches), closing(server), client_errors():
+        # Watching begins with the first batch, and must not miss an edit during the start.
+        next(batches)
+        server.start()
+        say(f"Console: {server.url}/console (user {_DEFAULTS.user}, password {_DEFAULTS.password})")
+        with page_server(folder, server.url):
+            flush()
+            for batch in batches:
+                server.report()
+                if changed := source_files(folder, (path for _, path in batch)):
+                    server.reload(changed)
+                flush()
+
+
+def source_files(folder: Path, paths: Iterable[str]) -> set[Path]:
+    """Select an application's rules and Python modules, as paths relative to its folder."""
+    selected = set()
+    for path in map(Path, paths):
+        if not path.is_relative_to(folder):
+            continue
+        file = path.relative_to(folder)
+        is_ignored = any(
+            part.startswith((".", "test_")) or part in ("node_modules", "site-packages", "tests")
+            for part in file.parts
+        )
+        if file == Path(RULES_FILE) or (file.suffix == ".py" and not is_ignored):
+            selected.add(file)
+    return selected
+
+
+class _DevServer:
+    """Keeps a node at the last version of an application in which no file was broken."""
+
+    def __init__(self, folder: Path, database: str, port: int) -> None:
+        self._folder = folder
+        self._database = database
+        self._node = NodeProcess(folder=folder, database=database, port=port)
+        self.url = self._node.url
+        self._admin = client.Admin(self.url, _DEFAULTS.user, _DEFAULTS.password, timeout=5)
+        self._needs_restart = True
+        self._was_running = False
+        self._printed: list[dict[str, Any]] = []
+
+    def start(self) -> None:
+        """Load the application for the first time."""
+        self._load()
+        # Looking for a database that does not exist yet has been recorded as a refused login.
+        self._printed = self._admin.refusals()
+
+    def _load(self) -> None:
+        """Check the files, write the types, and bring the node up to date."""
+        rules = checked_rules(self._folder)
+        self._write_types()
+        if self._needs_restart or not self._node.is_running:
+            self._node.restart()
+            self._needs_restart = False
+            self._was_running = True
+        store_rules(self._admin, self._database, rules)
+
+    def _write_types(self) -> None:
+        # This loads the functions in a new process, and so checks them before the node is stopped.
+        command = [sys.executable, "-P", "-m", "nuntwist.cli", "types"]
+        try:
+            result = subprocess.run(
+                command,
+                cwd=self._folder,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                errors="replace",
+                timeout=LOAD_SECONDS,
+            )
+        except subprocess.TimeoutExpired:
+            raise CliError(f"The functions did not load within {LOAD_SECONDS} s.") from None
+        if result.returncode:
+            raise CliError(result.stderr.strip() or "The functions ended their process.")
+
+    def reload(self, changed: set[Path]) -> None:
+        """Load the application after a change of files, and print the outcome."""
+        self._needs_restart |= any(file.suffix == ".py" for file in changed)
+        try:
+            self._load()
+        except (CliError, client.NuntwistError, OSError) as error:
+            remark(str(error))
+            if self._node.is_running:
+                remark("The last good version goes on serving.")
+        else:
+            say(printable(f"Reloaded {', '.join(sorted(map(str, changed)))}."))
+
+    def report(self) -> None:
+        """Print the refusals since the last call, or that the node has exited."""
+        if not self._node.is_running:
+            if self._was_running:
+                remark(f"The node has exited. Save {RULES_FILE} or a Python file to start it.")
+            self._was_running = False
+            return
+        try:
+            refusals = self._admin.refusals()
+        except client.NuntwistError:
+            # A function may be blocking the node, which keeps its refusals for the next call.
+            return
+        for refusal in reversed(refusals):
+            if refusal not in self._printed:
+                say(_describe(refusal))
+        self._printed = refusals
+
+    def close(self) -> None:
+        """Stop the node."""
+        self._node.stop()
+
+
+def _describe(refusal: dict[str, Any]) -> str:
+    request = " ".join(filter(None, [refusal["request"], refusal["key"]]))
+    line = f"Refused {request} for {refusal['user'] or refusal['standing']}: {refusal['reason']}"
+    if refusal["template"]:
+        line += f" [rule {refusal['template']}]"
+    if refusal["count"] > 1:
+        line += f" ({refusal['count']} times)"
+    return printable(line)

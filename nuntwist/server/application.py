@@ -1,0 +1,115 @@
+"""Loads an application: a folder with ``rules.toml``, ``public/`` and perhaps ``functions.py``."""
+
+from __future__ import annotations
+
+import os
+import sys
+import traceback
+from pathlib import Path
+from types import ModuleType
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.access.rules import parser
+from nuntwist.app import App
+from nuntwist.config import NodeConfig
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.errors import StartError
+
+RULES_FILE: Final = "rules.toml"
+FUNCTIONS_FILE: Final = "functions.py"
+
+_logger = Logger()
+
+
+def load_app(folder: str | os.PathLike[str]) -> App | None:
+    """Run ``functions.py`` of an application, which may import the modules beside it.
+
+    :return: the file's variable ``app``; None if the folder has no such file.
+    :raise StartError: if the file fails or has no ``app``. The message names the failing line.
+    """
+    root = Path(folder).resolve()
+    file = root / FUNCTIONS_FILE
+    if not file.exists():
+        return None
+    # The folder comes last, so that a file such as email.py does not hide a module of Python.
+    if str(root) not in sys.path:
+        sys.path.append(str(root))
+    module = ModuleType(file.stem)
+    module.__file__ = str(file)
+    sys.modules[file.stem] = module
+    # Cached bytecode would hide an edit that keeps the size of a file within the same second.
+    previous = sys.dont_write_bytecode
+    sys.dont_write_bytecode = True
+    try:
+        exec(compile(file.read_bytes(), file, "exec", dont_inherit=True), vars(module))
+    except (Exception, SystemExit) as error:
+        raise StartError(_describe(error, root)) from None
+    finally:
+        sys.dont_write_bytecode = previous
+    app = getattr(module, "app", None)
+    if not isinstance(app, App):
+        raise StartError(f"{file} needs the line `app = App()`, with App from nuntwist.app.")
+    return app
+
+
+def _describe(error: BaseException, root: Path) -> str:
+    """Describe an error with the innermost line of the application's own code."""
+    places = [(frame.filename, frame.lineno) for frame in traceback.extract_tb(error.__traceback__)]
+    message = str(error)
+    if isinstance(error, SyntaxError):
+        places.append((error.filename or "", error.lineno))
+        message = error.msg
+    where = str(root / FUNCTIONS_FILE)
+    for name, line in places:
+        # The folder may contain a virtual environment.
+        if Path(name).is_relative_to(root) and "site-packages" not in name.removeprefix(str(root)):
+            where = f"{name}, line {line}"
+    return f"{where}: {type(error).__name__}: {message.rstrip('.')}."
+
+
+def app_plugins(config: NodeConfig) -> list[App]:
+    """Return the functions of the configured application, if there are any, as plugins.
+
+    :raise StartError: if the folder is not an application, or its functions cannot be loaded.
+    """
+    if not config.app:
+        return []
+    if not os.path.isfile(os.path.join(config.app, RULES_FILE)):
+        raise StartError(f"{config.app} is not an application, because it has no {RULES_FILE}.")
+    app = load_app(config.app)
+    if app is None:
+        return []
+    if app.database not in (None, config.app_database):
+        raise StartError(
+            f"{FUNCTIONS_FILE} names the database {app.database}, but the application's database is"
+            f" {config.app_database}: write App(), and choose the database with --db."
+        )
+    app.database = config.app_database
+    return [app]
+
+
+def warn_of_other_rules(config: NodeConfig, catalogue: Catalogue) -> None:
+    """Log a warning if the stored rules are not those of the configured application.
+
+    A node never stores the rules itself, because a member that restarts with an old folder would
+    revert the rules of its whole set.
+    """
+    if not config.app:
+        return
+    file = Path(config.app, RULES_FILE)
+    try:
+        text = file.read_bytes().decode("utf-8-sig", "replace")
+    except OSError as error:
+        _logger.warn("{file} cannot be read: {why}", file=str(file), why=error.strerror)
+        return
+    database = catalogue.by_name.get(config.app_database.encode())
+    if database is None or parser.text_of(database) != text:
+        _logger.warn(
+            "the database {name} does not have the rules of {file}; if the file is current, run"
+            " nun-db apply --db {name} {folder}",
+            name=config.app_database,
+            file=str(file),
+            folder=config.app,
+        )

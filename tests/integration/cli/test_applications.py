@@ -1,0 +1,97 @@
+"""``init``, ``dev``, ``apply`` and ``--app``. The test with browsers is in test_install.py."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from nuntwist import client
+from tests.support.processes.command_line import fetch, is_refused, nun_db, url
+from tests.support.processes.dev import Dev
+from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
+
+GUIDE = Path(__file__).parents[3] / "docs/guide/applications.md"
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    assert nun_db("init", str(tmp_path / "notes")).returncode == 0
+    return tmp_path / "notes"
+
+
+def test_init_writes_nothing_if_a_file_exists(tmp_path: Path) -> None:
+    (tmp_path / "rules.toml").write_text("mine")
+    is_refused(nun_db("init", str(tmp_path)), "has rules.toml")
+    assert [file.read_text() for file in tmp_path.iterdir()] == ["mine"]
+
+
+def test_the_tests_of_the_template_and_the_guide_pass(folder: Path) -> None:
+    (example,) = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    (folder / "test_guide.py").write_text(example)
+    command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis"]
+    tested = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    assert "2 passed" in tested.stdout, tested.stdout
+
+
+def test_apply_stores_rules_and_a_node_only_warns(folder: Path, tmp_path: Path) -> None:
+    rules = (folder / "rules.toml").read_text()
+    with Process(tmp_path, f"--app={folder}", "--db=other") as node:
+        assert "My application" in fetch(node, "/")[1]
+        assert "App()" not in fetch(node, "/functions.py")[1]
+        apply = ["-h", url(node), "-u", USER, "-p", PASSWORD, "apply", str(folder), "--db=other"]
+        assert "Created the database other" in nun_db(*apply).stdout
+        assert nun_db(*apply).stdout == "The rules of other are up to date.\n"
+        with client.connect(url(node), "other") as visitor:
+            assert visitor.call("roll", {"sides": 2}) in (1, 2)
+        node.stop()
+        assert "does not have the rules" not in node.start().log
+        node.stop()
+        (folder / "rules.toml").write_text(rules.replace("280", "5"))
+        assert "does not have the rules" in node.start().log
+        assert client.Admin(url(node), USER, PASSWORD).get_rules("other") == rules
+
+
+def test_dev_runs_vite_and_stops_its_children(folder: Path) -> None:
+    (folder / "vite.config.ts").touch()
+    vite = folder / "node_modules/.bin/vite"
+    vite.parent.mkdir(parents=True)
+    vite.write_text('#!/bin/sh\necho "proxy to $NUN_URL"\nexec sleep 600\n')
+    vite.chmod(0o755)
+    with Dev(folder) as dev:
+        dev.wait_for(f"proxy to {dev.url}")
+        children = psutil.Process(dev.child.pid).children()
+    assert dev.child.returncode == 0
+    assert [child.is_running() for child in children] == [False, False]
+
+
+def test_dev_shows_what_functions_do_and_survives_its_node(folder: Path) -> None:
+    with Dev(folder) as dev:
+        (node,) = psutil.Process(dev.child.pid).children()
+        node.kill()
+        dev.wait_for("The node has exited")
+        failing = "\n@app.transaction\ndef fail(context) -> None:\n    print('here')\n    1 / 0\n"
+        dev.edit("functions.py", "return number\n", f"return number\n{failing}", prints="Reloaded")
+        assert "fail:" in (folder / "schema.d.ts").read_text()
+        as_admin = client.connect(dev.url, "app", user="nun", token="nun-pwd")
+        with as_admin, pytest.raises(client.NuntwistError):
+            as_admin.call("fail", {})
+        dev.wait_for("(?s)stdout: here.*ZeroDivisionError")
+        assert "Refused" not in dev.printed()
+        with client.connect(dev.url, "app") as visitor, pytest.raises(client.Forbidden):
+            visitor.call("fail", {})
+        dev.wait_for("Refused call.*fail")
+        (node,) = psutil.Process(dev.child.pid).children()
+        dev.child.kill()
+        wait_until(lambda: has_exited(node), "the node ends with dev")
+
+
+def has_exited(process: psutil.Process) -> bool:
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True

@@ -1,0 +1,63 @@
+"""Loading the folder of an application."""
+
+from __future__ import annotations
+
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from nuntwist.cli.app.dev import source_files
+from nuntwist.config import NodeConfig, make_config
+from nuntwist.errors import ConfigError, StartError
+from nuntwist.server.application import app_plugins
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("\ndef f(:", "functions.py, line 2: SyntaxError"),
+        ("import json\n\njson.loads('')", "functions.py, line 3: JSONDecodeError"),
+        ("import broken_helper", "broken_helper.py, line 2: NameError"),
+        ("raise SystemExit(0)", "line 1: SystemExit"),
+        ("app = 1", "needs the line"),
+        ("from nuntwist.app import App\napp = App(database='x')", "names the database x"),
+    ],
+)
+def test_broken_functions_are_explained(
+    source: str, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    (tmp_path / "rules.toml").touch()
+    (tmp_path / "functions.py").write_text(source)
+    (tmp_path / "broken_helper.py").write_text("\nmissing")
+    with pytest.raises(StartError, match=message):
+        app_plugins(NodeConfig(app=str(tmp_path)))
+
+
+def test_an_application_needs_rules_but_no_functions(tmp_path: Path) -> None:
+    config = NodeConfig(app=str(tmp_path))
+    with pytest.raises(StartError, match="is not an application"):
+        app_plugins(config)
+    (tmp_path / "rules.toml").touch()
+    assert app_plugins(config) == []
+
+
+@pytest.mark.parametrize(("given", "served"), [(None, "notes/public"), ("public", "public")])
+def test_a_copy_for_workers_keeps_the_public_directory(given: str | None, served: str) -> None:
+    config = make_config({"app": "notes", "public-dir": given}, {})
+    assert config.public_dir == replace(config).public_dir == os.path.abspath(served)
+
+
+def test_a_database_without_an_application_is_refused() -> None:
+    with pytest.raises(ConfigError, match="--db is set but no application"):
+        make_config({"db": "notes"}, {})
+
+
+def test_dev_follows_only_rules_and_own_modules() -> None:
+    followed = ["rules.toml", "functions.py", "game/board.py"]
+    ignored = ["schema.d.ts", ".#functions.py", "node_modules/a.py", "test_app.py", ".venv/a.py"]
+    paths = [f"/.notes/{name}" for name in followed + ignored]
+    assert source_files(Path("/.notes"), paths) == set(map(Path, followed))
