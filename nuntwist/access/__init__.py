@@ -10,6 +10,7 @@ anything that is not granted::
 - ``policy``       principals, actions, and the policy interface
 - ``permissions``  parses permission lists, such as ``rw cards/*|i =votes``
 - ``rules/``       the rules for visitors, and the checks of values
+- ``rule_compatibility``  refuses rules that a connected node is too old to read
 - ``tokens/``      verifies credentials
 
 The dispatcher asks the policy before a read, and :mod:`nuntwist.operations.writes.writer` before a

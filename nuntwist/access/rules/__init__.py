@@ -8,7 +8,6 @@ action, and may name *node fields*: fields of the value that only the node write
 - ``templates``       key templates, and the keys that are built from their variables
 - ``parser``          parses the text of the rules, which is TOML
 - ``lint``            warns of look-ups that match no template
-- ``compatibility``   refuses settings that a connected node is too old to read
 - ``issuers``         checks the issuers, tenants and URLs of OpenID providers
 - ``visitor_policy``  evaluates the conditions for one visitor
 - ``lookups``         reads the keys and fields that conditions test

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import difflib
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -31,7 +32,8 @@ def warnings_of(rules: Rules) -> list[str]:
     places: dict[str, str] = {}
     for place, key in _lookups(rules):
         places.setdefault(key, place)
-    unmatched = (key for key in places if not _may_match(key, templates))
+    index = _TemplateIndex(templates)
+    unmatched = (key for key in places if not index.may_match(key))
     warnings = [
         f'{places[key]} looks up "{key}", which matches no template; {_remedy(key, templates)}'
         for key in islice(unmatched, MAX_WARNINGS)
@@ -44,6 +46,8 @@ def warnings_of(rules: Rules) -> list[str]:
 def _lookups(rules: Rules) -> Iterator[tuple[str, str]]:
     """Yield the place and the text of each look-up."""
     general = {"[auth] banned": rules.banned, "[auth] superusers": rules.superusers}
+    for name, function in rules.functions.items():
+        general[f"[functions.{name}]"] = function.conditions["call"]
     for place, conditions in general.items():
         for key in _of_conditions(conditions, NO_VARIABLES):
             yield place, key
@@ -87,21 +91,35 @@ def _text_of_argument(node: ast.expr, template: Template) -> str:
     return _COMPUTED
 
 
-def _may_match(key: str, templates: Sequence[Template]) -> bool:
-    """Whether a look-up could find a key of any template."""
-    known = key.removesuffix("*").partition(_COMPUTED)[0]
-    is_prefix = known != key
-    segments = [None if "{" in segment else segment.encode() for segment in known.split("/")]
-    if is_prefix:
-        segments[-1] = None
-    for template in templates:
-        literals = template.literals[: len(segments)] if is_prefix else template.literals
-        if len(literals) == len(segments) and all(
-            literal is None or segment in (None, literal)
-            for literal, segment in zip(literals, segments, strict=True)
-        ):
-            return True
-    return False
+class _TemplateIndex:
+    """Finds templates by their segments. Comparing each look-up with each template would block a
+    node for half a second with the largest rules."""
+
+    def __init__(self, templates: Sequence[Template]) -> None:
+        self._by_length = defaultdict[int, set[Template]](set)
+        self._by_place = defaultdict[int, set[Template]](set)
+        self._by_literal = defaultdict[tuple[int, bytes | None], set[Template]](set)
+        for template in templates:
+            self._by_length[len(template.literals)].add(template)
+            for place, literal in enumerate(template.literals):
+                self._by_place[place].add(template)
+                self._by_literal[place, literal].add(template)
+
+    def may_match(self, key: str) -> bool:
+        """Whether a look-up could find a key of any template."""
+        known = key.removesuffix("*").partition(_COMPUTED)[0]
+        segments = known.encode().split(b"/")
+        if known == key:
+            found = self._by_length[len(segments)]
+        else:
+            # Only a prefix is known, so its last segment is incomplete, and more may follow.
+            segments.pop()
+            found = self._by_place[len(segments)]
+        for place, segment in enumerate(segments):
+            if b"{" not in segment:
+                with_variable = found & self._by_literal[place, None]
+                found = with_variable | (found & self._by_literal[place, segment])
+        return bool(found)
 
 
 def _remedy(key: str, templates: Sequence[Template]) -> str:

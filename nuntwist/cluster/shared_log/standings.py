@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nuntwist.access.rules.compatibility import NEW_SETTINGS
+from nuntwist.access.rule_compatibility import NEW_SETTINGS
 from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal

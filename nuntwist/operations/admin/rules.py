@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.access.policy import Action, Principal
+from nuntwist.access.rule_compatibility import refuse_unreadable
 from nuntwist.access.rules import parser, value_checks
-from nuntwist.access.rules.compatibility import refuse_unreadable
 from nuntwist.access.rules.definitions import Condition, KeyRule, Rules, ranges_of
 from nuntwist.access.rules.lint import warnings_of
 from nuntwist.access.rules.parser import rules_of

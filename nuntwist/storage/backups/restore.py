@@ -28,7 +28,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.access.rules.compatibility import refuse_unreadable
+from nuntwist.access.rule_compatibility import refuse_unreadable
 from nuntwist.access.tokens.user_ids import proof_key_to_save
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, memory_growth
 from nuntwist.base.log_entry import (

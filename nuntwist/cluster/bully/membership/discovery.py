@@ -28,7 +28,7 @@ from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
-from nuntwist.access.rules.compatibility import NEW_SETTINGS
+from nuntwist.access.rule_compatibility import NEW_SETTINGS
 from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import (

@@ -6,8 +6,8 @@ from fnmatch import fnmatchcase
 
 import pytest
 
+from nuntwist.access.rule_compatibility import NEW_SETTINGS, refuse_unreadable
 from nuntwist.access.rules import parser
-from nuntwist.access.rules.compatibility import NEW_SETTINGS, refuse_unreadable
 from nuntwist.cluster.bully.membership import discovery
 from nuntwist.database.database import RULES_KEY
 from nuntwist.errors import CommandError
