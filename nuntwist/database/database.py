@@ -61,7 +61,20 @@ are refused, because they would otherwise get the rights of a classic user of th
 RECOUNT_KEY = b"$$recount"
 """This key exists while the fields that count other keys (``counts`` in the rules) are being
 recomputed, so that a new primary knows to restart that job."""
-SERVER_PREFIXES = (SESSION_PREFIX, MEMBERS_KEY, LIFETIME_PREFIX, RECOUNT_KEY, LINK_PREFIX)
+JOB_PREFIX = b"$$job_"
+"""Prefix of the stored jobs of an application (:mod:`nuntwist.operations.jobs.records`)."""
+JOBS_HELD_KEY = b"$$jobs_held"
+"""A restore sets this key. A job with a lower log index waits for the admin, because it may have
+run since the backup was made."""
+SERVER_PREFIXES = (
+    SESSION_PREFIX,
+    MEMBERS_KEY,
+    LIFETIME_PREFIX,
+    RECOUNT_KEY,
+    LINK_PREFIX,
+    JOB_PREFIX,
+    JOBS_HELD_KEY,
+)
 """Prefixes of internal keys. Only the server writes them, and they have no meaning in another
 replica set."""
 
@@ -128,6 +141,7 @@ class Database:
     :ivar resolved: the conflict keys that have been resolved but not yet removed, oldest first.
     :ivar arbiters: the sessions on this node that have offered to decide version conflicts.
     :ivar lifetimes: the TTLs and owners of its expiring and ephemeral keys.
+    :ivar jobs: the entries of its stored jobs, by key.
     :ivar links: its replication state with other sites; None if it is not linked.
     :ivar sessions: the size of each key that saves answers for retried writes (``SESSION_PREFIX``),
         least recently written first. It is an OrderedDict because a plain dict is slow to find its
@@ -158,6 +172,7 @@ class Database:
     resolved: dict[bytes, None] = field(default_factory=dict)
     arbiters: dict[Session, None] = field(default_factory=dict)
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
+    jobs: dict[bytes, LogEntry] = field(default_factory=dict)
     links: LinkState | None = None
     sessions: OrderedDict[bytes, int] = field(default_factory=OrderedDict)
     session_bytes: int = 0
@@ -215,7 +230,7 @@ class Database:
         if entry[INDEX] > self.last_index:
             self.last_index = entry[INDEX]
         if is_special:
-            self._index_special(key, old, entry[VALUE])
+            self._index_special(key, old, entry)
         return old
 
     def before_replace(self, key: bytes, old: LogEntry | None) -> None:
@@ -312,7 +327,8 @@ class Database:
         entry = self.find(key)
         return 0 if entry is None else entry[INDEX]
 
-    def _index_special(self, key: bytes, old: LogEntry | None, value: bytes | None) -> None:
+    def _index_special(self, key: bytes, old: LogEntry | None, entry: LogEntry) -> None:
+        value = entry[VALUE]
         if key.startswith(LINK_PREFIX):
             links = self.links or LinkState()
             links.update(key, None if old is None else old[VALUE], value)
@@ -327,6 +343,10 @@ class Database:
             self.lifetimes.update(key[len(LIFETIME_PREFIX) :], value)
         elif key.startswith(SESSION_PREFIX):
             self._index_session(key, value)
+        elif key.startswith(JOB_PREFIX):
+            self.jobs.pop(key, None)
+            if value is not None:
+                self.jobs[key] = entry
         elif key == RULES_KEY:
             self.rules = value
 

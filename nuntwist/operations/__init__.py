@@ -15,6 +15,7 @@ unless its operation declares ``sets_index`` or ``reads=False``.
 - ``presence``            named sessions, and the removal of their ephemeral keys
 - ``admin/``              databases, users, rules, backups, links, the status and the set
 - ``functions/``          the transactions of applications
+- ``jobs/``               the stored, slow work of applications
 - ``in_process/``         database access for plugins and for the program that embeds a node
 - ``common``              shared helpers
 

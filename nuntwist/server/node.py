@@ -55,6 +55,7 @@ from nuntwist.operations.in_process.listeners import Listening
 from nuntwist.operations.in_process.local_database import LocalDatabase, LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.operations.in_process.plugin_commands import PluginCommands
+from nuntwist.operations.jobs.operations import Jobs
 from nuntwist.operations.logins import Logins
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.reads import Reads
@@ -263,6 +264,10 @@ class Node:
         own = partial(NodeSession, self.pipeline)
         self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
         calls = self.plugin_calls
+        self.jobs = Jobs(
+            apps=self.functions.apps, writer=self.writer, requests=self.local_requests, calls=calls
+        )
+        self.registry.add(self.jobs)
         self._listening = [
             Listening(
                 listener=plugin,
@@ -386,6 +391,8 @@ class Node:
             replayed = recovery.run()
             committed = recovery.applied
             self.snapshots.after_recovery()
+            if self._is_new and self.oplog.count == 0:
+                self.jobs.note_restore(recovery.applied)
         else:
             # The state from a full sync may include entries that are not committed yet.
             replayed = recovery.run_after(received.position)
@@ -414,6 +421,7 @@ class Node:
         """Close the in-process sessions and the links, and cancel timers and background work."""
         for listener in self._listening:
             listener.stop()
+        self.jobs.stop()
         self.local_requests.stop()
         self.provider_keys.stop()
         self.snapshots.stop_waiting()
@@ -434,6 +442,7 @@ class Node:
             number=epoch.number,
             index=self.journal.index,
         )
+        self.jobs.lead()
         self.links.lead()
         self.state.drop_staged(self.catalogue.staged())
         self.expiry.lead()

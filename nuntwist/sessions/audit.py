@@ -39,7 +39,8 @@ MAX_LIST: Final = 4_096
 _LOGINS: Final = {"auth": "auth", "use_db": "use-db", "login": "use-db"}
 """The login operations, each with the command name under which it is logged."""
 _REMOVAL: Final = "remove_matching"
-_METHODS: Final = ("set_rules", "remove_rules", "disconnect", _REMOVAL)
+_WITH_ARGUMENT: Final = (_REMOVAL, "retry_job", "discard_job")
+_METHODS: Final = ("set_rules", "remove_rules", "disconnect", *_WITH_ARGUMENT)
 """The operations that are logged although they have no classic command."""
 _Outcome = TypeVar("_Outcome")
 
@@ -68,7 +69,7 @@ class Audit:
             return outcome
         word = call.operation if command is None else command.word
         arguments = "" if command is None else " ".join(self._texts(session, command, call.words))
-        if call.operation == _REMOVAL and call.arguments:
+        if call.operation in _WITH_ARGUMENT and call.arguments:
             arguments = _text(call.arguments[0], MAX_LIST)
         before = _identity(session)
 

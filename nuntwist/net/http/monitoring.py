@@ -214,6 +214,8 @@ class Monitoring(Resource):
         keys = sum(len(shard) for database in databases for shard in database.shards)
         yield "databases", "Databases, without $admin.", len(databases)
         yield "keys", "Keys of all databases, those of the node itself included.", keys
+        jobs = sum(len(database.jobs) for database in catalogue.by_id.values())
+        yield "jobs", "Stored jobs, including failed and held ones.", jobs
         memory = catalogue.memory
         yield "data_memory_bytes", "Estimated memory of all databases.", memory.used
         yield "data_memory_limit_bytes", "NUN_MAX_MEMORY in effect; 0 for no limit.", memory.limit

@@ -6,8 +6,10 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
+from msgspec import structs
 from twisted.logger import Logger
 
+from nuntwist.access.policy import UNRESTRICTED
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import TELL_SECONDS
@@ -19,6 +21,7 @@ from nuntwist.operations.functions.context import Context
 from nuntwist.operations.functions.definitions import App, Function
 from nuntwist.operations.in_process.staged_writes import StagedWrites
 from nuntwist.operations.reads import Reads
+from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
@@ -92,8 +95,15 @@ class Functions:
 
     def _run(self, session: Session, function: Function, arguments: bytes) -> Written | Error:
         began = self._reads.clock.seconds()
-        staged = StagedWrites(self._reads, session, is_trusted=True)
-        context = Context(self._reads, session, staged)
+        author = structs.replace(
+            Author.of(session),
+            policy=UNRESTRICTED,
+            # A function may store an object that a visitor has sent, with a forged owner in it.
+            sets_node_fields=not session.identity.principal.is_visitor,
+        )
+        staged = StagedWrites(self._reads, session, author)
+        jobs = self.apps[selected(session).name].jobs
+        context = Context(self._reads, session, staged, jobs=jobs)
         try:
             returned = self._calls.call(
                 function.name, _invoke, function, context, arguments, kind="function"

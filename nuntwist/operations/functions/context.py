@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping
-from typing import Any, Final, NoReturn, TypedDict, Unpack
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NoReturn, TypedDict, Unpack, overload
 
 from msgspec import Raw, json
 from twisted.internet.defer import Deferred
@@ -20,7 +20,9 @@ from nuntwist.database.json_values import key_of, parsed, to_json, version_of
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.common import selected
+from nuntwist.operations.functions.definitions import Job
 from nuntwist.operations.in_process.staged_writes import RequiredAction, StagedWrites
+from nuntwist.operations.jobs import records
 from nuntwist.operations.reads import Reads, check_length
 from nuntwist.operations.writes.conditions import NOT_MET
 from nuntwist.operations.writes.write_kinds import KINDS
@@ -70,7 +72,9 @@ class Context:
     :ivar now: the time of the call on the primary, in milliseconds since 1970.
     """
 
-    def __init__(self, reads: Reads, session: Session, staged: StagedWrites) -> None:
+    def __init__(
+        self, reads: Reads, session: Session, staged: StagedWrites, jobs: Mapping[str, Job]
+    ) -> None:
         principal = session.identity.principal
         self.user = principal.name if principal.is_visitor else None
         self.roles = tuple(map(bytes.decode, principal.roles))
@@ -79,17 +83,29 @@ class Context:
         self._session = session
         self._database = selected(session)
         self._staged = staged
+        self._jobs = jobs
+        self._scheduled = 0
         self._read_keys = 0
         self._read_bytes = 0
         self._written_bytes = 0
 
-    def get(self, key: str, *, type: builtins.type[T] | None = None) -> T | None:
-        """Return the value of a key, after the earlier writes of this call; None if it has none.
+    @overload
+    def get(self, key: str, default: object = None) -> Any: ...
 
+    @overload
+    def get(self, key: str, *, type: builtins.type[T]) -> T | None: ...
+
+    @overload
+    def get(self, key: str, default: T, *, type: builtins.type[T]) -> T: ...
+
+    def get(self, key: str, default: object = None, *, type: Any = None) -> Any:
+        """Return the value of a key, after the earlier writes of this call.
+
+        :param default: what is returned if the key does not exist.
         :param type: a dataclass, a struct or another type to decode the value into.
         """
         text = self._read(_single_key(key, instead="query"))
-        return None if text is None else decode(key, Raw(text), type)
+        return default if text is None else decode(key, Raw(text), type)
 
     def query(
         self, pattern: str, *, type: builtins.type[T] | None = None, **options: Unpack[Query]
@@ -176,6 +192,37 @@ class Context:
         self._charge_read(keys=1)
         self._staged.require(action, key)
 
+    def schedule(
+        self,
+        job: Callable[..., object] | str,
+        args: Mapping[str, object] | None = None,
+        *,
+        after: float = 0,
+    ) -> str:
+        """Store a job with the writes of this call, and return its id. This counts as one write.
+
+        :param job: a function that is declared with ``@app.job``, or its name.
+        :param args: its arguments, which are checked against its type hints now.
+        :param after: the seconds until it is due.
+        :raise ValueError: if the application has no such job, or ``after`` is out of range.
+        """
+        name = job if isinstance(job, str) else getattr(job, "__name__", "")
+        if name not in self._jobs:
+            raise ValueError(f"{name or job!r:.200} is not declared with @app.job")
+        if not 0 <= after <= records.MAX_DELAY:
+            raise ValueError("`after` takes seconds, from 0 to a hundred years")
+        arguments = bytes(encode({} if args is None else dict(args)))
+        if len(arguments) > records.MAX_ARGUMENT_BYTES:
+            self._staged.abort(records.ARGUMENTS_TOO_LONG)
+        if len(self._database.jobs) + self._scheduled >= records.MAX_JOBS:
+            self._staged.abort(records.TOO_MANY_JOBS)
+        self._jobs[name].decode(arguments)
+        key = records.new_key()
+        header = records.Header(name=name, due=self.now + int(after * 1000))
+        self._stage(Write(source="job", kind="set", key=key, value=header.encode(arguments)))
+        self._scheduled += 1
+        return records.id_of(key)
+
     def _read(self, key: bytes) -> bytes | None:
         text = self._staged.text_of(key)
         self._charge_read(keys=1, size=len(text or b""))
@@ -191,7 +238,8 @@ class Context:
         prefix = pattern.removesuffix("*").encode()
         if not pattern.endswith("*"):
             return [prefix] if prefix in self._staged.writes else []
-        return [key for key in self._staged.writes if key.startswith(prefix)]
+        writes = self._staged.writes.items()
+        return [key for key, write in writes if key.startswith(prefix) and write.source != "job"]
 
     def _refuse_written(self, pattern: str) -> None:
         if self._written_keys(pattern):

@@ -48,6 +48,7 @@ from nuntwist.database.database import (
     ANONYMOUS_KEY,
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
+    JOB_PREFIX,
     RULES_KEY,
     SERVER_PREFIXES,
     SIGNING_KEYS,
@@ -282,7 +283,7 @@ class Writer:
             to reveal an unreadable key (:meth:`VisitorPolicy.check_write`). Otherwise True.
         :raise CommandError: if the write is refused at once.
         """
-        if write.source == "node":
+        if write.source in ("node", "job"):
             return True
         key = write.key
         kind = KINDS[write.kind]
@@ -511,8 +512,10 @@ class Writer:
 
 def _growth(database: Database, changes: Iterable[Change]) -> int:
     """Return the bytes that changes add to the estimated memory."""
-    # `$$` keys are exempt, so that an admin can still manage a full node.
-    counted = (change for change in changes if change.key[:2] != b"$$")
+    # `$$` keys other than jobs are exempt, so that an admin can still manage a full node.
+    counted = (
+        change for change in changes if change.key[:2] != b"$$" or change.key.startswith(JOB_PREFIX)
+    )
     return sum(memory_after(change) - memory_before(database, change) for change in counted)
 
 

@@ -16,7 +16,7 @@ MAX_WRITES: Final = 1_000
 TIMEOUT_MS: Final = 5000
 """The default timeout of a write concern."""
 
-Source: TypeAlias = Literal["classic", "json", "arbiter", "node"]
+Source: TypeAlias = Literal["classic", "json", "arbiter", "node", "job"]
 """Where a write comes from. :mod:`nuntwist.operations.writes.conventions` lists how writes from
 each source behave differently, for example in their version numbers."""
 

@@ -532,3 +532,46 @@ class LinkFrame(NamedTuple):
 Notice: TypeAlias = (
     RightsChanged | TokenExpiring | TokenExpired | CutOff | ConflictOpened | LinkFrame
 )
+
+
+class FunctionView(Struct):
+    """A function of an application; ``every`` is the interval of a repeating job, in seconds."""
+
+    name: str
+    kind: Literal["transaction", "job"]
+    every: float | None = None
+
+
+class FunctionList(Struct):
+    """The functions that a node has for a database."""
+
+    functions: list[FunctionView]
+
+
+JobState = Literal["scheduled", "running", "failed", "held", "missing"]
+"""A job is ``held`` after a restore, and ``missing`` if the node lacks its function."""
+
+
+class JobView(Struct):
+    """A stored job.
+
+    :ivar due: when it runs next, in milliseconds since 1970.
+    :ivar attempts: the number of its runs that have failed.
+    :ivar args: its arguments as JSON text, truncated if they are long.
+    """
+
+    id: str
+    name: str
+    state: JobState
+    due: int
+    attempts: int
+    error: str | None
+    args: str
+
+
+class JobList(Struct):
+    """Some of the stored jobs of a database; ``next`` is the cursor for the following ones."""
+
+    total: int
+    jobs: list[JobView]
+    next: str | None

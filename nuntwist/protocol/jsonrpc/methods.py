@@ -27,7 +27,7 @@ from nuntwist.protocol.calls.requests import (
     Write,
     session_name,
 )
-from nuntwist.protocol.calls.results import Counted, Entries, Watching, Written
+from nuntwist.protocol.calls.results import Counted, Entries, JobState, Watching, Written
 from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of, query_with
 
 MAX_PATTERNS: Final = 1_000
@@ -219,6 +219,23 @@ class DisconnectParams(Struct, forbid_unknown_fields=True):
     """The session to close."""
 
     id: Count
+
+
+class JobsParams(Struct, forbid_unknown_fields=True):
+    """The jobs to list."""
+
+    state: JobState | None = None
+    after: str = ""
+
+
+class JobParams(Struct, forbid_unknown_fields=True):
+    """The job to retry or to discard."""
+
+    id: str
+
+    def call(self, operation: str) -> Call:
+        """Make the call of an operation on this job."""
+        return Call(operation, (self.id.encode(),), "json-admin")
 
 
 class FiguresParams(Struct, forbid_unknown_fields=True):
@@ -572,6 +589,22 @@ METHODS: Final = {
     "figures": Method(
         FiguresParams, lambda params: _report("figures", params.after), "[after]",
         "interval samples", "For admins: gives the load of this node over the last ten minutes.",
+    ),
+    "functions": Method(
+        NoParams, lambda _: _report("functions"), "", "functions",
+        "For admins: lists the transactions and jobs that this node has for the database.",
+    ),
+    "jobs": Method(
+        JobsParams, lambda params: _report("jobs", params.state, params.after), "[state] [after]",
+        "total jobs next", "For admins: lists the stored jobs, up to 100 at a time.",
+    ),
+    "retry_job": Method(
+        JobParams, lambda params: params.call("retry_job"), "id", "",
+        "For admins: runs a job again, or releases a held one.",
+    ),
+    "discard_job": Method(
+        JobParams, lambda params: params.call("discard_job"), "id", "",
+        "For admins: removes a job.",
     ),
     "link": Method(
         LinkParams, lambda params: Call("link_frame", (params.text,), "json-link"), "text", "",

@@ -1,0 +1,154 @@
+"""The jobs of a node: a runner for each application, and the operations of the admin."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import structs
+
+from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.database.database import JOB_PREFIX, Database
+from nuntwist.errors import CommandError, ErrorKind, shorten
+from nuntwist.operations.common import selected, shown
+from nuntwist.operations.functions.definitions import App
+from nuntwist.operations.in_process.local_database import LocalRequests
+from nuntwist.operations.jobs import records
+from nuntwist.operations.jobs.records import Header
+from nuntwist.operations.jobs.runner import Runner
+from nuntwist.operations.writes.validators import PluginCalls
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import FunctionList, FunctionView, JobList, JobState, JobView
+from nuntwist.sessions.session import Session
+from nuntwist.storage.backups.restore import hold_jobs
+
+LISTED: Final = 100
+"""The number of jobs in one answer of ``jobs``."""
+SHOWN_ARGUMENTS: Final = 1_000
+"""The bytes of a job's arguments that are listed."""
+
+
+class Jobs:
+    """Runs and manages the jobs of all applications of a node.
+
+    :param apps: the applications, by the name of their database.
+    """
+
+    def __init__(
+        self,
+        *,
+        apps: Mapping[bytes, App],
+        writer: Writer,
+        requests: LocalRequests,
+        calls: PluginCalls,
+    ) -> None:
+        self._apps = apps
+        self._writer = writer
+        self._runners = {
+            name: Runner(name=name, jobs=app.jobs, writer=writer, requests=requests, calls=calls)
+            for name, app in apps.items()
+            if app.jobs
+        }
+        self._restored_index: int | None = None
+
+    def note_restore(self, index: int) -> None:
+        """Record that the node has started from snapshots without a log, as from a bucket."""
+        self._restored_index = index
+
+    def lead(self) -> None:
+        """Begin to run jobs; called when this node becomes the primary, before it logs anything."""
+        # If the log has grown, the node has caught up with a live set, and its jobs are current.
+        if self._restored_index == self._writer.journal.index:
+            try:
+                for database in self._writer.catalogue.by_name.values():
+                    hold_jobs(self._writer.state, database)
+            except CommandError:
+                # The log has no room, so the jobs cannot be held. They must not run either.
+                return
+        for runner in self._runners.values():
+            runner.lead()
+
+    def stop(self) -> None:
+        """Cancel all runs, and start no more."""
+        for runner in self._runners.values():
+            runner.stop()
+
+    @operation(Needs.ADMIN | Needs.DATABASE, reads=False)
+    def functions(self, session: Session) -> FunctionList:
+        """List the functions that this node has for the selected database."""
+        app = self._apps.get(selected(session).name)
+        if app is None:
+            return FunctionList([])
+        found = [FunctionView(name=name, kind="transaction") for name in app.transactions]
+        for name, job in app.jobs.items():
+            found.append(FunctionView(name=name, kind="job", every=job.every))
+        return FunctionList(found)
+
+    @operation(Needs.ADMIN | Needs.DATABASE)
+    def jobs(self, session: Session, state: JobState | None, after: str) -> JobList:
+        """List the stored jobs in the order of their ids, optionally only those in one state."""
+        database = selected(session)
+        keys = [
+            key
+            for key, entry in database.jobs.items()
+            if state is None or state == self._state(database, entry, records.header_of(entry))
+        ]
+        start = JOB_PREFIX + after.encode()
+        following = sorted(key for key in keys if key > start)
+        listed = [self._view(database, database.jobs[key]) for key in following[:LISTED]]
+        cursor = listed[-1].id if len(following) > LISTED else None
+        return JobList(total=len(keys), jobs=listed, next=cursor)
+
+    @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
+    def retry_job(self, session: Session, job_id: bytes) -> None:
+        """Give a job all its attempts again, and make it due now. A held job keeps its time."""
+        database = selected(session)
+        entry = _stored(database, job_id)
+        header = records.header_of(entry)
+        state = self._state(database, entry, header)
+        if state == "running":
+            raise CommandError(b"the job is running", ErrorKind.CONFLICT)
+        due = header.due if state == "held" else int(self._writer.clock.wall() * 1000.0)
+        header = structs.replace(header, due=due, attempts=0, error=None, has_failed=False)
+        self._writer.decide(database, entry[KEY], header.encode(records.arguments_of(entry)))
+
+    @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
+    def discard_job(self, session: Session, job_id: bytes) -> None:
+        """Remove a job, and cancel its run."""
+        database = selected(session)
+        entry = _stored(database, job_id)
+        header = records.header_of(entry)
+        if header.repeats and self._state(database, entry, header) != "missing":
+            text = b"the job repeats: remove `every` from its function to end it"
+            raise CommandError(text, ErrorKind.CONFLICT)
+        self._writer.decide(database, entry[KEY], None)
+
+    def _state(self, database: Database, entry: LogEntry, header: Header) -> JobState:
+        if header.has_failed:
+            return "failed"
+        if records.is_held(database, entry, header):
+            return "held"
+        app = self._apps.get(database.name)
+        if app is None or header.name not in app.jobs:
+            return "missing"
+        return "running" if entry[KEY] in self._runners[database.name].running else "scheduled"
+
+    def _view(self, database: Database, entry: LogEntry) -> JobView:
+        header = records.header_of(entry)
+        return JobView(
+            id=records.id_of(entry[KEY]),
+            name=header.name,
+            state=self._state(database, entry, header),
+            due=header.due,
+            attempts=header.attempts,
+            error=header.error,
+            args=shown(records.arguments_of(entry), SHOWN_ARGUMENTS),
+        )
+
+
+def _stored(database: Database, job_id: bytes) -> LogEntry:
+    entry = database.jobs.get(JOB_PREFIX + job_id)
+    if entry is None:
+        raise CommandError(b"there is no such job: " + shorten(job_id), ErrorKind.NOT_FOUND)
+    return entry

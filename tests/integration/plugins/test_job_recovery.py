@@ -1,0 +1,62 @@
+"""The jobs of a real node survive ``kill -9``, and ``nun-db jobs`` manages them."""
+
+from __future__ import annotations
+
+import json
+import signal
+from pathlib import Path
+
+from nuntwist.client import connect
+from tests.support.processes.command_line import CREDENTIALS, is_refused, nun_db, url
+from tests.support.processes.harness import Process, wait_until
+from tests.support.processes.workers import worker_of
+
+FUNCTIONS = """
+import os
+from twisted.internet.defer import Deferred
+from nuntwist.app import App
+
+app = App()
+
+@app.job
+async def mail(db):
+    await db.increment(f"started/{db.job_id}")
+    if os.environ.get("HANG"):
+        await Deferred()
+    await db.set(f"done/{db.job_id}", os.getpid())
+
+@app.transaction
+def order(context, count: int, after: int) -> list[str]:
+    return [context.schedule(mail, after=after) for _ in range(count)]
+"""
+
+
+def test_due_jobs_survive_a_kill_and_run_only_in_the_main_process(tmp_path: Path) -> None:
+    folder = tmp_path / "app"
+    (folder / "public").mkdir(parents=True)
+    (folder / "rules.toml").write_text("")
+    (folder / "functions.py").write_text(FUNCTIONS)
+    with Process(tmp_path, "--app", str(folder), variables={"HANG": "1"}) as node:
+        node.create("app")
+        with connect(url(node), "app", token="tok") as db:
+            due = db.call("order", {"count": 20, "after": 0})
+            wait_until(lambda: db.count("started/*") == 16, "the first runs")
+            later = db.call("order", {"count": 2, "after": 3_600})
+            node.stop(signal.SIGKILL)
+
+    with Process(tmp_path, "--app", str(folder), variables={"NUN_WORKERS": "1"}) as node:
+        worker_of(node)
+        with connect(url(node), "app", token="tok") as db:
+            wait_until(lambda: db.count("done/*") == 20, "all due jobs")
+            assert db.query("done/*") == {f"done/{job_id}": node.pid for job_id in due}
+            assert sorted(db.query("started/*").values()) == [1] * 4 + [2] * 16
+
+            jobs = (*CREDENTIALS, "--host", url(node), "jobs")
+            listed = nun_db(*jobs, "list", "--json").stdout.splitlines()
+            assert {json.loads(line)["id"] for line in listed} == set(later)
+            assert nun_db(*jobs, "retry", later[0]).stdout == "scheduled 1 job\n"
+            wait_until(lambda: db.get(f"done/{later[0]}"), "the retried job")
+            assert later[1] in nun_db(*jobs, "list").stdout
+            discarded = nun_db(*jobs, "discard", "--state", "scheduled", "--yes")
+            assert discarded.stdout == "discarded 1 job\n"
+            is_refused(nun_db(*jobs, "retry", later[1]), "no such job")
