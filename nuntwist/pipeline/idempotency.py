@@ -17,7 +17,8 @@ safely be run again.
 
 A *backlog* consists of writes that have waited for a connection, and so arrive in a burst. If a
 rate limit refuses such a write for a short time, its number stays unused. The writes behind it are
-then out of order and are refused too, so the client can repeat them all in their order.
+then out of order and are refused too, so the client can repeat them all in their order. The
+same applies to the call of a function that has to wait until an order is built.
 
 The value of each key is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``; see :class:`SavedAnswers`.
 """
@@ -71,7 +72,7 @@ TABLE_BYTES: Final = 64 << 20
 because the table does not count towards its database's quota, and any visitor can open sessions."""
 FEW_BYTES: Final = 1 << 10
 KEPT_RESULT: Final = 20 << 10
-"""The most bytes of values in a saved result. Only a plugin's command can return more."""
+"""The most bytes of values in a saved result. Only a command or a function can return more."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
 """The key that a restore from backup sets, to record that the answers to some of the restored
 writes are not saved."""
@@ -151,6 +152,8 @@ class IdempotencyTable:
         self._state = state
         self._clock = clock
         self._unlogged = Recent[tuple[int, bytes], SavedAnswers](UNLOGGED)
+        # The number of the write that each session was last told to repeat after a pause.
+        self._postponed = Recent[tuple[int, bytes], int](UNLOGGED)
 
     def once(
         self, session: Session, numbering: Numbering, run: Callable[[], WriteResult]
@@ -183,7 +186,9 @@ class IdempotencyTable:
             return kept.results(once)[0]
         # The predecessor of a backlog's write may be waiting for a rate limit, and must not be
         # taken for a write whose answer was lost.
-        must_wait = numbering.backlog and not (numbering.again or kept.follows(once, answered))
+        postponed = self._postponed.get(place, once)
+        may_wait = numbering.backlog or answered < postponed < once
+        must_wait = may_wait and not (numbering.again or kept.follows(once, answered))
         if not must_wait and self._may_lack_writes(database, name):
             # Answers may have been lost. So refuse all earlier writes, and this one if it is a
             # retry, because they may have run already.
@@ -191,11 +196,13 @@ class IdempotencyTable:
         if once < kept.lowest:
             return _UNKNOWN
         if not kept.follows(once, answered):
-            return _out_of_order(numbering)
+            return _out_of_order(once, may_wait)
         before = database.last_index
         result = run()
         if numbering.backlog and isinstance(result, Error) and _is_worth_waiting(result):
             result = structs.replace(result, retry=True)
+        if isinstance(result, Error) and result.retry and result.kind is ErrorKind.RATE_LIMITED:
+            self._postponed[place] = once
         # Errors are saved too: a retry could otherwise succeed after later writes, out of order.
         # Nothing is saved for a retryable error, or for a session without write permission.
         if not (kept.answers or may_write) or (isinstance(result, Error) and result.retry):
@@ -256,10 +263,13 @@ class IdempotencyTable:
                 self._state.change(database, REMOVE, oldest[KEY])
 
 
-def _out_of_order(numbering: Numbering) -> Error:
-    """Return the error for a write whose predecessor is missing."""
-    text = _MISSING % (numbering.once - 1)
-    if numbering.backlog:
+def _out_of_order(once: int, may_wait: bool) -> Error:
+    """Return the error for a write whose predecessor is missing.
+
+    :param may_wait: whether the client should repeat it on the same connection.
+    """
+    text = _MISSING % (once - 1)
+    if may_wait:
         return Error(ErrorKind.RATE_LIMITED, text, retry=True, details={"retry_after_ms": 0})
     return Error(ErrorKind.UNAVAILABLE, text, retry=True)
 

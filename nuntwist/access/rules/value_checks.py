@@ -129,6 +129,10 @@ class Meter:
         room = rule.max_bytes + _FIELD_BYTES * len(rule.node_fields) + 2 * len(held or b"") + _SMALL
         if len(sent) > room and _least_stored(sent) > room:
             raise _too_long(rule, action)
+        self.add_work(rule, sent, action, held)
+
+    def add_work(self, rule: KeyRule, sent: bytes, action: str, held: bytes | None = None) -> None:
+        """Like :meth:`add`, for a value to which ``max_bytes`` does not apply."""
         for text in (sent, held):
             if text and text[0] in b"[{":
                 structure = without_strings(text)

@@ -10,7 +10,8 @@ from msgspec import structs
 from twisted.logger import Logger
 
 from nuntwist.access.policy import UNRESTRICTED
-from nuntwist.access.rules.definitions import KeyRule
+from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.rules.value_checks import Meter
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import TELL_SECONDS
 from nuntwist.client.values import encode
@@ -108,6 +109,8 @@ class Functions:
             returned = self._calls.call(
                 function.name, _invoke, function, context, arguments, kind="function"
             )
+            if isinstance(policy := session.identity.policy, VisitorPolicy):
+                _check_schema_cost(policy.rules, staged)
             return staged.apply(self._writer, returned, is_counted=True)
         except CommandError as error:
             return staged.failure or error.error
@@ -126,6 +129,15 @@ class Functions:
                 name=function.name,
                 milliseconds=round((now - began) * 1000),
             )
+
+
+def _check_schema_cost(rules: Rules, staged: StagedWrites) -> None:
+    """Raise CommandError if the schemas would take too long for the values of a visitor's call,
+    which may be the visitor's own arguments."""
+    meter = Meter()
+    for key, write in staged.writes.items():
+        if write.value is not None and (rule := rules.of_key(key)) and rule.schema is not None:
+            meter.add_work(rule, write.value, "write")
 
 
 def _invoke(function: Function, context: Context, arguments: bytes) -> bytes | None:

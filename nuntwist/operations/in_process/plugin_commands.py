@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from msgspec import json
+from msgspec import json, structs
 
-from nuntwist.access.policy import Action
+from nuntwist.access.policy import UNRESTRICTED, Action
 from nuntwist.database.json_values import key_of, stored_text, to_json
 from nuntwist.errors import Error, StartError
 from nuntwist.interfaces import ICommandProvider
@@ -18,6 +18,7 @@ from nuntwist.operations.in_process.staged_writes import StagedWrites
 from nuntwist.operations.plugin_types import Command
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.registry import Registry
@@ -109,7 +110,10 @@ class PluginCommands:
         value: bytes | None,
         dialect: bytes,
     ) -> Written | Error:
-        staged = StagedWrites(self.reads, session, is_trusted=command.trusted)
+        author = Author.of(session)
+        if command.trusted:
+            author = structs.replace(author, policy=UNRESTRICTED)
+        staged = StagedWrites(self.reads, session, author)
         stored = CONVENTIONS["json" if dialect == b"json" else "classic"].stored
         given = None if value is None else json.decode(to_json(stored(value)))
         context = _Context(session, staged, may_write=command.right != "r")

@@ -6,7 +6,7 @@ from typing import Final, Literal, NoReturn, TypeAlias
 
 from msgspec import structs
 
-from nuntwist.access.policy import UNRESTRICTED, Action
+from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import Attempt, VisitorPolicy, rule_error
 from nuntwist.base.log_entry import VALUE
 from nuntwist.database.json_values import key_of, to_json
@@ -34,19 +34,17 @@ _RIGHTS: Final = {
 class StagedWrites:
     """The writes of one call that are not applied yet, and reads that see them.
 
-    :param is_trusted: whether the call may use all keys, whatever the rights of the session.
+    :param author: has the rights of the call, which may exceed those of the session.
     :ivar writes: the last write of each key, which is a ``set`` or a ``remove``.
     :ivar failure: the error with which the call was aborted, if it was.
     """
 
-    def __init__(self, reads: Reads, session: Session, is_trusted: bool) -> None:
+    def __init__(self, reads: Reads, session: Session, author: Author) -> None:
         self.writes: dict[bytes, Write] = {}
         self.failure: Error | None = None
         self._reads = reads
         self._session = session
-        self._author = Author.of(session)
-        if is_trusted:
-            self._author = structs.replace(self._author, policy=UNRESTRICTED)
+        self._author = author
 
     def text_of(self, key: bytes) -> bytes | None:
         """Return the value of a key as JSON text; None if it has none.

@@ -22,6 +22,8 @@ class Author(Struct, frozen=True, gc=False):
     :ivar name: the public name of the session; empty if it has none.
     :ivar owner: the owner that is stored with the session's ephemeral keys.
     :ivar address: the client's address as ``growth`` counts it; empty if it is not known.
+    :ivar sets_node_fields: whether the owner and the times in its values are kept, if it has the
+        policy of a back end.
     """
 
     principal: Principal
@@ -29,6 +31,7 @@ class Author(Struct, frozen=True, gc=False):
     name: bytes = b""
     owner: bytes = b""
     address: str = ""
+    sets_node_fields: bool = True
 
     @classmethod
     def of(cls, session: Session) -> Author:

@@ -10,6 +10,7 @@ from msgspec import structs
 from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import UNREADABLE_DIGEST, KeyRule, Rules
+from nuntwist.access.rules.field_paths import without_paths
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.requirements import RequirementChecker
 from nuntwist.access.rules.visitor_policy import (
@@ -125,6 +126,8 @@ def apply_rule(
     value_checks.check(rule, value, "write", is_limited)
     if not rule.node_fields:
         return value
+    if not author.sets_node_fields:
+        value = without_paths(value, rule.node_fields)
     return value_checks.with_fields(
         rule, database, key, value, old, user, now, is_back_end=not is_limited
     )

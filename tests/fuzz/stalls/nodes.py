@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from nuntwist.testing.clock import Process
+from tests.fuzz.stalls.functions import APP
 from tests.support.memory_sets.memory_set import MemorySet
 
 READ_BYTES: Final = 64 << 10
@@ -110,7 +111,7 @@ class Nodes(MemorySet):
     """
 
     def __init__(self) -> None:
-        super().__init__(size=2)
+        super().__init__(size=2, plugins=lambda me: [APP])
         self.sockets: list[Socket] = []
         self.sending: list[Socket] = []
         self.phase = "start"

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from tests.fuzz.stalls.functions import APP
 from tests.fuzz.stalls.scenarios import METHODS, TEMPLATES, Flood, Scenario
 
 DATABASE: Final = "site"
@@ -98,7 +99,13 @@ class Requests:
         """Return the parameters of the flood's request with this number."""
         method = METHODS[self._flood.method]
         kind = _type_info(method.params)
-        return self._struct(kind, method.takes.split(), user, number, self._flood.size)
+        size = self._flood.size
+        params = self._struct(kind, method.takes.split(), user, number, size)
+        if self._flood.method == "call" and self._pick("is a function", *[True] * 9, False):
+            function = self._pick("function", *APP.transactions.values())
+            params["name"] = function.name
+            params["args"] = self._struct(_type_info(function.arguments), [], user, number, size)
+        return params
 
     def _choose(self, subject: str, *options: Any) -> Any:
         return Random(f"{self._flood.seed} {subject}").choice(options)
@@ -151,6 +158,8 @@ class Requests:
                 return self._pattern(user, number)
             if name == "key":
                 return user.key(self._flood.template, number)
+            if name == "ids":
+                return f"{number:x}"
             if name == "order_by":
                 return str(self._rule.get("order_by", ["."])[0])
             if name == "op":

@@ -17,6 +17,7 @@ import msgspec
 from nuntwist.base.heap import tune_heap
 from nuntwist.protocol.framing import frame
 from nuntwist.testing import PASSWORD, UPGRADE, USER
+from tests.fuzz.stalls.functions import FUNCTION_RULES
 from tests.fuzz.stalls.nodes import Nodes, Peak, Socket, peak_resident
 from tests.fuzz.stalls.requests import DATABASE, TTL_MS, Requests, User, valid_value
 from tests.fuzz.stalls.scenarios import RULES, TEMPLATES, Flood, Scenario
@@ -86,7 +87,7 @@ class _Visitors:
         self._call(admin, "login", database="$admin", user=USER, token=PASSWORD)
         self._call(admin, "command", text=f"create-db {DATABASE} token")
         self._call(admin, "login", database=DATABASE, user=USER, token=PASSWORD)
-        self._call(admin, "set_rules", text=RULES[self._scenario.rules])
+        self._call(admin, "set_rules", text=RULES[self._scenario.rules] + FUNCTION_RULES)
         self.nodes.run(0.5)
         # The admin's work is not a visitor's doing.
         self.nodes.step = Peak()

@@ -83,12 +83,12 @@ def scenario_of(seed: str) -> Scenario:
 
 
 def _flood(rules: str, chance: Random) -> Flood:
-    # Methods with many parameters have more to explore, and a list multiplies the work.
+    # Methods with many parameters have more to explore, and lists and functions multiply the work.
     weights = [
         0.2
         + min(len(method.takes.split()), 4)
-        + 8 * ("list[" in str(method.params.__annotations__))
-        for method in METHODS.values()
+        + 8 * (name == "call" or "list[" in str(method.params.__annotations__))
+        for name, method in METHODS.items()
     ]
     sizes = {name: max(chance.choices(steps, k=2)) for name, steps in _FLOOD_SIZES.items()}
     method = chance.choices(list(METHODS), weights)[0]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 from typing import Any
 
@@ -11,6 +12,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.websocket import WebSocketProtocol
 from nuntwist.testing import MemoryNode
 from tests.fuzz.stalls import nodes, run, search
+from tests.fuzz.stalls.functions import APP
 from tests.fuzz.stalls.requests import Requests, User
 from tests.fuzz.stalls.scenarios import Flood, Scenario, scenario_of
 
@@ -71,6 +73,14 @@ def test_memory_that_no_limit_counts_is_found(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(Scheduler, "meter", leak)
     (finding,) = findings()
     assert finding.memory.value > search.MAX_UNCOUNTED
+
+
+@pytest.mark.usefixtures("spent")
+def test_each_function_is_called_successfully() -> None:
+    floods = tuple(replace(FLOOD, method="call", seed=seed) for seed in range(20))
+    story = run.play(replace(SMALL, floods=floods)).story
+    accepted = "".join(line for line in story if line.endswith("2 results, 0 errors"))
+    assert [name for name in APP.transactions if f'"name":"{name}"' not in accepted] == []
 
 
 def test_seeds_are_repeatable_and_reach_every_method() -> None:
