@@ -20,9 +20,12 @@ POLL_SECONDS = 0.1
 
 
 class TemporaryNode:
-    """A node that serves the example pages, and keeps its port and its data across a restart."""
+    """A node that serves the example pages, and keeps its port and its data across a restart.
 
-    def __init__(self, directory: Path) -> None:
+    :param variables: further settings, as environment variables.
+    """
+
+    def __init__(self, directory: Path, **variables: str) -> None:
         with socket.create_server((HOST, 0)) as free:
             self.port: int = free.getsockname()[1]
         self.url = f"http://{HOST}:{self.port}"
@@ -39,6 +42,7 @@ class TemporaryNode:
             "NUN_DBS_DIR": str(directory),
             "NUN_PUBLIC_DIR": str(EXAMPLES),
             "NUN_LOG_LEVEL": "warn",
+            **variables,
         }
 
     def start(self) -> None:

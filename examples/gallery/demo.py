@@ -47,7 +47,7 @@ Programs need the token of the databases:
 Ctrl-C stops the node and removes its data."""
 CHAT_TEXT = """The team chat is running. Open this invitation, and again in a private window:
 
-    {url}/chat/dist/#room=launch&code=welcome
+    {url}/chat/public/#room=launch&code=welcome
 
 """
 
@@ -61,7 +61,7 @@ def back_end(node: TemporaryNode, database: str) -> Database:
 def running(directory: Path) -> Iterator[TemporaryNode]:
     """Start a node with its data in a directory, fill its databases, and start the analysis."""
     with ExitStack() as stack:
-        node = TemporaryNode(directory)
+        node = TemporaryNode(directory, NUN_APP=str(EXAMPLES / "chat"), NUN_APP_DB="chat")
         node.start()
         stack.callback(node.kill)
         node.wait_until_ready()

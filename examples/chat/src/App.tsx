@@ -1,14 +1,14 @@
 import type { NuntwistError } from "nuntwist";
 import { useStatus, useUser, useWatch } from "nuntwist/react";
 import { useEffect, useState } from "react";
-import { db, deleteAccount, getToken, type Named } from "./db";
+import { db, deleteAccount, getToken } from "./db";
 import { Card, TextForm, useBrowser, useOnline } from "./parts";
 import { Room } from "./Room";
 import { Sidebar } from "./Sidebar";
 
 export function App() {
   const { user } = useUser(db);
-  const profile = useWatch<Named>(db, user ? `users/${user}` : null);
+  const profile = useWatch(db, user ? `users/${user}` : null);
   return (
     <>
       <Status />
@@ -65,7 +65,7 @@ function Account({ name }: { name: string }) {
         <button className="primary">Rename</button>
       </TextForm>
       <p>Deleting your account removes your name, your messages and your images from all rooms. Text in shared notes stays.</p>
-      <button className="danger" disabled={!isOnline || isDeleting} onClick={onDelete}>{isDeleting ? "Deleting… Keep this page open." : "Delete my account"}</button>
+      <button className="danger" disabled={!isOnline || isDeleting} onClick={onDelete}>{isDeleting ? "Deleting…" : "Delete my account"}</button>
       <a href="#">Back to your rooms</a>
     </Card>
   );

@@ -56,7 +56,7 @@ function useAnnounceTyping(room: string, text: string) {
   }, [text]);
   useEffect(() => {
     if (!isTyping) return;
-    const key = `typing/${room}/${db.user}`;
+    const key: `typing/${string}/${string}` = `typing/${room}/${db.user}`;
     db.set(key, true, { ephemeral: true }).catch(console.warn);
     return () => void db.remove(key).catch(console.warn);
   }, [room, isTyping]);

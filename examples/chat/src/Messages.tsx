@@ -1,7 +1,7 @@
 import { useWatch } from "nuntwist/react";
 import { useState } from "react";
 import { TextBox } from "./Composer";
-import { authorOf, db, type Message, removeMessage } from "./db";
+import { authorOf, db, idOf, type Message, type MessageKey, removeMessage } from "./db";
 import { Picture } from "./images";
 import { Avatar, IconButton, Name, useOnline } from "./parts";
 
@@ -11,7 +11,7 @@ const GROUP_MS = 5 * 60 * 1000;
 type Props = { room: string; isModerator: boolean };
 
 export const useLatest = (room: string | null) =>
-  useWatch<Message>(db, room && `messages/${room}/*`, { order_by: "at", last: PAGE_SIZE });
+  useWatch(db, room ? `messages/${room}/*` : null, { order_by: "at", last: PAGE_SIZE });
 
 export const Messages = (props: Props) => (
   <div className="messages" role="log" aria-label="Messages" tabIndex={0}>
@@ -25,7 +25,7 @@ export const Messages = (props: Props) => (
  */
 function Page({ to, ...props }: Props & { to?: number }) {
   const [from, setFrom] = useState<number>();
-  const { data, pending, error } = useWatch<Message>(db, `messages/${props.room}/*`, {
+  const { data, pending, error } = useWatch(db, `messages/${props.room}/*`, {
     order_by: "at",
     ...(to !== undefined && { to }),
     ...(from === undefined ? { last: PAGE_SIZE } : { from, last: 1000 }),
@@ -46,7 +46,9 @@ function Page({ to, ...props }: Props & { to?: number }) {
       {messages.map(([key, message], index) => {
         const before = messages[index - 1];
         const continues = before && authorOf(before[0]) === authorOf(key) && message.at - before[1].at < GROUP_MS;
-        return <Row key={key} id={key} {...{ message, continues }} isPending={pending.has(key)} isModerator={props.isModerator} />;
+        // The compiler checks writes to a key of this type, but not to a plain string.
+        const id: MessageKey = `messages/${props.room}/${authorOf(key)}/${idOf(key)}`;
+        return <Row key={key} {...{ id, message, continues }} isPending={pending.has(key)} isModerator={props.isModerator} />;
       })}
     </>
   );
@@ -60,7 +62,7 @@ function timeOf(at: number) {
 const withLinks = (text: string) =>
   text.split(/(https?:\/\/\S*[\w/])/).map((part, index) => (index % 2 ? <a key={index} href={part} target="_blank" rel="noreferrer">{part}</a> : part));
 
-type RowProps = { id: string; message: Message; continues: boolean; isPending: boolean; isModerator: boolean };
+type RowProps = { id: MessageKey; message: Message; continues: boolean; isPending: boolean; isModerator: boolean };
 
 function Row({ id, message, continues, isPending, isModerator }: RowProps) {
   const [draft, setDraft] = useState<string>();

@@ -5,13 +5,14 @@ import { useEffect, useRef, useState } from "react";
 import { yCollab, yUndoManagerKeymap } from "y-codemirror.next";
 import * as Y from "yjs";
 import { db } from "./db";
-import { hueOf, useName } from "./parts";
+import { hueOf, useMe, useName } from "./parts";
 
 const CARET_COLOURS = ["#d6336c", "#d9480f", "#2b8a3e", "#0c8599", "#3b5bdb", "#9c36b5"];
 
 /** The note of a room, which all its members edit at the same time. */
 export function Note({ room }: { room: string }) {
-  const name = useName(db.user!);
+  const me = useMe();
+  const name = useName(me);
   const parent = useRef<HTMLDivElement>(null);
   const [error, setError] = useState<Error>();
   const providerRef = useRef<NuntwistProvider>(null);
@@ -20,6 +21,7 @@ export function Note({ room }: { room: string }) {
   // A change of this number loads the server's version into a new document.
   const [loads, setLoads] = useState(0);
   useEffect(() => {
+    if (!parent.current) return;
     const doc = new Y.Doc();
     const provider = new NuntwistProvider(db, `notes/${room}`, doc);
     provider.on("error", (error) => (error.kind === "updates_lost" ? setDiverged(true) : setError(error)));
@@ -31,7 +33,7 @@ export function Note({ room }: { room: string }) {
       for (const part of delta) if ("insert" in part) part.insert = typeof part.insert === "string" ? part.insert.replaceAll("\r", " ") : " ";
     });
     const editor = new EditorView({
-      parent: parent.current!,
+      parent: parent.current,
       extensions: [
         yCollab(doc.getText("text"), provider.awareness),
         keymap.of([...yUndoManagerKeymap, ...standardKeymap]),
@@ -47,10 +49,10 @@ export function Note({ room }: { room: string }) {
     };
   }, [room, loads]);
   useEffect(() => {
-    providerRef.current!.awareness.setLocalStateField("user", { name, color: CARET_COLOURS[Math.floor(hueOf(db.user!) / 60)] });
-  }, [room, loads, name]);
+    providerRef.current?.awareness.setLocalStateField("user", { name, color: CARET_COLOURS[Math.floor(hueOf(me) / 60)] });
+  }, [room, loads, name, me]);
   function keepMine() {
-    providerRef.current!.resend();
+    providerRef.current?.resend();
     setDiverged(false);
   }
   return (

@@ -1,13 +1,13 @@
 import { useWatch } from "nuntwist/react";
 import { useState } from "react";
-import { db, expel, idsOf, invite, leave } from "./db";
-import { Avatar, link, useName, useOnline } from "./parts";
+import { db, expel, idsOf, invite } from "./db";
+import { Avatar, link, useMe, useName, useOnline } from "./parts";
 
 type Props = { room: string; name: string; members: string[]; moderators: string[] };
 
 export function People({ room, name, members, moderators }: Props) {
-  const canManage = moderators.includes(db.user!);
-  const onLeave = () => confirm(`Leave ${name}? Your messages stay.`) && leave(room).then(() => { location.hash = ""; });
+  const canManage = moderators.includes(useMe());
+  const onLeave = () => confirm(`Leave ${name}? Your messages stay.`) && db.call("leave_room", { room }).then(() => { location.hash = ""; });
   return (
     <fieldset className="people" disabled={!useOnline()}>
       {canManage && <Invitations room={room} name={name} />}
@@ -46,7 +46,7 @@ function Invitations({ room, name }: { room: string; name: string }) {
 
 function Person({ room, user, isModerator, canManage }: { room: string; user: string; isModerator: boolean; canManage: boolean }) {
   const name = useName(user);
-  const key = `moderators/${room}/${user}`;
+  const key: `moderators/${string}/${string}` = `moderators/${room}/${user}`;
   const onRemove = () => confirm(`Remove ${name}? This also revokes the invitation.`) && expel(room, user);
   return (
     <li className="row">

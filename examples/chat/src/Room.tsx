@@ -1,10 +1,10 @@
 import { useWatch } from "nuntwist/react";
 import { useEffect } from "react";
 import { Composer } from "./Composer";
-import { db, idsOf, join, type Joined, type Named } from "./db";
+import { db, idsOf, join } from "./db";
 import { Messages, useLatest } from "./Messages";
 import { Note } from "./Note";
-import { Card, IconLink, link, Tile, useBrowser, useIsMember, useOnline } from "./parts";
+import { Card, IconLink, link, Tile, useBrowser, useIsMember, useMe, useOnline } from "./parts";
 import { People } from "./People";
 
 type Props = { room: string; code?: string; panel?: string };
@@ -16,9 +16,9 @@ export function Room({ room, code, panel }: Props) {
 }
 
 function Invitation({ room, code }: Props) {
-  const { data: name, loading } = useWatch<string>(db, code ? `invites/${room}/${code}` : null);
+  const { data: name, loading } = useWatch(db, code ? `invites/${room}/${code}` : null);
   const isOnline = useOnline();
-  const onJoin = () => join(room, code!).then(() => location.replace(link({ room })));
+  const onJoin = () => code && join(room, code).then(() => location.replace(link({ room })));
   if (loading) return <main />;
   return (
     <Card title={name ? `You are invited to ${name}` : "This room is private"}>
@@ -30,7 +30,8 @@ function Invitation({ room, code }: Props) {
 }
 
 function Conversation({ room, panel }: Props) {
-  const name = useWatch<Named>(db, `rooms/${room}`).data?.name ?? "";
+  const me = useMe();
+  const name = useWatch(db, `rooms/${room}`).data?.name ?? "";
   const members = idsOf(useWatch(db, `members/${room}/*`).data);
   const moderators = idsOf(useWatch(db, `moderators/${room}/*`).data);
   const toggle = (to: string) => ({ href: link(to === panel ? { room } : { room, panel: to }), "aria-current": to === panel });
@@ -48,7 +49,7 @@ function Conversation({ room, panel }: Props) {
           <IconLink icon="note" label="Shared note" {...toggle("note")} />
           <IconLink icon="people" label="People" {...toggle("people")} />
         </header>
-        <Messages room={room} isModerator={moderators.includes(db.user!)} />
+        <Messages room={room} isModerator={moderators.includes(me)} />
         <Composer room={room} />
       </main>
       {panel && (
@@ -66,8 +67,8 @@ function Conversation({ room, panel }: Props) {
 
 /** While the tab is visible, store the time of the newest message. The badges count later ones. */
 function useMarkAsRead(room: string) {
-  const key = `joined/${db.user}/${room}`;
-  const seen = useWatch<Joined>(db, `joined/${db.user}/*`).data?.get(key)?.seen;
+  const key: `joined/${string}/${string}` = `joined/${db.user}/${room}`;
+  const seen = useWatch(db, `joined/${db.user}/*`).data?.get(key)?.seen;
   const { data, pending } = useLatest(room);
   // The time of a pending message is only a prediction.
   const newest = [...(data ?? [])].findLast(([key]) => !pending.has(key))?.[1].at ?? 0;

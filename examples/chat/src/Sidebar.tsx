@@ -1,10 +1,11 @@
 import { useWatch } from "nuntwist/react";
-import { authorOf, createRoom, db, idOf, type Joined, type Named } from "./db";
+import { authorOf, createRoom, db, idOf } from "./db";
 import { PAGE_SIZE, useLatest } from "./Messages";
-import { Avatar, Icon, IconButton, link, Name, TextForm, Tile, useIsMember, useOnline } from "./parts";
+import { Avatar, Icon, IconButton, link, Name, TextForm, Tile, useIsMember, useMe, useOnline } from "./parts";
 
 export function Sidebar({ current }: { current?: string }) {
-  const joined = useWatch<Joined>(db, `joined/${db.user}/*`).data ?? [];
+  const me = useMe();
+  const joined = useWatch(db, `joined/${db.user}/*`).data ?? [];
   const onCreate = (name: string) => void createRoom(name).then((room) => { location.hash = link({ room }); });
   return (
     <nav>
@@ -21,8 +22,8 @@ export function Sidebar({ current }: { current?: string }) {
         ))}
       </div>
       <a className="entry" href={link({ view: "account" })}>
-        <Avatar user={db.user!} />
-        <span className="grow"><b><Name user={db.user!} /></b><small>Your account</small></span>
+        <Avatar user={me} />
+        <span className="grow"><b><Name user={me} /></b><small>Your account</small></span>
       </a>
     </nav>
   );
@@ -30,7 +31,7 @@ export function Sidebar({ current }: { current?: string }) {
 
 function RoomLink({ room, seen, isCurrent }: { room: string; seen: number; isCurrent: boolean }) {
   const isMember = useIsMember(room);
-  const name = useWatch<Named>(db, isMember ? `rooms/${room}` : null).data?.name;
+  const name = useWatch(db, isMember ? `rooms/${room}` : null).data?.name;
   // This watch also keeps the room's latest messages in the cache, for reading offline.
   const messages = [...(useLatest(isMember ? room : null).data ?? [])];
   const unread = messages.filter(([key, { at }]) => at > seen && authorOf(key) !== db.user).length;

@@ -1,5 +1,5 @@
 // Images need the plugin in examples/uploads, which adds the three commands that are called here.
-import { useEffect, useRef, useState } from "react";
+import { type ChangeEvent, useEffect, useRef, useState } from "react";
 import { db, fileOf } from "./db";
 import { IconButton, useOnline } from "./parts";
 
@@ -27,9 +27,9 @@ export function ImageButton({ room }: { room: string }) {
     // A node with the plugin answers that the file is missing. Others do not know the command.
     if (isOnline) urlOf(`files/${room}/${db.user}/none`).catch((error) => setHasPlugin(error.kind === "not_found"));
   }, [room, isOnline]);
-  function onChange() {
-    const [file] = input.current!.files!;
-    input.current!.value = "";
+  function onChange({ target }: ChangeEvent<HTMLInputElement>) {
+    const file = target.files?.[0];
+    target.value = "";
     if (!file) return;
     setIsBusy(true);
     sendImage(room, file).finally(() => setIsBusy(false));
@@ -37,7 +37,7 @@ export function ImageButton({ room }: { room: string }) {
   return hasPlugin && (
     <>
       <input ref={input} type="file" accept={TYPES.join()} hidden onChange={onChange} />
-      <IconButton icon="image" label="Send an image" aria-busy={isBusy} disabled={isBusy || !isOnline} onClick={() => input.current!.click()} />
+      <IconButton icon="image" label="Send an image" aria-busy={isBusy} disabled={isBusy || !isOnline} onClick={() => input.current?.click()} />
     </>
   );
 }

@@ -5,7 +5,10 @@ import "./style.css";
 
 if (import.meta.env.PROD) navigator.serviceWorker?.register("worker.js").catch(console.warn);
 
-createRoot(document.getElementById("root")!).render(
+const root = document.getElementById("root");
+if (!root) throw new Error("index.html has no element with the id root.");
+
+createRoot(root).render(
   <StrictMode>
     <App />
   </StrictMode>,

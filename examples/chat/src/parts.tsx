@@ -1,7 +1,7 @@
 // The hooks and the small components that several views use.
-import { useStatus, useWatch } from "nuntwist/react";
-import { type ComponentProps, type CSSProperties, type ReactNode, useSyncExternalStore } from "react";
-import { db, type Named } from "./db";
+import { useStatus, useUser, useWatch } from "nuntwist/react";
+import { type ComponentProps, type ReactNode, useSyncExternalStore } from "react";
+import { db } from "./db";
 
 /** Read a value of the browser, and render again after the event that changes it. */
 export const useBrowser = <T,>(event: string, read: () => T) =>
@@ -13,6 +13,9 @@ export const useBrowser = <T,>(event: string, read: () => T) =>
 /** The address of a view. Its fields follow the #, so an invitation's code reaches no server's log. */
 export const link = (fields: Record<string, string>) => `#${new URLSearchParams(fields)}`;
 
+/** The id of the user. It is empty between two logins, when App shows no view. */
+export const useMe = () => useUser(db).user ?? "";
+
 export const useOnline = () => useStatus(db) === "online";
 
 /** Whether the node has confirmed the membership; undefined while that is unknown. */
@@ -22,7 +25,7 @@ export function useIsMember(room: string) {
 }
 
 export function useName(user: string) {
-  const { data, loading } = useWatch<Named>(db, `users/${user}`);
+  const { data, loading } = useWatch(db, `users/${user}`);
   return data?.name ?? (loading ? "…" : "Unknown user");
 }
 
@@ -31,7 +34,7 @@ export const Name = ({ user }: { user: string }) => useName(user);
 export const hueOf = (id: string) => [...id].reduce((hue, letter) => (hue * 31 + letter.charCodeAt(0)) % 360, 0);
 
 export const Tile = ({ id, name, kind }: { id: string; name: string; kind: "user" | "room" }) => (
-  <span className={`tile ${kind}`} style={{ "--hue": hueOf(id) } as CSSProperties} data-letter={[...name.trim()][0]} aria-hidden />
+  <span className={`tile ${kind}`} style={{ "--hue": hueOf(id) }} data-letter={[...name.trim()][0]} aria-hidden />
 );
 
 export const Avatar = ({ user }: { user: string }) => <Tile id={user} name={useName(user)} kind="user" />;

@@ -49,7 +49,12 @@ def started(
     directory: Path, public: Path, rules: str = RULES, **variables: str
 ) -> Iterator[tuple[int, Database]]:
     """Start a node with the data of the demo; yield its port, and a connection with the token."""
-    with Process(directory, variables={"NUN_PUBLIC_DIR": str(public), **variables}) as node:
+    variables |= {
+        "NUN_APP": str(public / "chat"),
+        "NUN_APP_DB": "chat",
+        "NUN_PUBLIC_DIR": str(public),
+    }
+    with Process(directory, variables=variables) as node:
         create_with_rules(node, "chat", rules)
         port = node.address("HTTP")[1]
         with connect(f"http://127.0.0.1:{port}", "chat", token="chat-token") as db:
@@ -276,7 +281,7 @@ def delete_accounts(ann: Page, ben: Page, cem: Page, db: Database) -> None:
 def test_three_users(public: Path, open_page: Open, tmp_path: Path) -> None:
     with started(tmp_path, public) as (port, db), closing(Network(port)) as network:
         url = f"http://127.0.0.1:{port}"
-        ann = open_page(f"{url}/chat/dist/")
+        ann = open_page(f"{url}/chat/public/")
         submit(ann, "Your name", "Ann")
         submit(ann, "New room", "Design")
         follow(ann, "People")
@@ -295,7 +300,7 @@ def test_three_users(public: Path, open_page: Open, tmp_path: Path) -> None:
 
 def test_values_of_a_hostile_member(public: Path, open_page: Open, tmp_path: Path) -> None:
     with started(tmp_path, public) as (port, db):
-        ann = open_page(f"http://127.0.0.1:{port}/chat/dist/")
+        ann = open_page(f"http://127.0.0.1:{port}/chat/public/")
         submit(ann, "Your name", "Ann")
         submit(ann, "New room", "Design")
         follow(ann, "Shared note")
@@ -318,7 +323,7 @@ def test_the_user_chooses_when_a_note_was_reset(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
     with started(tmp_path, public) as (port, db):
-        ann = open_page(f"http://127.0.0.1:{port}/chat/dist/")
+        ann = open_page(f"http://127.0.0.1:{port}/chat/public/")
         submit(ann, "Your name", "Ann")
         submit(ann, "New room", "Design")
         follow(ann, "Shared note")
@@ -354,7 +359,7 @@ def test_refusals_are_explained(public: Path, browser: Any, tmp_path: Path) -> N
     # The page reports a refusal as an unhandled rejection, which `open_page` would not accept.
     with started(tmp_path, public) as (port, db), browser.new_page() as page:
         page.set_default_timeout(SECONDS * 1000)
-        page.goto(f"http://127.0.0.1:{port}/chat/dist/#room=launch&code=welcome")
+        page.goto(f"http://127.0.0.1:{port}/chat/public/#room=launch&code=welcome")
         submit(page, "Your name", "Eve")
         wait_until(lambda: {"name": "Eve"} in db.query("users/*").values(), "the name")
         (key,) = (key for key, user in db.query("users/*").items() if user["name"] == "Eve")
@@ -372,13 +377,13 @@ def test_a_user_of_a_provider(public: Path, open_page: Open, tmp_path: Path) -> 
     signed = token(iss=issuer, aud="chat", sub="auth0|ann", exp=time.time() + 3600)
     with serving({"keys": json.dumps({"keys": [jwk("a")]})}) as origin:
         provider = provider.replace(" }", f', jwks_uri = "{origin}/keys" }}')
-        # With this rate, the deletion of the account has to wait.
-        rules = re.sub("anonymous = .*", provider, RULES).replace("120/minute", "1/second")
+        # A page could not delete the account at this rate, which does not apply to a function.
+        rules = re.sub("anonymous = .*", provider, RULES).replace("120/minute", "1/hour")
         with started(tmp_path, public, rules) as (port, db):
             laptop, phone = open_page("about:blank"), open_page("about:blank")
             for page in (laptop, phone):
                 page.add_init_script(f"window.getToken = async () => '{signed}'")
-                page.goto(f"http://127.0.0.1:{port}/chat/dist/")
+                page.goto(f"http://127.0.0.1:{port}/chat/public/")
             submit(laptop, "Your name", "Ann")
             submit(laptop, "New room", "Design")
             follow(phone, "Design")
@@ -387,7 +392,7 @@ def test_a_user_of_a_provider(public: Path, open_page: Open, tmp_path: Path) -> 
             user = "company:auth0|ann"
             db.set_many({f"joined/{user}/{room}": {"seen": 0} for room in "ab"})
             delete_account(laptop)
-            assert [key for key in db.query("*") if user in key] == []
+            wait_until(lambda: all(user not in key for key in db.query("*")), "her keys to go")
             submit(laptop, "Your name", "Anna")
             expect(phone.get_by_role("link", name="Your account")).to_contain_text("Anna")
 

@@ -168,7 +168,7 @@ def test_each_visitor_has_a_vote_in_the_poll(page: Any) -> None:
 
 
 def test_the_gallery_tells_how_to_build_the_chat(page: Any) -> None:
-    page.route("**/chat/dist/app.js", lambda route: route.fulfill(status=404))
+    page.route("**/chat/public/app.js", lambda route: route.fulfill(status=404))
     page.get_by_role("heading", name="Team chat").click()
     expect(page.locator("#example pre")).to_have_text("make chat")
     expect(page.locator("#example pre")).to_be_visible()

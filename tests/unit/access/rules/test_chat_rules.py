@@ -1,4 +1,4 @@
-"""The rules of ``examples/chat`` hold against a hostile member and a hostile outsider."""
+"""The rules and functions of ``examples/chat`` hold against hostile members and outsiders."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ from typing import Any
 
 import pytest
 
-from nuntwist.testing import PageConnection
+from nuntwist.cli.app.types import declarations
+from nuntwist.server.application import load_app
+from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.documents import ROOT
 from tests.support.memory_nodes.rules import Site
 
+FOLDER = ROOT / "examples/chat"
 ANN, BEN, EVE = "signed:ann", "signed:ben", "signed:eve"
 CODE = "c" * 32
 HERS, HIS = f"messages/r/{ANN}/1", f"messages/r/{BEN}/1"
@@ -55,7 +58,10 @@ class Chat:
     """Ann moderates the room ``r``, Ben is a member, and Eve moderates only her own room ``e``."""
 
     def __init__(self) -> None:
-        self.site = Site((ROOT / "examples/chat/rules.toml").read_text())
+        app = load_app(FOLDER)
+        assert app is not None
+        app.database = "d"
+        self.site = Site((FOLDER / "rules.toml").read_text(), MemoryNode(plugins=[app]))
         self.ann, self.ben, self.eve = (
             self.site.visitor(name, session=name) for name in ("ann", "ben", "eve")
         )
@@ -201,3 +207,76 @@ def test_a_room_keeps_a_moderator_and_is_never_taken_over(chat: Chat) -> None:
     assert write(chat.ben, leaving(BEN)) == "ok"
     for changes in (joining(EVE), founding("r", EVE)):
         assert write(chat.eve, changes) == "forbidden", changes
+
+
+# -- the functions ---------------------------------------------------------------------------------
+
+
+def call(page: PageConnection, name: str, **args: Any) -> str:
+    return outcome(page, "call", name=name, args=args)
+
+
+def count(chat: Chat, pattern: str) -> int:
+    return len(chat.site.back_end.call("get", pattern=pattern)["entries"])
+
+
+def run_jobs(chat: Chat) -> None:
+    for _ in range(5):
+        chat.site.node.clock.advance(1)
+        chat.site.node.settle()
+    assert count(chat, "deletions/*") == 0
+
+
+def test_the_types_are_current() -> None:
+    expected = declarations((FOLDER / "rules.toml").read_text(), load_app(FOLDER))
+    assert (FOLDER / "schema.d.ts").read_text() == expected, "run nun-db types examples/chat"
+
+
+def test_only_the_last_moderator_gets_a_successor(chat: Chat) -> None:
+    assert write(chat.eve, joining(EVE)) == "ok"
+    assert write(chat.ann, {f"moderators/r/{EVE}": True}) == "ok"
+    assert call(chat.ann, "leave_room", room="r") == "ok"
+    assert chat.site.value(f"moderators/r/{BEN}") is None
+    assert call(chat.eve, "leave_room", room="r") == "ok"
+    assert chat.site.value(f"moderators/r/{BEN}") is True
+    assert call(chat.ben, "leave_room", room="r") == "ok"
+    assert count(chat, "members/r/*") == count(chat, "moderators/r/*") == 0
+    assert count(chat, "messages/r/*") == 2
+
+
+def test_an_account_with_the_most_rooms_and_many_messages_is_deleted(chat: Chat) -> None:
+    for room in map(str, range(99)):
+        chat.site.set(founding(room, BEN))
+        chat.site.set({f"joined/{BEN}/{room}": {"seen": 0}, f"members/{room}/{EVE}": True})
+    chat.site.set({f"messages/r/{BEN}/{number}": HELLO for number in range(1100)})
+    chat.site.set({f"users/{BEN}": {"name": "Ben"}, f"files/r/{BEN}/1": IMAGE})
+    assert call(chat.ben, "delete_account") == "ok"
+    run_jobs(chat)
+    remaining = str(chat.site.back_end.call("get", pattern="*", limit=1000))
+    assert BEN not in remaining
+    assert HERS in remaining
+    assert chat.site.value(f"moderators/98/{EVE}") is True
+    assert write(chat.ben, joining(BEN)) == "ok"
+
+
+def test_an_unfinished_deletion_keeps_its_rooms_and_the_user_out(chat: Chat) -> None:
+    key = f"deletions/{EVE}"
+    chat.site.set({key: ["r"]})
+    for changes in (joining(EVE), founding("new", EVE), {key: GONE}):
+        assert write(chat.eve, changes) == "forbidden", changes
+    assert write(chat.eve, {f"joined/{EVE}/other": {"seen": 0}}) == "ok"
+    assert call(chat.eve, "delete_account") == "ok"
+    assert chat.site.value(key) == ["r"]
+
+
+def test_the_functions_remove_nothing_of_other_users(chat: Chat) -> None:
+    assert call(chat.eve, "delete_account", user=ANN) != "ok"
+    assert call(chat.eve, "remove_messages", user=ANN) != "ok"
+    assert call(chat.eve, "leave_room", room=f"r/{ANN}") != "ok"
+    assert write(chat.eve, {f"deletions/{ANN}": ["r"]}) == "forbidden"
+    assert write(chat.eve, {f"joined/{EVE}/*": {"seen": 0}}) != "ok"
+    assert write(chat.eve, {f"joined/{EVE}/r": {"seen": 0}}) == "ok"
+    assert call(chat.eve, "delete_account") == "ok"
+    run_jobs(chat)
+    assert count(chat, "messages/r/*") == count(chat, "members/r/*") == 2
+    assert count(chat, "moderators/r/*") == 1

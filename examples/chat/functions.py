@@ -1,0 +1,54 @@
+"""The server functions of the team chat. rules.toml says who may call them."""
+
+from nuntwist.app import App, Context, Id, JobDatabase
+
+app = App()
+
+
+def id_of(key: str) -> str:
+    """Return the last segment of a key."""
+    return key.rpartition("/")[2]
+
+
+def other_user(context: Context, pattern: str) -> str | None:
+    """Return a user other than the caller who has a key of the pattern, if there is one."""
+    users = [id_of(key) for key in context.query(pattern, limit=2)]
+    return next((user for user in users if user != context.user), None)
+
+
+@app.transaction
+def leave_room(context: Context, room: Id) -> None:
+    """End the caller's membership. The last moderator is succeeded by another member."""
+    is_moderator = context.get(f"moderators/{room}/{context.user}")
+    if is_moderator and not other_user(context, f"moderators/{room}/*"):
+        successor = other_user(context, f"members/{room}/*")
+        if successor:
+            context.set(f"moderators/{room}/{successor}", True)
+    for prefix in ("typing", "moderators", "members"):
+        context.remove(f"{prefix}/{room}/{context.user}")
+
+
+@app.transaction
+def delete_account(context: Context) -> None:
+    """Remove the caller's name and memberships, and schedule the removal of the messages."""
+    user = context.user
+    rooms = [id_of(key) for key in context.query(f"joined/{user}/*")]
+    for room in rooms:
+        leave_room(context, room)
+        context.remove(f"joined/{user}/{room}")
+    context.remove(f"users/{user}")
+    # A user cannot join a room during a deletion, so a second call has nothing to add to the job.
+    if rooms and not context.get(f"deletions/{user}"):
+        context.set(f"deletions/{user}", rooms)
+        context.schedule(remove_messages, {"user": user})
+
+
+@app.job
+async def remove_messages(db: JobDatabase, user: str) -> None:
+    """Remove the messages and images of a user, which can be too many for one transaction."""
+    # A job can run twice. The rooms are in a key, not in an argument, so that a run after the end
+    # of the deletion leaves the messages of a user who has returned.
+    for room in await db.get(f"deletions/{user}") or []:
+        await db.remove_matching(f"messages/{room}/{user}/*")
+        await db.remove_matching(f"files/{room}/{user}/*")
+    await db.remove(f"deletions/{user}")
