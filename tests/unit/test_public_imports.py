@@ -11,6 +11,7 @@ from tests.support.documents import ROOT
 
 PUBLIC = {
     "nuntwist",
+    "nuntwist.app",
     "nuntwist.client",
     "nuntwist.client.asyncio",
     "nuntwist.client.testing",

@@ -137,7 +137,7 @@ class App:
         return function
 
     @overload
-    def job(self, function: _Job, /) -> _Job: ...
+    def job(self, function: _Job) -> _Job: ...
 
     @overload
     def job(
@@ -147,7 +147,6 @@ class App:
     def job(
         self,
         function: _Job | None = None,
-        /,
         *,
         every: float | None = None,
         timeout: float = DEFAULT_TIMEOUT,

@@ -56,6 +56,8 @@ _MORE_METHODS: Final[tuple[tuple[str, dict[str, Any]], ...]] = (
     ("increment", {"key": "n"}),
     ("remove", {"key": KEY}),
     ("remove", {"pattern": "k/*"}),
+    ("call", {"name": "count_up"}),
+    ("call", {"name": "count_up", "once": 1}),
     ("set_rules", {"text": None}),
     ("command", {"text": f"get {KEY}"}),
     ("command", {"text": f"set {KEY} 5"}),

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from nuntwist.app import App, Context
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
 from nuntwist.plugins import Changes, Command, CommandContext, ProposedWrite, Refused
 from nuntwist.testing import HeapClock, MemoryNode
@@ -78,6 +79,20 @@ def result(clock: HeapClock, request: Deferred[Any], seconds: float = 0.1) -> An
     clock.advance(seconds)
     (found,) = results
     return found.raiseException() if isinstance(found, Failure) else found
+
+
+def count_up(context: Context) -> None:
+    context.set("calls", context.get("calls", 0) + 1)
+
+
+def _app_of(database: str) -> App:
+    app = App(database)
+    app.transaction(count_up)
+    return app
+
+
+APPS = [_app_of(f"d{suffix}") for suffix in ("", *range(100))]
+"""Applications with ``count_up``, for the databases ``d`` and ``d0`` to ``d99``."""
 
 
 def node_with(*plugins: object, **options: Any) -> MemoryNode:

@@ -30,7 +30,7 @@ from nuntwist.testing import (
 from nuntwist.testing.clock import Process
 from tests.simulation.node import CHECK_SECONDS, SimulatedNode, address_of
 from tests.support.inputs.examples import DATABASE, Example
-from tests.support.memory_nodes.plugins import Commands
+from tests.support.memory_nodes.plugins import APPS, Commands
 from tests.support.memory_sets.memory_engine import MemoryEngine
 from tests.support.memory_sets.quiet_set import QuietSet
 
@@ -152,7 +152,8 @@ class AllRoles(QuietSet):
             )
             chance, process = random.Random(place), partial(Process, self.clock)
             node = SimulatedNode(place, config, self.network, chance, process, self.engine)
-            self.nodes[place], node.plugins = node, (Commands(),)
+            self.nodes[place] = node
+            node.plugins = (Commands(), *APPS)
             node.limits = replace(node.limits, snapshot_commit=2.0)
         self.start(PRIMARY)
         self.until(lambda: self.primary.journal.not_primary is None)

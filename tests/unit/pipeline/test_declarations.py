@@ -24,7 +24,7 @@ from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.cases import CAMPAIGN
 from tests.support.inputs.examples import DATABASE, KEY, TOKEN, Example, examples_of
 from tests.support.inputs.examples import USER as ANN
-from tests.support.memory_nodes.plugins import Commands
+from tests.support.memory_nodes.plugins import APPS, Commands
 from tests.support.memory_sets.all_roles import KINDS, PRIMARY, ROLES, AllRoles, Asker
 
 REGISTRY: Final = MemoryNode(plugins=[Commands()]).node.registry
@@ -71,7 +71,7 @@ def contents(name: str) -> list[str]:
 @cache
 def alone(example: Example) -> tuple[bool | None, bool]:
     """Return whether a node that runs alone refuses a request, and whether it logs something."""
-    node = MemoryNode(plugins=[Commands()])
+    node = MemoryNode(plugins=[Commands(), *APPS])
     node.admin(*contents("d"))
     asker = Asker(node, example, "d")
     asker.prepare(ADMIN)
