@@ -44,7 +44,7 @@ def test_due_jobs_survive_a_kill_and_run_only_in_the_main_process(tmp_path: Path
             later = db.call("order", {"count": 2, "after": 3_600})
             node.stop(signal.SIGKILL)
 
-    with Process(tmp_path, "--app", str(folder), variables={"NUN_WORKERS": "1"}) as node:
+    with Process(tmp_path, "--app", str(folder), variables={"NUN_WORKERS": "2"}) as node:
         worker_of(node)
         with connect(url(node), "app", token="tok") as db:
             wait_until(lambda: db.count("done/*") == 20, "all due jobs")
