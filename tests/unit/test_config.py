@@ -126,6 +126,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_S3_NUMBER_OF_PARTITIONS": "8",
         "NUN_S3_RETRY": "0",
         "NUN_ROLE": "reader",
+        "NUN_PUBLIC_DIR": "/pages",
     }
     # An engine excludes the settings of a Bully set.
     engine = make_config({}, {"NUN_OPLOG": "nats://engine", "NUN_SET_NAME": "shop"})
@@ -150,6 +151,8 @@ def test_options_reach_the_same_fields() -> None:
         if setting.option and setting.default:
             text = "127.0.0.1:9" if setting.field.endswith("_endpoints") else setting.default
             both = {"user": "ada", "pwd": "x"} if setting.field in ("user", "password") else {}
+            if setting.field == "app_database":
+                both = {"app": "notes"}
             config = make_config({**both, setting.option: text}, {})
             assert getattr(config, setting.field) == setting.read(text)
 
