@@ -20,12 +20,9 @@ POLL_SECONDS = 0.1
 
 
 class TemporaryNode:
-    """A node that serves the example pages, and keeps its port and its data across a restart.
+    """A node that serves the example pages, and keeps its port and its data across a restart."""
 
-    :param variables: further settings, as environment variables.
-    """
-
-    def __init__(self, directory: Path, **variables: str) -> None:
+    def __init__(self, directory: Path) -> None:
         with socket.create_server((HOST, 0)) as free:
             self.port: int = free.getsockname()[1]
         self.url = f"http://{HOST}:{self.port}"
@@ -42,13 +39,12 @@ class TemporaryNode:
             "NUN_DBS_DIR": str(directory),
             "NUN_PUBLIC_DIR": str(EXAMPLES),
             "NUN_LOG_LEVEL": "warn",
-            **variables,
         }
 
-    def start(self) -> None:
-        """Start the node, without waiting for it."""
+    def start(self, **variables: str) -> None:
+        """Start the node with further environment variables, without waiting for it."""
         command = [sys.executable, "-m", "nuntwist.cli", "start"]
-        self._process = subprocess.Popen(command, env=self._environment)
+        self._process = subprocess.Popen(command, env=self._environment | variables)
 
     def wait_until_ready(self) -> None:
         """Return when the node answers.

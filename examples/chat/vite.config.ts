@@ -1,4 +1,5 @@
 import react from "@vitejs/plugin-react";
+import process from "node:process";
 import { defineConfig } from "vite";
 
 // `nun-db dev` starts Vite, and passes the address of its node.

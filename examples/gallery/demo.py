@@ -61,7 +61,7 @@ def back_end(node: TemporaryNode, database: str) -> Database:
 def running(directory: Path) -> Iterator[TemporaryNode]:
     """Start a node with its data in a directory, fill its databases, and start the analysis."""
     with ExitStack() as stack:
-        node = TemporaryNode(directory, NUN_APP=str(EXAMPLES / "chat"), NUN_APP_DB="chat")
+        node = TemporaryNode(directory)
         node.start()
         stack.callback(node.kill)
         node.wait_until_ready()
@@ -73,6 +73,10 @@ def running(directory: Path) -> Iterator[TemporaryNode]:
                     db.set_many(dict(starting_data.recent_visits()))
                 node.admin.set_rules(name, (EXAMPLES / rules).read_text(encoding="utf-8"))
                 db.transaction([{"key": key, "value": value} for key, value in first_keys()])
+        # Load the chat's functions only now, because the node would warn of its missing rules.
+        node.kill()
+        node.start(NUN_APP=str(EXAMPLES / "chat"), NUN_APP_DB="chat")
+        node.wait_until_ready()
         with back_end(node, "examples") as db:
             feed(db)
         if find_spec("pandas"):
