@@ -4,6 +4,7 @@ import { accessView } from "./admin/access.js";
 import { connectView } from "./admin/connect.js";
 import { dataView } from "./data/data.js";
 import { databasesView } from "./admin/databases.js";
+import { functionsView } from "./functions/functions.js";
 import { liveView } from "./data/live.js";
 import { nodeView } from "./admin/node.js";
 
@@ -28,4 +29,12 @@ import { nodeView } from "./admin/node.js";
  *   is shown anew. */
 
 /** @type {View[]} */
-export const VIEWS = [dataView, liveView, accessView, connectView, databasesView, nodeView];
+export const VIEWS = [
+  dataView,
+  liveView,
+  accessView,
+  functionsView,
+  connectView,
+  databasesView,
+  nodeView,
+];

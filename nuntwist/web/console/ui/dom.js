@@ -49,6 +49,7 @@ export function fill(element, ...children) {
 const ICONS = {
   alert: "M12 4 2.5 20h19zM12 10v4M12 17v.01",
   back: "m15 6-6 6 6 6",
+  bolt: "M13 3 5 14h6l-1 7 9-11h-6z",
   check: "m5 12.5 4.5 4.5L19 7.5",
   clock: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 7v5l3 2",
   close: "M6 6l12 12M18 6 6 18",

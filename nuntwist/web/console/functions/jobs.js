@@ -1,0 +1,107 @@
+// A table to page through the stored jobs of a database, and to retry or discard them.
+
+import { h } from "../ui/dom.js";
+import { below, panel, records, withId } from "../admin/panels.js";
+import { moment } from "../ui/time.js";
+import { badge, button, card, clipped, confirm, counted, empty, number, toast } from "../ui/ui.js";
+
+/** @import { Database } from "../../nuntwist.js" */
+/** @import { Context } from "../views.js" */
+/** @typedef {{id: string, name: string, state: string, due: number, attempts: number,
+ *   error: string | null, args: string}} Job */
+
+const REFRESH_MS = 3_000;
+const COLUMNS = ["Job", "State", "Last error", "Actions"];
+/** @type {Record<string, {title: string, tone?: "info" | "warn" | "bad"}>} */
+const STATES = {
+  failed: { title: "Failed", tone: "bad" },
+  held: { title: "Held after a restore", tone: "warn" },
+  missing: { title: "Function missing", tone: "warn" },
+  running: { title: "Running", tone: "info" },
+  scheduled: { title: "Scheduled" },
+};
+
+/** Make the buttons of a job. @param {Job} job @param {Database} db
+ * @param {() => Promise<void>} refresh */
+function jobActions({ id, name, state }, db, refresh) {
+  const retry = button(state === "held" ? "Release" : "Retry", async () => {
+    await db.request("retry_job", { id });
+    toast("The job is scheduled.");
+    await refresh();
+  });
+  const discard = button("Discard", async () => {
+    const text = ["This job of ", h("code", {}, name), " will never be completed."];
+    if (!(await confirm("Discard this job?", text, "Discard"))) return;
+    await db.request("discard_job", { id });
+    toast("The job was discarded.");
+    await refresh();
+  });
+  const waitsForAdmin = state === "failed" || state === "held";
+  return h(
+    "div",
+    { class: "line" },
+    waitsForAdmin && withId(`retry-${id}`, retry),
+    withId(`discard-${id}`, discard),
+  );
+}
+
+/** Make the cells that describe a job. @param {Job} job */
+function jobCells({ id, name, state, due, attempts, error, args }) {
+  const { title, tone } = STATES[state];
+  const isWaiting = state !== "failed" && state !== "running";
+  return [
+    [clipped(name, `${name}, id ${id}`), args !== "{}" && below(clipped(args))],
+    [badge(title, tone), isWaiting && below(`Due ${moment(due / 1000)}`)],
+    error
+      ? [h("div", { class: "prose" }, error), below(counted(attempts, "failed attempt"))]
+      : h("span", { class: "muted" }, "None"),
+  ];
+}
+
+/** Make the card with the jobs. @param {Context} context */
+export function jobsCard({ db, signal }) {
+  /** The cursor of each page up to the one that is shown, for going back. */
+  let cursors = [""];
+  /** @param {string[]} wanted */
+  const turnTo = (wanted) => {
+    cursors = wanted;
+    return listed.refresh();
+  };
+  /** @param {string} label @param {string[]} wanted */
+  const pageButton = (label, wanted) =>
+    withId(
+      label,
+      button(label, () => turnTo(wanted)),
+    );
+  const filter = h(
+    "select",
+    { "aria-label": "State of the jobs", onchange: () => turnTo([""]) },
+    h("option", { value: "" }, "All states"),
+    Object.entries(STATES).map(([value, { title }]) => h("option", { value }, title)),
+  );
+  const load = async () => {
+    const params = { state: filter.value || undefined, after: cursors.at(-1) };
+    /** @type {{total: number, jobs: Job[], next: string | null}} */
+    const page = await db.request("jobs", params, { signal });
+    return { ...page, visited: cursors };
+  };
+  /** @param {Job} job */
+  const jobRow = (job) => [...jobCells(job), jobActions(job, db, listed.refresh)];
+  /** @type {ReturnType<typeof panel>} */
+  const listed = panel(signal, REFRESH_MS, load, ({ total, jobs, next, visited }) => [
+    jobs.length
+      ? records("Jobs", COLUMNS, jobs.map(jobRow))
+      : empty("check", "No jobs", "A job leaves this list when it succeeds."),
+    total > 0 &&
+      h(
+        "div",
+        { class: "row foot" },
+        h("span", { class: "hint grow" }, `${number(jobs.length)} of ${counted(total, "job")}`),
+        visited.length > 1 && pageButton("Previous", visited.slice(0, -1)),
+        next !== null && pageButton("Next", [...visited, next]),
+      ),
+  ]);
+  const text =
+    "A failed job stays until you retry or discard it. The server log has its traceback.";
+  return card({ title: "Jobs", text, actions: [filter] }, listed.element);
+}
