@@ -154,6 +154,7 @@ class Command:
     :ivar trusted: whether the context may use all keys. Otherwise each of its reads and writes
         needs the rights of the client too. For a visitor, ``w`` and ``i`` mean that it may create
         or update, so a trusted command must call :meth:`CommandContext.require` before it writes.
+        The same right allows a plain write of the key; docs/extend.md shows how to prevent that.
     """
 
     name: str

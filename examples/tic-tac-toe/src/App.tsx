@@ -1,29 +1,34 @@
 // A room has these keys:
 //
-//   games/ROOM/game             the Game
+//   games/ROOM/game             the Game, which only functions.py writes
 //   games/ROOM/seats/X/USER     the id of the page that plays X, and likewise for O
 //   games/ROOM/people/USER/ID   one key for each open page
 //
 // Seats and people are ephemeral keys, so the node removes them when their page is closed.
 
+import type { ValueOf } from "nuntwist";
 import { useStatus, useUser, useWatch } from "nuntwist/react";
 import { useEffect, useState } from "react";
+import type { Schema } from "../schema";
 import { db } from "./db";
-import { afterMove, CELLS, FIRST_GAME, nextRound, turnOf, winningLine } from "./game";
-import type { Game, Mark } from "./game";
 
+type Game = ValueOf<Schema, `games/${string}/game`>;
+type Mark = Game["turn"];
+
+const MARKS: Mark[] = ["X", "O"];
+const FIRST_GAME: Game = { round: 1, turn: "X", cells: Array(9).fill(null) };
 const NOT_ONLINE = {
   connecting: "Connecting…",
   offline: "Offline. Trying to reach the node…",
-  refused: "Make the database first, as examples/README.md says.",
+  refused: "Start the node with nun-db dev, as examples/README.md says.",
   closed: "The connection is closed.",
 };
 
 export function App({ room }: { room: string }) {
   const status = useStatus(db);
   const { user } = useUser(db);
-  const stored = useWatch<Game>(db, `games/${room}/game`);
-  const seats = useWatch<string>(db, `games/${room}/seats/*`);
+  const stored = useWatch(db, `games/${room}/game`);
+  const seats = useWatch(db, `games/${room}/seats/*`);
   const people = useWatch(db, `games/${room}/people/*`, { count: true });
   const [problem, setProblem] = useState("");
 
@@ -37,22 +42,22 @@ export function App({ room }: { room: string }) {
   }, [room, user]);
 
   const game = stored.data ?? FIRST_GAME;
-  const turn = turnOf(game);
+  const turn = game.result ? undefined : game.turn;
   const seatKey = (mark: Mark) => `games/${room}/seats/${mark}/${user}`;
   const isTaken = (mark: Mark) =>
     [...(seats.data?.keys() ?? [])].some((key) => key.split("/")[3] === mark);
-  const mine = (["X", "O"] as const).find((mark) => seats.data?.get(seatKey(mark)) === db.id);
+  const mine = MARKS.find((mark) => seats.data?.get(seatKey(mark)) === db.id);
   const isReady = status === "online" && !stored.loading && !seats.loading;
   const spectators = Math.max(0, (people.data ?? 0) - (seats.data?.size ?? 0));
 
-  /** Store the next state, unless the game has changed since this page rendered it. */
-  function advance(next: Game) {
+  function move(cell: number) {
     setProblem("");
-    // If another page was faster, `update` calls the function again with what that page wrote.
-    db.update<Game>(`games/${room}/game`, (current = FIRST_GAME) => {
-      const isAsDrawn = current.round === game.round && current.last === game.last;
-      return isAsDrawn ? next : undefined;
-    }).catch(report);
+    db.call("move", { room, cell }).catch(report);
+  }
+
+  function playAgain() {
+    setProblem("");
+    db.call("play_again", { room }).catch(report);
   }
 
   /** Take a seat. Of two pages that try at the same time, the node refuses the second. */
@@ -64,12 +69,11 @@ export function App({ room }: { room: string }) {
   }
 
   function headline() {
-    const line = winningLine(game);
-    const winner = line && game.cells[line[0]];
-    if (winner) return winner === mine ? "You win!" : `${winner} wins`;
-    if (!turn) return "It is a draw";
-    if (turn === mine) return "Your turn";
-    return isTaken(turn) ? `${turn} is thinking` : `Waiting for somebody to play ${turn}`;
+    if (game.result === "draw") return "It is a draw";
+    if (game.result) return game.result === mine ? "You win!" : `${game.result} wins`;
+    if (game.turn === mine) return "Your turn";
+    if (isTaken(game.turn)) return `${game.turn} is thinking`;
+    return `Waiting for somebody to play ${game.turn}`;
   }
 
   return (
@@ -82,11 +86,11 @@ export function App({ room }: { room: string }) {
       <Board
         game={game}
         canPlay={isReady && turn !== undefined && turn === mine}
-        onPlay={(cell) => advance(afterMove(game, cell))}
+        onPlay={move}
       />
 
       <aside>
-        {(["X", "O"] as const).map((mark) => (
+        {MARKS.map((mark) => (
           <div key={mark} className={mark === turn ? "seat active" : "seat"}>
             <Glyph mark={mark} />
             {mark === mine ? (
@@ -108,7 +112,7 @@ export function App({ room }: { room: string }) {
           </div>
         ))}
         {mine && !turn && (
-          <button className="primary" onClick={() => advance(nextRound(game))} disabled={!isReady}>
+          <button className="primary" onClick={playAgain} disabled={!isReady}>
             Play again
           </button>
         )}
@@ -123,26 +127,22 @@ export function App({ room }: { room: string }) {
   );
 }
 
-type BoardProps = { game: Game; canPlay: boolean; onPlay: (cell: string) => void };
+type BoardProps = { game: Game; canPlay: boolean; onPlay: (cell: number) => void };
 
 function Board({ game, canPlay, onPlay }: BoardProps) {
-  const line = winningLine(game);
   return (
     <div className="board" role="group" aria-label="Board">
-      {CELLS.map((cell, index) => {
-        const mark = game.cells[cell];
-        return (
-          <button
-            key={cell}
-            className={line?.includes(cell) ? "winning" : undefined}
-            aria-label={`Cell ${index + 1}: ${mark ?? "empty"}`}
-            disabled={!canPlay || mark !== undefined}
-            onClick={() => onPlay(cell)}
-          >
-            {mark && <Glyph mark={mark} />}
-          </button>
-        );
-      })}
+      {game.cells.map((mark, cell) => (
+        <button
+          key={cell}
+          className={game.line?.includes(cell) ? "winning" : undefined}
+          aria-label={`Cell ${cell + 1}: ${mark ?? "empty"}`}
+          disabled={!canPlay || mark !== null}
+          onClick={() => onPlay(cell)}
+        >
+          {mark && <Glyph mark={mark} />}
+        </button>
+      ))}
     </div>
   );
 }

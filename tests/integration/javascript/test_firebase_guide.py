@@ -37,7 +37,7 @@ def node(browser: Any, tmp_path: Path) -> Iterator[Process]:
     handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
     with HTTPServer(("127.0.0.1", 0), handler) as server, Process(tmp_path / "node") as node:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        (rules,) = blocks(GUIDE, "toml")
+        rules = "\n".join(blocks(GUIDE, "toml"))
         keys = f'jwks_uri = "http://127.0.0.1:{server.server_port}/keys"'
         (tmp_path / "rules.toml").write_text(re.sub(r"jwks_uri = .*", keys, rules))
         yield node
@@ -90,7 +90,8 @@ def test_users_keep_their_data_through_the_import(node: Process, tmp_path: Path)
         "online": {"Xy9": True},
     }
     (tmp_path / "export.json").write_text(json.dumps(export))
-    (program,), (commands,) = blocks(GUIDE, "python"), blocks(GUIDE, "sh")
+    program = blocks(GUIDE, "python")[-1]
+    (commands,) = blocks(GUIDE, "sh")
     (tmp_path / "rename.py").write_text(program)
     url = f"http://127.0.0.1:{node.address('HTTP')[1]}"
     commands = commands.replace("python3", sys.executable)

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist.cli.app.types import write_types
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
@@ -126,6 +127,9 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     link_packages(project)
     packed = add_nuntwist(project)
     assert f"npm install ./{packed}" in (ROOT / "docs/guide/react.md").read_text()
+    committed = (project / "schema.d.ts").read_text()
+    write_types(project)
+    assert (project / "schema.d.ts").read_text() == committed, "run nun-db types on the example"
     run(project, "npm", "run", "build")
     return project
 
@@ -153,7 +157,7 @@ def started(directory: Path, **variables: str) -> Iterator[Process]:
     with Process(directory, variables=variables) as node:
         for name in ("board", "limited"):
             node.create(name, f"{name}-token")
-        create_with_rules(node, "examples", (ROOT / "examples/rules.toml").read_text())
+        create_with_rules(node, "app", (ROOT / "examples/tic-tac-toe/rules.toml").read_text())
         create_with_rules(node, "rooms", ROOMS)
         node.admin("use-db limited limited-token", "set-permissions all rwixl shown/*|rl fixed/*")
         yield node
@@ -161,7 +165,7 @@ def started(directory: Path, **variables: str) -> Iterator[Process]:
 
 @pytest.fixture(scope="module")
 def node(project: Path) -> Iterator[Process]:
-    with started(project.parent / "node", NUN_PUBLIC_DIR=str(project / "dist")) as node:
+    with started(project.parent / "node", NUN_APP=str(project)) as node:
         yield node
 
 
@@ -182,7 +186,7 @@ def dev_server(project: Path, node: Process, guide: Path) -> Iterator[str]:
     """The address of Vite's dev server, which serves the game, and the guide below ``/guide/``."""
     (port,) = free_ports(1)
     command = ["node_modules/.bin/vite", "--host", "127.0.0.1", "--port", str(port), "--strictPort"]
-    variables = os.environ | {"VITE_NUNTWIST_URL": url_of(node)}
+    variables = os.environ | {"NUN_URL": url_of(node)}
     with subprocess.Popen(
         command, cwd=project, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as vite:
@@ -238,7 +242,7 @@ def test_typing_into_the_middle_of_a_watched_text(
     (react / "index.html").write_text(TYPING_PAGE)
     (react / "vite.config.js").write_text("export default {};")
     # StrictMode has its effect only in a development build.
-    options = ["--base", "./", "--outDir", str(project / "dist" / react.name)]
+    options = ["--base", "./", "--outDir", str(project / "public" / react.name)]
     try:
         run(react, f"{project}/node_modules/.bin/vite", "build", *options, NODE_ENV="development")
     finally:
@@ -312,7 +316,12 @@ def test_the_cache_is_loaded_on_the_dev_server_and_in_a_build(
     (project / "cached").mkdir()
     (project / "cached/index.html").write_text(CACHED_PAGE.replace("URL", url_of(node)))
     run(
-        project, "node_modules/.bin/vite", "build", "cached", "--base=./", "--outDir=../dist/cached"
+        project,
+        "node_modules/.bin/vite",
+        "build",
+        "cached",
+        "--base=./",
+        "--outDir=../public/cached",
     )
     for url in (f"{dev_server}/cached/", f"{url_of(node)}/cached/"):
         expect(open_page(url).locator("body")).to_have_text("from the cache")
@@ -360,12 +369,13 @@ def test_a_late_move_does_not_overwrite_another(node: Process, open_page: Open) 
     # The request blocks the page, so the page has not heard of these moves when it makes its own.
     page.evaluate("""() => {
         const request = new XMLHttpRequest();
-        request.open("PUT", "/v1/db/examples/keys/games/late/game", false);
-        request.setRequestHeader("Authorization", "Bearer examples-token");
-        const cells = { b2: "X", c3: "O" };
-        request.send(JSON.stringify({ round: 1, turn: "X", cells, last: "c3" }));
-        document.querySelector(".board button").click();
+        request.open("PUT", "/v1/db/app/keys/games/late/game", false);
+        request.setRequestHeader("Authorization", "Bearer app-token");
+        const cells = [null, null, null, null, "X", null, null, null, "O"];
+        request.send(JSON.stringify({ round: 1, turn: "X", cells }));
+        document.querySelector(".board button:last-child").click();
     }""")
+    expect(page.get_by_role("alert")).to_have_text("This cell is taken.")
     expect_board(page, "....X...O")
     cell(page, 2).click()
     expect_board(open_page(page.url), ".X..X...O")

@@ -105,6 +105,15 @@ class Site:
             assert "version" in (answer := self.back_end.call("set", key=key, value=value)), answer
 
 
+def site_with_functions(*, rules: str, code: str) -> Site:
+    """Run the text of a ``functions.py``, and serve its ``app`` in the database of a site."""
+    names: dict[str, Any] = {}
+    exec(code, names)
+    app = names["app"]
+    app.database = "d"
+    return Site(rules, MemoryNode(plugins=[app]))
+
+
 def token_of(name: str, *roles: str) -> str:
     """Sign the token of a visitor, for a day."""
     return signed(sub=name, permissions=None, roles=list(roles), exp=1_767_312_000)

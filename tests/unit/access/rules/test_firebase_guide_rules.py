@@ -9,9 +9,10 @@ from typing import Any
 from nuntwist.testing import PageConnection
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import Scene, jwk, token
+from tests.support.memory_nodes.rules import site_with_functions
 
 GUIDE = ROOT / "docs/guide/firebase.md"
-(RULES,) = blocks(GUIDE, "toml")
+RULES = "\n".join(blocks(GUIDE, "toml"))
 ANN, BOB = "firebase:ann", "firebase:bob"
 
 
@@ -107,3 +108,22 @@ def test_rooms_members_and_messages() -> None:
         (bob, "remove", {"pattern": "messages/r/*"}, "forbidden"),
         (ann, "remove", {"pattern": "messages/r/*"}, "ok"),
     )
+
+
+def test_the_functions_close_a_room_and_count_the_users() -> None:
+    without_provider = RULES[RULES.index("[keys.") :]
+    site = site_with_functions(rules=without_provider, code=blocks(GUIDE, "python")[0])
+    site.set({"rooms/r": {"admin": "signed:ann"}, "users/a": {"name": "Ann"}})
+    site.set({f"members/r/{number}": True for number in range(1001)})
+    site.set({"messages/r/1": {"text": "Bye"}})
+    closing = {"name": "close_room", "args": {"room": "r"}}
+    check(
+        (site.visitor("bob"), "call", closing, "forbidden"),
+        (site.visitor("ann"), "call", closing, "ok"),
+    )
+    for _ in range(20):
+        site.node.clock.advance(0.25)
+    assert site.value("members/r/999") is None
+    assert site.value("messages/r/1") is None
+    site.node.clock.advance(3610)
+    assert site.node.page("d", "t").call("get", key="statistics/users")["value"] == 1

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from nuntwist.testing import PageConnection
 from tests.support.documents import ROOT
 from tests.support.inputs.board import BOARD_RULES
@@ -13,7 +11,6 @@ from tests.support.inputs.recipes import RECIPES
 from tests.support.memory_nodes.rules import Site
 
 ANN, BOB = "signed:ann", "signed:bob"
-GAME = "games/r/game"
 
 
 def outcome(page: PageConnection, method: str, **params: Any) -> str:
@@ -113,95 +110,6 @@ def test_the_board_of_the_readme_shows_a_user_three_times() -> None:
 
     assert [open_tab("ann", tab) for tab in range(4)] == ["ok", "ok", "ok", "forbidden"]
     assert open_tab("bob", 0) == "ok"
-
-
-# -- tic-tac-toe -----------------------------------------------------------------------------------
-
-
-class Table:
-    """A game at which Ann plays X and Bob plays O."""
-
-    def __init__(self, moves: str = "") -> None:
-        self.site = Site((ROOT / "examples/rules.toml").read_text())
-        self.players = {}
-        for mark, name in (("X", "ann"), ("O", "bob")):
-            page = self.players[mark] = self.site.visitor(name, session=name)
-            seat = f"games/r/seats/{mark}/signed:{name}"
-            assert outcome(page, "set", key=seat, value="tab", ephemeral=True) == "ok"
-        self.game: dict[str, Any] = {"round": 1, "turn": "X", "cells": {}}
-        for cell in moves.split():
-            assert self.write(self.game["turn"], self.after(cell)) == "ok"
-
-    def after(self, cell: str) -> dict[str, Any]:
-        """The game after the next move."""
-        mark = self.game["turn"]
-        cells = self.game["cells"] | {cell: mark}
-        return self.game | {"turn": "O" if mark == "X" else "X", "cells": cells, "last": cell}
-
-    def write(self, mark: str, game: dict[str, Any]) -> str:
-        if (result := outcome(self.players[mark], "set", key=GAME, value=game)) == "ok":
-            self.game = game
-        return result
-
-
-def test_a_player_moves_only_in_turn() -> None:
-    table = Table()
-    assert table.write("O", table.after("a1")) == "forbidden"
-    assert table.write("X", table.after("a1") | {"cells": {"a1": "X", "a2": "X"}}) == "forbidden"
-    assert table.write("X", table.after("a1")) == "ok"
-    refusal = table.players["X"].call("set", key=GAME, value=table.after("a2"))
-    assert "It is not your turn." in refusal["message"]
-    assert refusal["data"]["reason"] == "It is not your turn."
-    assert table.write("O", table.after("a2")) == "ok"
-
-
-@pytest.mark.parametrize(
-    "cheat",
-    [
-        {"turn": "X"},
-        {"cells": {"a1": "X", "b2": "O", "a2": "X", "a3": "X"}},
-        {"cells": {"a1": "X", "a2": "X"}},
-        {"cells": {"a1": "X", "b2": "O", "a2": "O"}},
-        {"cells": {"a1": "X", "b2": "X"}, "last": "b2"},
-        {"cells": {"a1": "X", "b2": "O"}},
-        {"round": 2, "turn": "X", "cells": {}},
-    ],
-)
-def test_a_move_marks_one_empty_cell(cheat: dict[str, Any]) -> None:
-    table = Table("a1 b2")
-    assert table.write("X", table.after("a2") | cheat) == "forbidden"
-
-
-def test_a_transaction_makes_no_two_moves() -> None:
-    table = Table("a1 b2")
-    first = table.game = table.after("a2")
-    both = sets((GAME, first), (GAME, table.after("c3")))
-    assert outcome(table.players["X"], "transaction", operations=both) == "invalid"
-
-
-@pytest.mark.parametrize(
-    "moves",
-    [
-        "a1 b1 a2 b2 a3",
-        "b1 a1 b2 a2 b3",
-        "c1 a1 c2 a2 c3",
-        "a1 a2 b1 b2 c1",
-        "a2 a1 b2 b1 c2",
-        "a3 a1 b3 b1 c3",
-        "a1 a2 b2 a3 c3",
-        "a3 a1 b2 a2 c1",
-        "a1 a2 a3 b2 b1 b3 c2 c1 c3",
-    ],
-)
-def test_only_a_new_round_follows_the_end(moves: str) -> None:
-    table = Table(moves)
-    for cell in ("a1", "b3", "c3"):
-        assert table.write("O", table.after(cell)) == "forbidden"
-    fresh = {"round": 2, "turn": "O", "cells": {}}
-    for cheat in ({"turn": "X"}, {"cells": {"b2": "X"}}, {"round": 3}):
-        assert table.write("X", fresh | cheat) == "forbidden"
-    assert table.write("X", fresh) == "ok"
-    assert table.write("O", table.after("b2")) == "ok"
 
 
 # -- private boards --------------------------------------------------------------------------------

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ from nuntwist.interfaces import ICommandProvider
 from nuntwist.plugins import Command, CommandContext, Refused
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import MemoryNode
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.plugins import (
     APPEND,
     Commands,
@@ -25,7 +24,7 @@ from tests.support.memory_nodes.plugins import (
     result,
     set_with,
 )
-from tests.support.memory_nodes.rules import Site
+from tests.support.memory_nodes.rules import Site, site_with_functions
 from tests.support.memory_sets.memory_set import MemorySet
 
 
@@ -143,14 +142,36 @@ def test_require_asks_the_permission_list_for_other_clients() -> None:
     assert outcomes(page, "b") == "forbidden forbidden ok ok ok"
 
 
-def test_the_documented_trusted_command_overwrites_no_key() -> None:
-    codes = re.findall(r"```python\n(.*?)```", (ROOT / "docs/extend.md").read_text(), re.DOTALL)
-    names: dict[str, Any] = {}
-    exec(next(code for code in codes if "trusted=True" in code), names)
-    site = Site(OWNED, MemoryNode(plugins=[names["tickets"]]))
-    assert site.visitor("ann").call("ticket", key="open/1", value="a")["value"] == 1
-    assert site.visitor("bob").call("ticket", key="open/1", value="b")["data"]["kind"] == "conflict"
-    assert site.value("open/1") == {"number": 1, "text": "a", "by": "signed:ann"}
+def documented(language: str, word: str) -> str:
+    """Return the block of docs/extend.md that has a word."""
+    return next(block for block in blocks(ROOT / "docs/extend.md", language) if word in block)
+
+
+def test_the_documented_ticket_cannot_be_forged() -> None:
+    site = site_with_functions(
+        rules=documented("toml", "open_ticket"), code=documented("python", "open_ticket")
+    )
+    ann = site.visitor("ann")
+    for number in (1, 2):
+        assert ann.call("call", name="open_ticket", args={"text": "a"})["value"] == number
+    for key in ("tickets/1", "tickets/3", "last-ticket"):
+        assert ann.call("set", key=key, value={})["data"]["kind"] == "forbidden"
+    assert site.value("tickets/1") == {"text": "a", "by": "signed:ann"}
+
+
+def test_the_documented_requirement_leaves_only_the_trusted_command() -> None:
+    def order(context: CommandContext, key: str, value: Any) -> None:
+        context.require("create", key)
+        context.set(key, value)
+
+    command = Command("order", order, right="w", help="", trusted=True)
+    site = Site(documented("toml", "orders/"), MemoryNode(plugins=[Commands(command)]))
+    ann = site.visitor("ann")
+    assert ann.call("set", key="orders/1", value=1)["data"]["kind"] == "forbidden"
+    assert ann.call("increment", key="orders/1")["data"]["kind"] == "forbidden"
+    assert "version" in ann.call("order", key="orders/1", value=2)
+    assert ann.call("order", key="orders/1", value=3)["data"]["kind"] == "forbidden"
+    assert site.value("orders/1") == 2
 
 
 def refuse(context: CommandContext) -> None:
