@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from nuntwist import __version__, web
+from nuntwist import __version__
 from nuntwist.cli.output import CliError, say
 
 PACKAGE_FILE: Final = f"nuntwist-{__version__}.tgz"
@@ -23,7 +23,7 @@ def npm_package() -> bytes:
 
     It records no times or owners, because a project's lock file holds the checksum of its bytes.
     """
-    root = Path(web.__file__).parent
+    root = Path(__file__).parents[2] / "web"
     manifest = json.loads((root / "package.json").read_bytes())
     paths = set()
     for pattern in ("package.json", "LICENSE", *manifest["files"]):

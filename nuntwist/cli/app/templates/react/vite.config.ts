@@ -1,8 +1,8 @@
 import react from "@vitejs/plugin-react";
-import { defineConfig } from "vite";
+import { defineConfig, loadEnv } from "vite";
 
 // `nun-db dev` starts Vite, and passes the address of its node.
-const node = process.env.NUN_URL ?? "http://127.0.0.1:3013";
+const node = loadEnv("development", ".", "NUN_URL").NUN_URL ?? "http://127.0.0.1:3013";
 
 export default defineConfig({
   plugins: [react()],
