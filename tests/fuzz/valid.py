@@ -197,6 +197,7 @@ ROUTES: list[tuple[bytes, list[bytes], bytes]] = [
         [_BEARER, _JSON],
         b'{"operations":[{"op":"set","key":"a","value":1}]}',
     ),
+    (b"POST /v1/db/d/call", [_BEARER, _JSON], b'{"name":"f","args":{"a":1}}'),
     (b"POST /v1/db/d/publish", [_BEARER, _JSON], b'{"key":"a","value":1}'),
     (b"POST /v1/db/d/set", [_BEARER, _JSON], b'{"key":"a","value":{},"ttl_ms":1000}'),
     (b"POST /v1/db/d/merge", [_BEARER, _JSON], b'{"key":"a","value":{"b":1},"once":1}'),

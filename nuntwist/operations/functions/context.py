@@ -26,7 +26,7 @@ from nuntwist.operations.jobs import records
 from nuntwist.operations.reads import Reads, check_length
 from nuntwist.operations.writes.conditions import NOT_MET
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.requests import MAX_WRITES, Write
+from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, Write
 from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
 from nuntwist.sessions.session import Session
 
@@ -219,7 +219,7 @@ class Context:
         self._jobs[name].decode(arguments)
         key = records.new_key()
         header = records.Header(name=name, due=self.now + int(after * 1000))
-        self._stage(Write(source="job", kind="set", key=key, value=header.encode(arguments)))
+        self._stage(JobWrite(source="classic", kind="set", key=key, value=header.encode(arguments)))
         self._scheduled += 1
         return records.id_of(key)
 
@@ -239,7 +239,9 @@ class Context:
         if not pattern.endswith("*"):
             return [prefix] if prefix in self._staged.writes else []
         writes = self._staged.writes.items()
-        return [key for key, write in writes if key.startswith(prefix) and write.source != "job"]
+        return [
+            key for key, write in writes if key.startswith(prefix) and type(write) is not JobWrite
+        ]
 
     def _refuse_written(self, pattern: str) -> None:
         if self._written_keys(pattern):

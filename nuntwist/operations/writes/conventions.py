@@ -16,8 +16,7 @@ the answer              is ``ok``                         has the version, and a
 ======================  ================================  =====================================
 
 Arbiters and the node itself write like classic clients, but they specify the version to store, and
-are exempt from the quota. Only the node may write the keys that belong to the server. The source
-``job`` stores a job that a transaction has scheduled: it needs no right, but must fit in memory.
+are exempt from the quota. Only the node may write the keys that belong to the server.
 
 Reads differ too. A classic version counts the writes of a key, while a version in the JSON dialect
 identifies a log entry. The classic ``keys cards`` lists the keys that contain that word, while a
@@ -82,6 +81,5 @@ CONVENTIONS: Final[dict[Source, Conventions]] = {
         shows_result=True,
     ),
     "arbiter": replace(_CLASSIC, is_decided=True, right=Action.ARBITRATE),
-    "job": Conventions(counts_versions=False, shows_result=True),
     "node": replace(_CLASSIC, is_decided=True),
 }

@@ -67,7 +67,7 @@ from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.protocol.calls.requests import MAX_WRITES, Write
+from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, Write
 from nuntwist.protocol.calls.results import Written
 
 FEW_WRITES: Final = 100
@@ -283,7 +283,7 @@ class Writer:
             to reveal an unreadable key (:meth:`VisitorPolicy.check_write`). Otherwise True.
         :raise CommandError: if the write is refused at once.
         """
-        if write.source in ("node", "job"):
+        if write.source == "node" or type(write) is JobWrite:
             return True
         key = write.key
         kind = KINDS[write.kind]

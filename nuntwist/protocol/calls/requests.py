@@ -16,7 +16,7 @@ MAX_WRITES: Final = 1_000
 TIMEOUT_MS: Final = 5000
 """The default timeout of a write concern."""
 
-Source: TypeAlias = Literal["classic", "json", "arbiter", "node", "job"]
+Source: TypeAlias = Literal["classic", "json", "arbiter", "node"]
 """Where a write comes from. :mod:`nuntwist.operations.writes.conventions` lists how writes from
 each source behave differently, for example in their version numbers."""
 
@@ -53,6 +53,13 @@ class Write(Struct, array_like=True, tag=True, gc=False):
     renew: bool = False
     version: int = ANY_VERSION
     lifetime: tuple[int, bytes] | None = None
+
+
+class JobWrite(Write, gc=False):
+    """Stores a job that a transaction has scheduled. It needs no right, but must fit in memory.
+
+    No parser and no message of a peer produces this type.
+    """
 
 
 class Transaction(Struct, array_like=True, tag=True):
