@@ -11,6 +11,7 @@ import click
 from nuntwist import client
 from nuntwist.access.rules import parser
 from nuntwist.cli.admin import read_rules, report_invalid_values, warn_of_rules
+from nuntwist.cli.app.rule_lines import line_of
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import admin, client_errors
@@ -55,7 +56,9 @@ def checked_rules(folder: Path) -> str:
     try:
         parser.parse(text)
     except CommandError as error:
-        raise CliError(printable(f"{file}: {str(error).rstrip('.')}.")) from None
+        line = line_of(text, str(error))
+        place = file if line is None else f"{file}, line {line}"
+        raise CliError(printable(f"{place}: {str(error).rstrip('.')}.")) from None
     return text
 
 

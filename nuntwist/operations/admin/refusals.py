@@ -33,7 +33,7 @@ _KINDS: Final = (
     *(ErrorKind.UNAUTHORIZED, ErrorKind.FORBIDDEN),
     *(ErrorKind.RATE_LIMITED, ErrorKind.TOO_LARGE),
 )
-"""The error kinds that count as refusals, in addition to all errors of rules and logins."""
+"""The error kinds that count as refusals, in addition to all errors of rules, logins and calls."""
 _REQUESTS: Final = {
     **{"use_db": "login", "query": "get", "watch_json": "watch"},
     **{"remove_matching": "remove", "link_frame": "link"},
@@ -65,6 +65,7 @@ class Refusals:
         """Record an error that is sent to a client, if it is a refusal."""
         is_login = call.operation in ("login", "use_db")
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
+        is_refusal |= call.operation == "call"
         if not is_refusal or (error.retry and not error.cause) or session.identity.admin:
             return
         principal = session.identity.principal

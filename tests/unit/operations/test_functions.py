@@ -303,3 +303,10 @@ def test_wrong_declarations_are_refused() -> None:
 def test_wrong_rules_for_a_function_are_refused(setting: str) -> None:
     with pytest.raises(CommandError, match=r"\[functions.run\] cal"):
         parse(f"[functions.run]\n{setting}")
+
+
+def test_the_admin_sees_the_calls_that_a_function_has_refused() -> None:
+    site = make_site()
+    call(site.visitor("ann", "player"), "take_seat", table="7", seats=0)
+    latest = site.admin.call("refusals")["refusals"][0]
+    assert (latest["key"], latest["reason"]) == ("take_seat", "This table is full.")

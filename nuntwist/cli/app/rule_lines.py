@@ -1,0 +1,50 @@
+"""Finds the line of the setting that an error of the rules names."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from bisect import bisect_left
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+_PLACE: Final = re.compile(r'(?:\[((?:[^]"]|"[^"]*")+)\] ?)?([\w-]*): ')
+"""The beginning of an error of the parser: a table, a setting, or both."""
+_NAME: Final = re.compile(r'"[^"]*"|[^."]+')
+
+
+def line_of(text: str, error: str) -> int | None:
+    """Return the number of the line that an error is about, or None if the error names no setting.
+
+    ``tomllib`` keeps no positions, so this searches for the shortest beginning of the text that has
+    the setting. For a missing setting, the result is the line of its table.
+
+    :param text: the rules.
+    :param error: the message with which the parser has refused them.
+    """
+    place = _PLACE.match(error)
+    if place is None:
+        return None
+    table = [name.strip('"') for name in _NAME.findall(place[1] or "")]
+    lines = text.split("\n")
+    path = [*table, place[2]]
+    if not _defines(lines, len(lines), path):
+        path = table
+    if not path or not _defines(lines, len(lines), path):
+        return None
+    return bisect_left(range(len(lines)), True, key=lambda count: _defines(lines, count, path))
+
+
+def _defines(lines: Sequence[str], count: int, path: Sequence[str]) -> bool:
+    """Whether the statements that begin in the first ``count`` lines define a path."""
+    value: Any = {}
+    for end in range(count, len(lines) + 1):
+        with suppress(tomllib.TOMLDecodeError):
+            value = tomllib.loads("\n".join(lines[:end]) + "\n")
+            break
+    for name in path:
+        if not isinstance(value, dict) or name not in value:
+            return False
+        value = value[name]
+    return True

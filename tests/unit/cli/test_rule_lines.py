@@ -1,0 +1,30 @@
+"""A mistake in the rules of an application is reported with its line."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from nuntwist.cli.app.apply import checked_rules
+from nuntwist.cli.output import CliError
+
+GOOD = '[keys."a/{id}"]\nread = [\n  "anyone",\n]\n# rate\n'
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+@pytest.mark.parametrize(
+    ("mistake", "line"),
+    [
+        ('rate = "fast"', 6),
+        ('[keys."b.c/{id}"]\nread = [\n"anyone",\n"nobody"]\nlist = "anyone"\n', 7),
+        ('[functions.roll]\nrate = "1/second"\n', 6),
+        ('\n[keys."a/{other}"]\n', 7),
+        ("[auht]\n", 6),
+        ("rate = \n", 6),
+    ],
+)
+def test_the_line_is_named(tmp_path: Path, mistake: str, line: int, newline: str) -> None:
+    (tmp_path / "rules.toml").write_text(GOOD + mistake, newline=newline)
+    with pytest.raises(CliError, match=rf"line {line}\b"):
+        checked_rules(tmp_path)
