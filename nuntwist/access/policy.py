@@ -52,6 +52,7 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
         visitor without a signed or anonymous token has None as its ``user``.
     :ivar roles: the roles of a visitor.
     :ivar claims: the claims of a visitor's token that the rules list, as a JSON object; or empty.
+    :ivar is_guest: whether a provider has marked the visitor as a guest, who is not ``signed-in``.
     """
 
     user: bytes | None = None
@@ -61,6 +62,7 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
     rules: bytes = b""
     roles: tuple[bytes, ...] = ()
     claims: bytes = b""
+    is_guest: bool = False
 
     @property
     def is_visitor(self) -> bool:

@@ -15,6 +15,7 @@ from nuntwist.errors import CommandError
 
 NEW_SETTINGS: Final = (
     "auth.growth",
+    "auth.providers.*.guest",
     "functions",
     "keys.*.updated",
 )

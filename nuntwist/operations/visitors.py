@@ -15,6 +15,7 @@ from nuntwist.access.rules.requirements import listed_claims
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens import user_ids
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.access.tokens.openid import is_guest
 from nuntwist.database.database import Database
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.revocation import Access
@@ -97,6 +98,12 @@ class Visitors:
         if user is None:
             raise CommandError(NO_SUBJECT)
         names = tuple(sorted({role.encode() for role in roles}))
-        listed = listed_claims(rules, claims)
-        principal = Principal(user, expires=expires, rules=rules.digest, roles=names, claims=listed)
+        principal = Principal(
+            user,
+            expires=expires,
+            rules=rules.digest,
+            roles=names,
+            claims=listed_claims(rules, claims),
+            is_guest=is_guest(user, claims, rules.providers),
+        )
         self.access.select(session, database, principal)

@@ -115,8 +115,10 @@ class Access:
             self._update_read_scope(session)
             # Other roles may show other keys. Also cancel the changes that are still queued for
             # watches that have ended, for example with an expired token.
-            may_differ = principal.roles != before.roles or (
-                principal.is_visitor and not before.is_visitor
+            may_differ = (
+                principal.roles != before.roles
+                or principal.is_guest != before.is_guest
+                or (principal.is_visitor and not before.is_visitor)
             )
             if may_differ and (ended := self._subscriptions.end_all(session)):
                 self._batches.send_notice(session, RightsChanged(ended))

@@ -151,6 +151,7 @@ class Provider:
     :ivar jwks_uri: the URL of its public keys; None if OpenID discovery finds that URL.
     :ivar tenants: what may stand for ``{tenantid}`` in the issuer, or ``*`` for any tenant; empty
         if the provider has no tenants.
+    :ivar guest: the claim that marks a user who is not ``signed-in``; None if there are no guests.
     """
 
     name: str
@@ -159,6 +160,7 @@ class Provider:
     jwks_uri: str | None
     roles: Mapping[str, Role]
     tenants: frozenset[str]
+    guest: Role | None
 
 
 class Rules:

@@ -281,12 +281,16 @@ def _provider(name: str, table: _Table, is_stored: bool) -> Provider:
     for role, role_table in table.table("roles").tables(64).items():
         if not _NAME.fullmatch(role):
             role_table.fail("", "the name of a role is a short word")
-        roles[role] = Role(
-            tuple(role_table.require("claim", _texts)), role_table.require("has", _claim_value)
-        )
-        role_table.finish()
+        roles[role] = _role(role_table)
+    guest = table.get("guest", lambda _: _role(table.table("guest")))
     table.finish()
-    return Provider(name, issuers, audiences, jwks_uri, roles, tenants)
+    return Provider(name, issuers, audiences, jwks_uri, roles=roles, tenants=tenants, guest=guest)
+
+
+def _role(table: _Table) -> Role:
+    role = Role(tuple(table.require("claim", _texts)), table.require("has", _claim_value))
+    table.finish()
+    return role
 
 
 def _claim_names(value: object) -> tuple[str, ...]:

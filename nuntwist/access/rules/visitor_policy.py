@@ -166,7 +166,7 @@ class VisitorPolicy(Policy):
             lookup = None if kind == "not exists" else self._lookup(term, segments)
             return lookup is not None and self._finds(lookup) and self._is_older(lookup, self.since)
         if kind == "signed-in":
-            return not user.startswith(ANONYMOUS)
+            return not (user.startswith(ANONYMOUS) or self.principal.is_guest)
         if kind == "role":
             return argument in self.principal.roles
         if kind == "owner":

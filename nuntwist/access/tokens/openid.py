@@ -177,6 +177,15 @@ def verify(
     )
 
 
+def is_guest(user: bytes, claims: Mapping[str, Any], providers: Sequence[Provider]) -> bool:
+    """Whether the claims of a user's token have the mark that its provider gives to guests."""
+    return any(
+        provider.guest is not None and _has_role(claims, provider.guest)
+        for provider in providers
+        if user.startswith(f"{provider.name}:".encode())
+    )
+
+
 def _has_role(claims: Mapping[str, Any], role: Role) -> bool:
     found: object = claims
     for name in role.claim:

@@ -33,6 +33,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import respond, tags_in
 
 INDEX: Final = "index.html"
+FALLBACK: Final = "200.html"
 WELL_KNOWN: Final = ".well-known"
 PIECE: Final = 64 << 10
 """The size of the chunks in which a file is read and sent, in bytes."""
@@ -155,7 +156,7 @@ def _type_of(name: str) -> str | None:
 def _is_navigation(request: Request, names: Sequence[str]) -> bool:
     """Whether a browser is navigating to a page, rather than loading a missing file or API route.
 
-    Such a request falls back to the root ``index.html``, as single-page applications expect.
+    Such a request falls back to ``200.html`` or ``index.html``, as single-page applications expect.
     """
     is_reserved = bool(names) and (names[0] in ("v1", WELL_KNOWN) or bool(_type_of(names[-1])))
     return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
@@ -211,7 +212,7 @@ class PublicFiles:
                 self._add_slash(request)
                 return True
         if file is None and _is_navigation(request, names):
-            file = self._find([INDEX])
+            file = self._find([FALLBACK]) or self._find([INDEX])
             if file is not None:
                 request.setHeader(b"vary", b"accept")
         if file is not None:

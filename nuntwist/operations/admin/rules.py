@@ -23,6 +23,7 @@ from nuntwist.access.rules.visitor_policy import (
     refuse_unbounded,
     rule_error,
 )
+from nuntwist.access.tokens.openid import is_guest
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
@@ -111,7 +112,8 @@ class RuleOperations:
         # A login keeps only the roles that the rules name.
         kept = tuple(sorted(rules.roles.intersection(roles)))
         listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
-        principal = Principal(user, rules=rules.digest, roles=kept, claims=listed)
+        guest = is_guest(user or b"", claims or {}, rules.providers)
+        principal = Principal(user, rules=rules.digest, roles=kept, claims=listed, is_guest=guest)
         policy = VisitorPolicy(database, principal)
         now = self.writer.clock.wall()
         limit = self.writer.limits.line

@@ -239,3 +239,35 @@ def test_a_secondary_forwards_the_tenant_and_lists_its_own_causes() -> None:
     secondary.page().call("login", database="d", token=of_tenant("two"))
     (refusal,) = secondary.page("d", PASSWORD, user=USER).call("refusals")["refusals"]
     assert "the tenant two" in refusal["reason"]
+
+
+GUESTS = (
+    provider(f'issuer = "{ISSUER}"\nguest = {{ claim = ["firebase", "via"], has = "anonymous" }}')
+    + '[keys.private]\nread = "signed-in"\n[keys.public]\nwrite = "anyone"\n'
+)
+GUEST: dict[str, Any] = {"firebase": {"via": "anonymous"}}
+
+
+def test_a_guest_is_signed_in_only_while_its_token_lacks_the_mark() -> None:
+    site = Scene(GUESTS)
+    page = site.node.page()
+    assert page.call("login", database="d", token=token(**GUEST))["user"] == "p:ann"
+    assert "version" in page.call("set", key="public", value=1)
+    assert kind(page.call("get", key="private")) == "forbidden"
+    page.call("login", database="d", token=token(firebase={"via": "google.com"}))
+    assert "position" in page.call("watch", patterns=["private"])
+    page.call("login", database="d", token=token(**GUEST))
+    assert site.node.node.pipeline.subscriptions.count == 0
+
+
+@pytest.mark.parametrize(("user", "is_allowed"), [("p:ann", False), ("pp:ann", True)])
+def test_a_trial_of_the_rules_knows_the_guests_of_a_provider(user: str, is_allowed: bool) -> None:
+    admin = Scene(GUESTS).admin
+    verdict = admin.call("check_access", user=user, action="read", key="private", claims=GUEST)
+    assert verdict["allowed"] is is_allowed
+
+
+@pytest.mark.parametrize("guest", ["true", "{}", '{ claim = "g", has = true, hass = 1 }'])
+def test_a_malformed_mark_of_guests_is_refused(guest: str) -> None:
+    with pytest.raises(CommandError, match="guest"):
+        parse(provider(f'issuer = "{ISSUER}"\nguest = {guest}'))

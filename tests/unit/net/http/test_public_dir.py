@@ -137,7 +137,9 @@ def test_a_navigation_gets_the_first_page(get: Get, public: Path, path: str) -> 
 
 
 @pytest.mark.parametrize("path", ["/app.js", "/a/b.PNG", "/v1", "/v1/x", "/.well-known/x"])
-def test_a_missing_file_or_route_does_not_get_the_first_page(get: Get, path: str) -> None:
+def test_a_missing_file_or_route_does_not_get_a_page(get: Get, public: Path, path: str) -> None:
+    assert get(path, NAVIGATION).status == 404
+    (public / "200.html").touch()
     assert get(path, NAVIGATION).status == 404
 
 
@@ -302,3 +304,10 @@ def test_downloads_behind_a_proxy_count_for_their_client(
     assert node.request(b"GET", b"", b"/data", behind)[0].startswith(b"HTTP/1.1 429 ")
     client.close()
     assert node.request(b"GET", b"", b"/data", behind)[1] == DATA
+
+
+def test_a_fallback_page_answers_only_unknown_paths(get: Get, public: Path) -> None:
+    (public / "200.html").write_text("fallback")
+    assert get("/room/7", NAVIGATION).body == b"fallback"
+    assert get("/room/7", "Accept: */*").status == 404
+    assert get("/", NAVIGATION).body == b"index.html"
