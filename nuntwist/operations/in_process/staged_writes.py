@@ -109,5 +109,21 @@ class StagedWrites:
         writes = list(self.writes.values())
         result = writer.write(self._author, selected(self._session), writes, is_counted)
         if isinstance(result, Error):
+            if result.index is not None:
+                result = self._without_hidden_fields(result, writes[result.index].key)
             return structs.replace(result, index=None)
         return Written(result.version, () if returned is None else (to_json(returned).decode(),))
+
+    def _without_hidden_fields(self, error: Error, key: bytes) -> Error:
+        """Remove the path and the reason from a schema's error if the visitor may not read the key.
+
+        Both can name fields of the stored value, which the call has read with its greater rights.
+        """
+        policy = self._session.identity.policy
+        if not isinstance(policy, VisitorPolicy) or policy is self._author.policy:
+            return error
+        rule = policy.rules.of_key(key)
+        if rule is None or "path" not in (error.details or {}) or policy.allows(Action.READ, key):
+            return error
+        why = f'the value breaks the rules for "{rule.template.text}"; only its readers see how'
+        return rule_error(rule, "write", why, error.kind)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.client import Forbidden, connect
+from nuntwist.client import Forbidden, Invalid, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
@@ -166,3 +166,14 @@ def test_the_bytes_follow_the_length_of_the_answer(page: Any, node: Process) -> 
         # Rewriting one key would take 1,600 bytes for each of 800 tokens.
         assert 4 < sum(received) / tokens < 300
         assert 4 < (logged() - before) / tokens < 700
+
+
+def test_a_user_cannot_occupy_all_running_jobs(page: Any, node: Process) -> None:
+    endless = {"question": "wait never"}
+    with connect(url_of(node), "app") as stranger:
+        stranger.call("ask", endless)
+        stranger.call("ask", endless)
+        with pytest.raises(Invalid, match="your other answers"):
+            stranger.call("ask", endless)
+        ask(page, "Why?")
+        expect_shown(page, "You have asked: Why?", "done")

@@ -310,3 +310,17 @@ def test_the_admin_sees_the_calls_that_a_function_has_refused() -> None:
     call(site.visitor("ann", "player"), "take_seat", table="7", seats=0)
     latest = site.admin.call("refusals")["refusals"][0]
     assert (latest["key"], latest["reason"]) == ("take_seat", "This table is full.")
+
+
+@pytest.mark.parametrize(("role", "is_shown"), [("player", False), ("boss", True)])
+def test_a_schema_error_names_fields_only_to_a_reader_of_the_key(role: str, is_shown: bool) -> None:
+    def body(context: Context) -> None:
+        context.set("seats/7/ann", 1)
+        context.set("bids", {name: bid + 1 for name, bid in context.get("bids").items()})
+
+    rules = RULES + '[keys.bids]\nread = "role boss"\nschema.additionalProperties.maximum = 5'
+    site = Site(rules, MemoryNode(plugins=[make_app(body)]))
+    site.set({"bids": {"secret_bidder": 5}})
+    answer = site.visitor("ann", role).call("call", name="run")
+    assert answer["data"]["kind"] == "invalid"
+    assert ("secret_bidder" in str(answer)) == is_shown
