@@ -125,8 +125,10 @@ test("a token of another user at a reconnect ends what the first user began", as
   equal(await outcome(db.set("swap/draft", "by Ann")), "outcome_unknown");
   await db.ready;
   equal([db.user, seen.errors], ["ben", []]);
-  const left = follow(open({ database: "signed", token: "signed-token" }), "swap/*");
-  await until(() => left.state?.size === 0);
+  // Ben can neither end nor renew the session of Ann, so her key stays for its grace period.
+  const { entries } = await db.query("swap/*");
+  equal([...entries.keys()], ["swap/here"]);
+  equal(sent.filter(({ params }) => params?.key === "swap/here").length, 1);
 });
 
 test("a token of another user at a renewal carries no write of the first", async () => {
