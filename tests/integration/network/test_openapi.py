@@ -30,4 +30,4 @@ def test_the_routes_are_as_described(tmp_path: Path) -> None:
         ]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=280)
         assert done.returncode == 0, done.stdout + done.stderr
-        assert "Tested: 12" in done.stdout
+        assert "Tested: 13" in done.stdout
