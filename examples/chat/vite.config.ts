@@ -10,7 +10,10 @@ export default defineConfig({
   base: "./",
   publicDir: "static",
   server: {
-    proxy: { "/v1/ws": { target: node, ws: true } },
+    proxy: {
+      "/v1/ws": { target: node, ws: true },
+      "/accounts/": { target: `http://${process.env.ACCOUNTS_ADDRESS ?? "127.0.0.1:3020"}` },
+    },
     watch: { ignored: ["**/.nuntwist/**"] },
   },
   build: {

@@ -1,8 +1,10 @@
 // The connection, and the changes that concern several keys.
 import { connect, type ValueOf } from "nuntwist";
 import type { Schema } from "../schema";
+import { Accounts } from "./accounts";
 
-export const { getToken } = window;
+export const accounts = import.meta.env.VITE_ACCOUNTS ? new Accounts() : undefined;
+export const { getToken } = accounts ?? window;
 
 // The page has no token of the database. rules.toml says what its users may do.
 export const db = connect<Schema>({
@@ -11,6 +13,7 @@ export const db = connect<Schema>({
   getToken,
   persist: true,
 });
+accounts?.attach(db);
 
 export type MessageKey = `messages/${string}/${string}/${string}`;
 export type Message = ValueOf<Schema, MessageKey>;
@@ -64,6 +67,7 @@ export async function expel(room: string, user: string) {
 
 /** Have the node remove the user's keys, and then discard the identity. */
 export async function deleteAccount() {
+  if (accounts) return accounts.delete();
   await db.call("delete_account");
   const signedOut = db.signOut({ forget: true });
   // The user of a provider begins again there, and does not become anonymous.

@@ -1,0 +1,74 @@
+"""The id of a guest, which an account takes at its first sign-in.
+
+The id is in a signed cookie beside that of Django's session. So a request for a token never writes
+the session's cookie, and cannot undo a sign-in that another tab has completed meanwhile.
+"""
+
+import secrets
+from collections.abc import Callable
+
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.contrib.auth.signals import user_logged_in, user_logged_out
+from django.db import transaction
+from django.dispatch import receiver
+from django.http import HttpRequest, HttpResponse
+
+from accounts.models import Identity
+
+View = Callable[[HttpRequest], HttpResponse]
+
+
+def new_id() -> str:
+    """Return the id for a new user."""
+    return secrets.token_hex(12)
+
+
+def guest_of(request: HttpRequest) -> str | None:
+    """Return the id of the browser's guest; None if it has none, or if that id is taken."""
+    guest = request.get_signed_cookie(
+        settings.GUEST_COOKIE_NAME, default=None, max_age=settings.SESSION_COOKIE_AGE
+    )
+    return None if Identity.objects.filter(id=guest).exists() else guest
+
+
+def remember_guest(response: HttpResponse, guest: str) -> None:
+    """Set or prolong the cookie of a guest."""
+    response.set_signed_cookie(
+        settings.GUEST_COOKIE_NAME,
+        guest,
+        max_age=settings.SESSION_COOKIE_AGE,
+        secure=settings.SESSION_COOKIE_SECURE,
+        httponly=True,
+        samesite="Lax",
+    )
+
+
+@receiver(user_logged_in)
+def _take_id(request: HttpRequest, user: User, **_: object) -> None:
+    # The transaction holds SQLite's write lock, so the loser of a race finds the id taken.
+    with transaction.atomic():
+        Identity.objects.get_or_create(user=user, defaults={"id": guest_of(request) or new_id()})
+
+
+@receiver(user_logged_out)
+def _note_sign_out(request: HttpRequest, **_: object) -> None:
+    request.has_signed_out = True
+
+
+def cookie_middleware(view: View) -> View:
+    """Erase what the browser has stored after a sign-out, and only then."""
+
+    def respond(request: HttpRequest) -> HttpResponse:
+        response = view(request)
+        session = response.cookies.get(settings.SESSION_COOKIE_NAME)
+        if getattr(request, "has_signed_out", False):
+            # No script of the application runs on the pages that sign out.
+            response["Clear-Site-Data"] = '"storage"'
+            response.delete_cookie(settings.GUEST_COOKIE_NAME)
+        elif session is not None and not session.value:
+            # Django deletes the cookie of an ended session, but the browser may have a newer one.
+            del response.cookies[settings.SESSION_COOKIE_NAME]
+        return response
+
+    return respond

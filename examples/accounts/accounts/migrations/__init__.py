@@ -1,0 +1,1 @@
+"""The changes of the tables, which the program applies when it starts."""

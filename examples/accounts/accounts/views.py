@@ -1,0 +1,112 @@
+"""The requests of the application's page and of the node."""
+
+import logging
+import time
+from functools import wraps
+
+import jwt
+import requests
+from allauth.core import ratelimit
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from django.conf import settings
+from django.contrib.auth import logout
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.utils.crypto import salted_hmac
+from django.views.decorators.cache import never_cache
+from django.views.decorators.csrf import csrf_exempt
+from django.views.decorators.http import require_POST, require_safe
+
+from accounts.guests import View, guest_of, new_id, remember_guest
+from accounts.models import Identity
+
+PROVIDER = "account"
+"""The name of this program in the rules, with which the ids of its users begin."""
+TOKEN_SECONDS = 300
+_KEY = Ed25519PrivateKey.from_private_bytes(salted_hmac("key", "", algorithm="sha256").digest())
+_KEY_ID = _KEY.public_key().public_bytes_raw()[:8].hex()
+_logger = logging.getLogger(__name__)
+
+
+def _error(status: int, message: str) -> HttpResponse:
+    return JsonResponse({"error": message}, status=status)
+
+
+def _for_own_pages(view: View) -> View:
+    """Accept only a POST from the application's origin, which replaces Django's CSRF token."""
+
+    @wraps(view)
+    def checked(request: HttpRequest) -> HttpResponse:
+        if request.headers.get("Origin") != settings.ORIGIN:
+            return _error(403, f"Only pages of {settings.ORIGIN} may send this request.")
+        return view(request)
+
+    return csrf_exempt(never_cache(require_POST(checked)))
+
+
+def _grant(subject: str, *, is_guest: bool) -> dict[str, object]:
+    claims = {
+        "iss": f"{settings.ORIGIN}/accounts",
+        "aud": settings.NODE_DATABASE,
+        "sub": subject,
+        "exp": int(time.time()) + TOKEN_SECONDS,
+        "guest": is_guest,
+    }
+    return {
+        "token": jwt.encode(claims, _KEY, algorithm="EdDSA", headers={"kid": _KEY_ID}),
+        "user": f"{PROVIDER}:{subject}",
+        "guest": is_guest,
+        "expires_in": TOKEN_SECONDS,
+    }
+
+
+@require_safe
+def public_keys(request: HttpRequest) -> HttpResponse:
+    """Answer with the JWK set with which a node verifies the tokens."""
+    key = jwt.algorithms.OKPAlgorithm.to_jwk(_KEY.public_key(), as_dict=True)
+    return JsonResponse({"keys": [key | {"kid": _KEY_ID}]})
+
+
+@_for_own_pages
+def token(request: HttpRequest) -> HttpResponse:
+    """Answer with a token for the account, or else for the guest, who is created if necessary.
+
+    If the browser was a guest with another id, ``previous`` has a token for its pending writes.
+    """
+    guest = guest_of(request)
+    if request.user.is_authenticated:
+        previous = guest and _grant(guest, is_guest=True)
+        grant = _grant(request.user.identity.id, is_guest=False)
+        return JsonResponse(grant | {"previous": previous})
+    if guest is None:
+        if not ratelimit.consume(request, action="new_guest"):
+            return _error(429, "Too many guests have come from your address. Sign in, or wait.")
+        guest = new_id()
+    response = JsonResponse(_grant(guest, is_guest=True))
+    remember_guest(response, guest)
+    return response
+
+
+@_for_own_pages
+def delete(request: HttpRequest) -> HttpResponse:
+    """Have the node remove the keys of the account or the guest, and then delete that user."""
+    user = request.user
+    subject = user.identity.id if user.is_authenticated else guest_of(request)
+    # A tab may still show one user while the cookie is already that of another.
+    if subject is None or request.POST.get("user") != f"{PROVIDER}:{subject}":
+        return _error(409, "This browser has another user now. Reload the page.")
+    grant = _grant(subject, is_guest=not user.is_authenticated)
+    try:
+        requests.post(
+            f"{settings.NODE_URL}/v1/db/{settings.NODE_DATABASE}/call",
+            json={"name": "delete_account"},
+            headers={"Authorization": f"Bearer {grant['token']}"},
+            timeout=15,
+        ).raise_for_status()
+    except requests.RequestException as error:
+        _logger.error("The call of the function delete_account has failed: %s", error)
+        return _error(503, "Your account could not be deleted. Try again later.")
+    Identity.objects.get_or_create(id=subject)
+    logout(request)
+    if user.is_authenticated:
+        user.delete()
+    return JsonResponse({})

@@ -1,0 +1,401 @@
+"""``examples/accounts`` with the team chat behind Caddy: attacks over HTTP, and use in a browser."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shutil
+import ssl
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Any
+
+import httpx
+import jwt
+import pytest
+
+from examples.accounts.dev import chat_rules
+from nuntwist.client import Database, connect
+from tests.support.browsers.browser import SECONDS, expect
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.domain import GitHub, Mail, caddy, program, served
+from tests.support.documents import ROOT
+from tests.support.npm import BUILT, WEB, install, run
+from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
+from tests.support.processes.ports import free_ports
+from tests.support.processes.wire import create_with_rules
+
+GUESTS_AN_HOUR = 30
+LOGIN = "/accounts/login/"
+Page = Any
+_numbers = itertools.count(10)
+
+
+@dataclass
+class Site:
+    origin: str
+    trust: ssl.SSLContext
+    db: Database
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    place = tmp_path_factory.mktemp("domain")
+    chat = shutil.copytree(ROOT / "examples/chat", place / "examples/chat", ignore=BUILT)
+    shutil.copytree(WEB, place / "nuntwist/web")
+    install(chat)
+    run(chat, "npm", "run", "build", VITE_ACCOUNTS="on")
+    run(ROOT, "make", ".venv-accounts/.installed", f"PYTHON={sys.executable}")
+    port, accounts_port = free_ports(2)
+    origin = f"https://localhost:{port}"
+    address = f"127.0.0.1:{accounts_port}"
+    variables = {"NUN_APP": str(chat), "NUN_APP_DB": "chat", "NUN_TRUSTED_PROXIES": "127.0.0.1"}
+    with (
+        Process(place / "node", variables=variables) as node,
+        served(Mail) as mail,
+        served(GitHub) as github,
+    ):
+        rules = chat_rules(origin, address) + '[keys.private]\nread = "signed-in"'
+        create_with_rules(node, "chat", rules)
+        url = f"http://127.0.0.1:{node.address('HTTP')[1]}"
+        accounts = program(
+            [ROOT / ".venv-accounts/bin/python", "-m", "accounts"],
+            port=accounts_port,
+            cwd=ROOT / "examples/accounts",
+            ACCOUNTS_ORIGIN=origin,
+            ACCOUNTS_ADDRESS=address,
+            ACCOUNTS_DATA=str(place / "accounts"),
+            ACCOUNTS_NODE=url,
+            ACCOUNTS_DATABASE="chat",
+            ACCOUNTS_MAIL=f"smtp://{mail}",
+            ACCOUNTS_GUESTS_AN_HOUR=str(GUESTS_AN_HOUR),
+            ACCOUNTS_GITHUB_URL=f"http://{github}",
+            ACCOUNTS_GITHUB_ID="id",
+            ACCOUNTS_GITHUB_SECRET="secret",
+            ACCOUNTS_GOOGLE_ID="id",
+            ACCOUNTS_GOOGLE_SECRET="secret",
+        )
+        with (
+            caddy(place, port, NODE_ADDRESS=url, ACCOUNTS_ADDRESS=address) as trust,
+            accounts,
+            connect(url, "chat", token="chat-token") as db,
+        ):
+            yield Site(origin=origin, trust=trust, db=db)
+
+
+def code_for(email: str) -> str:
+    return re.findall(r"(?m)^([A-Z0-9-]{6,})\r$", Mail.last.pop(email))[0]
+
+
+# -- over HTTP -------------------------------------------------------------------------------------
+
+
+class Device(httpx.Client):
+    """A client with its own cookies and its own address."""
+
+    def grant(self) -> Any:
+        return self.post("/accounts/token").raise_for_status().json()
+
+    def submit(self, path: str, follow: bool = True, **fields: str) -> httpx.Response:
+        self.get(path)
+        fields["csrfmiddlewaretoken"] = self.cookies["csrftoken"]
+        return self.post(path, data=fields, follow_redirects=follow)
+
+    def confirm(self, email: str) -> Any:
+        self.submit(f"{LOGIN}code/", code=code_for(email)).raise_for_status()
+        return self.grant()
+
+    def sign_in(self, email: str) -> Any:
+        self.submit(LOGIN, email=email).raise_for_status()
+        return self.confirm(email.lower())
+
+    def use_github(self, number: int, addresses: dict[str, bool]) -> httpx.Response:
+        """Sign in with addresses that are verified or not, of which the first is the primary."""
+        profile = {"id": number, "login": f"user{number}", "email": [*addresses][-1]}
+        GitHub.documents["/api/v3/user"] = profile
+        GitHub.documents["/api/v3/user/emails"] = [
+            {"email": email, "verified": verified, "primary": index == 0}
+            for index, (email, verified) in enumerate(addresses.items())
+        ]
+        return self.submit("/accounts/github/login/")
+
+    def read_private(self) -> int:
+        bearer = {"Authorization": f"Bearer {self.grant()['token']}"}
+        return self.get("/v1/db/chat/keys/private", headers=bearer).status_code
+
+
+Devices = Callable[..., Device]
+
+
+@pytest.fixture
+def device(site: Site) -> Iterator[Devices]:
+    with ExitStack() as stack:
+
+        def device(cookies: httpx.Cookies | None = None) -> Device:
+            address = f"127.0.0.{next(_numbers)}"
+            client = Device(
+                base_url=site.origin,
+                headers={"Origin": site.origin},
+                cookies=cookies,
+                transport=httpx.HTTPTransport(verify=site.trust, local_address=address),
+                timeout=SECONDS,
+            )
+            return stack.enter_context(client)
+
+        yield device
+
+
+def test_an_account_takes_the_id_of_its_guest_only_with_the_right_code(device: Devices) -> None:
+    ann = device()
+    guest = ann.grant()
+    claims = jwt.decode(guest["token"], options={"verify_signature": False})
+    assert claims["exp"] <= time.time() + 300
+    stranger = device()
+    stranger.grant()
+    stranger.submit(LOGIN, email="ann@a.test")
+    stranger.submit(f"{LOGIN}code/", code="WRONG1")
+    assert stranger.read_private() == 403
+    assert ann.sign_in("Ann@a.test")["user"] == guest["user"]
+    assert ann.read_private() == 404
+    session = next(cookie for cookie in ann.cookies.jar if cookie.name == "__Host-session")
+    assert round((session.expires - time.time()) / 86_400) == 90
+
+
+def test_only_a_verified_primary_address_of_a_provider_counts(device: Devices) -> None:
+    attacker = device()
+    assert attacker.use_github(1, {"victim@a.test": False}).status_code == 403
+    assert attacker.use_github(1, {"eve@a.test": False, "victim@a.test": True}).status_code == 403
+    attacker.use_github(1, {"eve@a.test": True, "victim@a.test": True}).raise_for_status()
+    assert not attacker.grant()["guest"]
+    assert device().sign_in("victim@a.test")["user"] != attacker.grant()["user"]
+    second = device()
+    assert second.use_github(2, {"Victim@a.test": True}).status_code == 403
+    assert second.grant()["guest"]
+
+
+def test_a_provider_signs_up_a_guest_although_a_stranger_asked_for_a_code(device: Devices) -> None:
+    device().submit(LOGIN, email="git@a.test")
+    first = device()
+    user = first.grant()["user"]
+    for client in (first, device()):
+        client.use_github(3, {"git@a.test": True}).raise_for_status()
+        assert client.grant().items() >= {"user": user, "guest": False}.items()
+
+
+def test_google_is_asked_for_the_address(device: Devices, site: Site) -> None:
+    url = httpx.URL(device().submit("/accounts/google/login/", follow=False).headers["location"])
+    assert url.params["redirect_uri"] == f"{site.origin}/accounts/google/login/callback/"
+    assert "email" in url.params["scope"]
+
+
+def test_cookies_from_before_a_sign_up_neither_reach_nor_undo_it(device: Devices) -> None:
+    owner = device()
+    user = owner.grant()["user"]
+    owner.submit(LOGIN, email="copied@a.test")
+    copy = device(owner.cookies)
+    owner.confirm("copied@a.test")
+    late = copy.post("/accounts/token")
+    assert late.json()["user"] != user
+    assert "session" not in late.headers["set-cookie"]
+    owner.cookies.extract_cookies(late)
+    assert owner.grant()["user"] == user
+
+
+def test_only_one_of_several_accounts_takes_a_guest(device: Devices) -> None:
+    first = device()
+    guest = first.grant()["user"]
+    racers = {f"racer{number}@a.test": device(first.cookies) for number in range(4)}
+    for email, racer in racers.items():
+        racer.submit(LOGIN, email=email)
+    with ThreadPoolExecutor(4) as pool:
+        grants = list(pool.map(Device.confirm, racers.values(), racers))
+    users = {grant["user"] for grant in grants if not grant["guest"]}
+    assert len(users) == 4
+    assert guest in users
+
+
+@pytest.mark.parametrize("path", ["/accounts/token", "/accounts/delete"])
+def test_other_origins_are_refused(device: Devices, path: str) -> None:
+    client = device()
+    for origin in ("https://evil.test", "https://localhost", "null"):
+        assert client.post(path, headers={"Origin": origin}).status_code == 403
+    assert client.get(path).status_code == 405
+
+
+def test_one_address_makes_only_so_many_guests(device: Devices) -> None:
+    client = device()
+    for _ in range(GUESTS_AN_HOUR):
+        client.cookies.clear()
+        user = client.grant()["user"]
+    assert client.grant()["user"] == user
+    client.cookies.clear()
+    forged = {"X-Forwarded-For": "10.1.1.1"}
+    assert client.post("/accounts/token", headers=forged).status_code == 429
+    assert device().grant()["guest"]
+
+
+def test_a_deleted_id_is_never_used_again(device: Devices) -> None:
+    owner = device()
+    user = owner.grant()["user"]
+    copy = device(owner.cookies)
+    owner.sign_in("gone@a.test")
+    assert owner.post("/accounts/delete", data={"user": "account:other"}).status_code == 409
+    owner.post("/accounts/delete", data={"user": user}).raise_for_status()
+    assert user not in (copy.grant()["user"], owner.sign_in("gone@a.test")["user"])
+
+
+@pytest.mark.parametrize("path", ["password/reset/", "password/set/", "email/", "3rdparty/"])
+def test_there_are_no_passwords_or_further_addresses(device: Devices, path: str) -> None:
+    assert device().get(f"/accounts/{path}").status_code == 404
+
+
+# -- in a browser ----------------------------------------------------------------------------------
+
+STORED = """async () => {
+    const result = (request) => new Promise((done) => request.onsuccess = () => done(request.result));
+    const values = [];
+    for (const { name } of await indexedDB.databases()) {
+        const db = await result(indexedDB.open(name));
+        db.onversionchange = () => db.close();
+        const stores = [...db.objectStoreNames].map((store) => db.transaction(store).objectStore(store));
+        values.push(await Promise.all(stores.map((store) => result(store.getAll()))));
+        db.close();
+    }
+    return JSON.stringify(values, (_, value) => value instanceof Map ? [...value] : value);
+}"""
+# The page then cannot reach the node, until it is loaded again or `isCut` is false.
+CUTTABLE = """
+    window.WebSocket = class extends WebSocket {
+        constructor(url) {
+            super(window.isCut ? "wss://localhost:2" : url);
+            window.cut = () => { window.isCut = true; this.close(); };
+        }
+    };
+"""
+Pages = Callable[[], Page]
+
+
+@pytest.fixture
+def open_page(browser: Any, site: Site) -> Iterator[Pages]:
+    with ExitStack() as stack:
+
+        def open_page() -> Page:
+            context = browser.new_context(base_url=site.origin, ignore_https_errors=True)
+            stack.enter_context(context).set_default_timeout(SECONDS * 1000)
+            context.add_init_script(CUTTABLE)
+            page = context.new_page()
+            page.on("dialog", lambda dialog: dialog.accept())
+            page.goto("/")
+            return page
+
+        yield open_page
+
+
+def submit(page: Page, label: str, text: str) -> None:
+    field = page.get_by_label(label, exact=True)
+    field.fill(text)
+    field.press("Enter")
+
+
+def create_room(page: Page, name: str, room: str) -> None:
+    submit(page, "Your name", name)
+    submit(page, "New room", room)
+    expect(page.get_by_role("log")).to_be_visible()
+
+
+def write_offline(page: Page, text: str) -> None:
+    page.evaluate("cut()")
+    expect(page.get_by_role("status")).to_contain_text("offline")
+    submit(page, "Message", text)
+    wait_until(lambda: text in page.evaluate(STORED), "the outbox")
+
+
+def sign_in(page: Page, email: str) -> None:
+    page.get_by_role("link", name="Your account").click()
+    page.get_by_role("link", name="Sign in").click()
+    submit(page, "Email:", email)
+    expect(page.get_by_label("Code:")).to_be_visible()
+    submit(page, "Code:", code_for(email))
+    expect(page.get_by_role("link", name="Sign out")).to_be_visible()
+
+
+def authors(site: Site) -> dict[str, str]:
+    return {value["text"]: key.split("/")[2] for key, value in site.db.query("messages/*").items()}
+
+
+def test_a_guest_writes_offline_signs_up_and_moves_on(open_page: Pages, site: Site) -> None:
+    laptop = open_page()
+    create_room(laptop, "Ada", "Plans")
+    write_offline(laptop, "from the train")
+    assert "from the train" not in authors(site)
+    sign_in(laptop, "ada@a.test")
+    phone = open_page()
+    create_room(phone, "Guest", "Scratch")
+    write_offline(phone, "by another guest")
+    sign_in(phone, "ada@a.test")
+    phone.get_by_role("link", name="Plans").click()
+    expect(phone.locator("article .body")).to_have_text(["from the train"])
+    ada = authors(site)["from the train"]
+    assert authors(site)["by another guest"] != ada
+
+    asked: list[str] = []
+    phone.on("request", lambda request: asked.append(request.url))
+    write_offline(phone, "after a reconnect")
+    phone.evaluate("isCut = false")
+    expect(phone.get_by_role("status")).to_have_count(0)
+    assert not [url for url in asked if "/accounts/" in url]
+    wait_until(lambda: authors(site).get("after a reconnect") == ada, "the message")
+
+    laptop.get_by_role("button", name="Delete my account").click()
+    expect(laptop.get_by_text("You are a guest.")).to_be_visible()
+    wait_until(lambda: ada not in authors(site).values(), "the removal of the messages")
+    assert site.db.get(f"users/{ada}") is None
+
+
+def signed_in_with_cache(page: Page, email: str) -> Page:
+    create_room(page, "Bea", "Confidential")
+    sign_in(page, email)
+    wait_until(lambda: "Confidential" in page.evaluate(STORED), "the cache")
+    return page
+
+
+def test_the_page_for_signing_out_erases_the_cache(open_page: Pages) -> None:
+    page = signed_in_with_cache(open_page(), "out@a.test")
+    # No script of the chat runs after this sign-out.
+    page.goto("/accounts/logout/?next=/healthz")
+    page.get_by_role("button", name="Sign Out").click()
+    page.wait_for_url(re.compile(r"\d/healthz"))
+    assert "Confidential" not in page.evaluate(STORED)
+
+
+def test_other_tabs_follow_a_sign_out(open_page: Pages) -> None:
+    page = signed_in_with_cache(open_page(), "tabs@a.test")
+    other = page.context.new_page()
+    other.goto("/accounts/logout/")
+    other.get_by_role("button", name="Sign Out").click()
+    expect(page.get_by_text("Welcome to the team chat")).to_be_visible()
+    assert "Confidential" not in page.evaluate(STORED)
+
+
+def test_another_device_ends_a_session(open_page: Pages, device: Devices) -> None:
+    page = signed_in_with_cache(open_page(), "lost@a.test")
+    other = device()
+    other.sign_in("lost@a.test")
+    other.submit("/accounts/sessions/").raise_for_status()
+    assert not other.grant()["guest"]
+    page.reload()
+    expect(page.get_by_text("Welcome to the team chat")).to_be_visible()
+    wait_until(lambda: "Confidential" not in page.evaluate(STORED), "the deletion of the cache")
+
+
+def test_the_console_works_on_the_domain(open_page: Pages) -> None:
+    page = open_page()
+    page.goto("/console")
+    page.locator("[autocomplete=username]").fill(USER)
+    submit(page, "Password", PASSWORD)
+    expect(page.get_by_role("link", name="Functions")).to_be_visible()

@@ -1,0 +1,137 @@
+"""The files of ``deploy/caddy``, as far as they run without systemd, Docker and a public name."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+import yaml
+
+from nuntwist.cli.app.init import TEMPLATES
+from nuntwist.client import Admin, connect
+from nuntwist.config import make_config
+from tests.support.browsers.domain import caddy
+from tests.support.documents import ROOT
+from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
+from tests.support.processes.ports import free_ports
+
+FILES = ROOT / "deploy/caddy"
+CREDENTIALS = {"NUN_USER": USER, "NUN_PWD": PASSWORD}
+BEARER = {"Authorization": "Bearer tok"}
+NAVIGATION = {"Accept": "text/html"}
+
+
+def settings(releases: Path) -> dict[str, str]:
+    """Create the release ``v1``, and return the shipped settings for a node that serves it."""
+    shutil.copytree(TEMPLATES / "plain", releases / "v1")
+    (releases / "current").symlink_to("v1")
+    text = (FILES / "node.env").read_text().replace("3013", str(free_ports(1)[0]))
+    return CREDENTIALS | dict(
+        re.findall(r"(NUN_\w+)=(.*)", text.replace("/srv/app", str(releases)))
+    )
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    place = tmp_path_factory.mktemp("releases")
+    with Process(place / "node", variables=settings(place)) as node:
+        (place / "v1/public/200.html").write_text("deep link")
+        (place / "v1/public/assets").mkdir()
+        (place / "v1/public/assets/app-1.js").write_text("// a script\n" * 500)
+        node.create("app")
+        yield node
+
+
+@pytest.fixture(scope="module")
+def web(tmp_path_factory: pytest.TempPathFactory, node: Process) -> Iterator[httpx.Client]:
+    (port,) = free_ports(1)
+    address = node.variables["NUN_HTTP_ADDR"]
+    with caddy(tmp_path_factory.mktemp("caddy"), port, NODE_ADDRESS=address) as trust:
+        transport = httpx.HTTPTransport(verify=trust, local_address="127.0.0.9")
+        url = f"https://localhost:{port}"
+        with httpx.Client(base_url=url, transport=transport, timeout=LIMIT) as client:
+            yield client
+
+
+def test_deep_links_get_the_page_but_scripts_and_api_paths_do_not(web: httpx.Client) -> None:
+    assert web.get("/room/7", headers=NAVIGATION).text == "deep link"
+    for path in ("/room/app.js", "/v1/missing"):
+        assert web.get(path, headers=NAVIGATION).status_code == 404
+
+
+def test_only_assets_that_exist_are_cached(web: httpx.Client) -> None:
+    headers = web.get("/assets/app-1.js", headers={"Accept-Encoding": "gzip"}).headers
+    assert headers["content-encoding"] == "gzip"
+    assert headers["cache-control"] == "public, max-age=31536000, immutable"
+    for path in ("/", "/assets/app-2.js"):
+        assert "max-age" not in web.get(path).headers.get("cache-control", "")
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/metrics?a", "/%6detrics", "/metrics/"])
+def test_metrics_are_hidden(web: httpx.Client, node: Process, path: str) -> None:
+    direct = f"http://{node.variables['NUN_HTTP_ADDR']}/metrics"
+    assert httpx.get(direct, auth=(USER, PASSWORD), trust_env=False).status_code == 200
+    assert web.get(path, auth=(USER, PASSWORD)).status_code == 404
+
+
+def test_server_sent_events_are_not_held_back(web: httpx.Client) -> None:
+    with web.stream("GET", "/v1/db/app/events?watch=news", headers=BEARER) as stream:
+        web.put("/v1/db/app/keys/news", json="fresh", headers=BEARER).raise_for_status()
+        assert any("fresh" in line for line in stream.iter_lines())
+
+
+def test_the_node_sees_the_true_address(web: httpx.Client, node: Process) -> None:
+    forged = {"Authorization": "Bearer wrong", "X-Forwarded-For": "10.1.1.1"}
+    assert web.get("/v1/db/app/keys/a", headers=forged).status_code == 401
+    admin = Admin(f"http://{node.variables['NUN_HTTP_ADDR']}", USER, PASSWORD)
+    assert admin.refusals()[0]["address"] == "127.0.0.9"
+
+
+def test_compose_publishes_only_caddy() -> None:
+    compose = yaml.safe_load((FILES / "compose.yaml").read_text())
+    assert [name for name, service in compose["services"].items() if "ports" in service] == [
+        "caddy"
+    ]
+    environment = compose["services"]["node"]["environment"]
+    make_config({}, CREDENTIALS | environment)
+    subnet = compose["networks"]["default"]["ipam"]["config"][0]["subnet"]
+    assert environment["NUN_TRUSTED_PROXIES"] == subnet
+
+
+def test_a_deployment_a_broken_release_and_a_rollback(tmp_path: Path) -> None:
+    variables = settings(tmp_path)
+    (tmp_path / "nuntwist.env").write_text("\n".join(map("=".join, variables.items())))
+    for name, result in (("v2", "100"), ("broken", "(")):
+        release = shutil.copytree(tmp_path / "v1", tmp_path / name)
+        source = (release / "functions.py").read_text()
+        (release / "functions.py").write_text(source.replace("return number", f"return {result}"))
+        (release / "rules.toml").write_text("[keys.die]")
+    script = (FILES / "activate-release").read_text()
+    script = re.sub("/srv/app|/etc/nuntwist", str(tmp_path), script)
+    script = script.replace("/opt/nuntwist/bin", os.path.dirname(sys.executable))
+    script = script.replace("systemctl restart nuntwist", "echo restart; read answer")
+
+    def activate(name: str) -> int:
+        command = ["sh", "-c", script, "sh", name]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+            if b"restart\n" in shell.stdout:
+                node.stop()
+                node.start()
+            shell.communicate(b"\n", timeout=LIMIT)
+        return shell.returncode
+
+    url = f"http://{variables['NUN_HTTP_ADDR']}"
+    with Process(tmp_path / "node", variables=variables) as node:
+        for name, served in (("v2", "v2"), ("broken", "v2"), ("v1", "v1")):
+            assert (activate(name) == 0) == (name == served)
+            rules = (tmp_path / served / "rules.toml").read_text()
+            assert Admin(url, USER, PASSWORD).get_rules("app") == rules
+            with connect(url, "app", user=USER, token=PASSWORD) as db:
+                assert (db.call("roll", {"sides": 6}) == 100) == (served == "v2")

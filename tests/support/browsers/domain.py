@@ -1,0 +1,114 @@
+"""The programs around a node on a domain: Caddy, the accounts, a mail server and a provider."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+from typing import Any, ClassVar
+from urllib.parse import parse_qsl, urlencode, urlsplit
+
+import pytest
+
+from tests.support.documents import ROOT
+from tests.support.processes.harness import wait_until
+
+
+@contextmanager
+def program(command: list[Any], port: int, cwd: Path, **variables: str) -> Iterator[None]:
+    """Run a program during a block, which begins when the program listens on a port."""
+
+    def listens() -> bool:
+        assert child.poll() is None, f"{command} has ended"
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with subprocess.Popen(command, cwd=cwd, env=os.environ | variables) as child:
+        try:
+            wait_until(listens, str(command))
+            yield
+        finally:
+            child.kill()
+
+
+@contextmanager
+def caddy(directory: Path, port: int, **variables: str) -> Iterator[ssl.SSLContext]:
+    """Run the shipped Caddyfile for ``localhost``; yield a context that trusts its authority."""
+    if shutil.which("caddy") is None and not os.environ.get("NUNTWIST_NEEDS_BROWSERS"):
+        pytest.skip("caddy is not installed")
+    options = "{\nadmin off\nskip_install_trust\nauto_https disable_redirects\n}\n"
+    site = (ROOT / "deploy/caddy/Caddyfile").read_text().removesuffix("}\n")
+    (directory / "Caddyfile").write_text(f"{options}{site}tls internal\nbind 127.0.0.1\n}}\n")
+    variables |= {"XDG_DATA_HOME": str(directory), "XDG_CONFIG_HOME": str(directory)}
+    trust = ssl.create_default_context()
+
+    def has_certificate() -> bool:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)) as plain:
+            trust.load_verify_locations(directory / "caddy/pki/authorities/local/root.crt")
+            trust.wrap_socket(plain, server_hostname="localhost").close()
+            return True
+        return False
+
+    with program(["caddy", "run"], port, directory, DOMAIN=f"localhost:{port}", **variables):
+        wait_until(has_certificate, "Caddy's certificate")
+        yield trust
+
+
+@contextmanager
+def served(handler: type[StreamRequestHandler]) -> Iterator[str]:
+    """Serve a handler in threads; yield its address."""
+    with ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+class Mail(StreamRequestHandler):
+    """An SMTP server that keeps the last message of each recipient."""
+
+    last: ClassVar[dict[str, str]] = {}
+
+    def handle(self) -> None:
+        self.wfile.write(b"220 ready\r\n")
+        for line in map(bytes.lower, self.rfile):
+            if line.startswith(b"rcpt"):
+                recipient = line.decode().partition("<")[2].partition(">")[0]
+            elif line.startswith(b"data"):
+                self.wfile.write(b"354 continue\r\n")
+                self.last[recipient] = b"".join(iter(self.rfile.readline, b".\r\n")).decode()
+            self.wfile.write(b"250 ok\r\n")
+
+
+class GitHub(BaseHTTPRequestHandler):
+    """A stand-in for GitHub that signs everybody in as the user in ``documents``."""
+
+    documents: ClassVar[dict[str, Any]] = {"/login/oauth/access_token": {"access_token": "token"}}
+
+    def do_GET(self) -> None:
+        url = urlsplit(self.path)
+        query = dict(parse_qsl(url.query))
+        if url.path == "/login/oauth/authorize":
+            answer = urlencode({"code": "code", "state": query["state"]})
+            self.send_response(302)
+            self.send_header("Location", f"{query['redirect_uri']}?{answer}")
+        else:
+            self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(self.documents.get(url.path)).encode())
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.do_GET()
