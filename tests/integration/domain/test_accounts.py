@@ -1,4 +1,4 @@
-"""``examples/accounts`` with the team chat behind Caddy: attacks over HTTP, and use in a browser."""
+"""``examples/accounts`` with the team chat behind Caddy: attacks, and use in a browser."""
 
 from __future__ import annotations
 
@@ -257,12 +257,14 @@ def test_there_are_no_passwords_or_further_addresses(device: Devices, path: str)
 # -- in a browser ----------------------------------------------------------------------------------
 
 STORED = """async () => {
-    const result = (request) => new Promise((done) => request.onsuccess = () => done(request.result));
+    const result = (request) =>
+        new Promise((done) => request.onsuccess = () => done(request.result));
     const values = [];
     for (const { name } of await indexedDB.databases()) {
         const db = await result(indexedDB.open(name));
         db.onversionchange = () => db.close();
-        const stores = [...db.objectStoreNames].map((store) => db.transaction(store).objectStore(store));
+        const stores = [...db.objectStoreNames]
+            .map((store) => db.transaction(store).objectStore(store));
         values.push(await Promise.all(stores.map((store) => result(store.getAll()))));
         db.close();
     }

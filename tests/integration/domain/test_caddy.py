@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -135,3 +136,22 @@ def test_a_deployment_a_broken_release_and_a_rollback(tmp_path: Path) -> None:
             assert Admin(url, USER, PASSWORD).get_rules("app") == rules
             with connect(url, "app", user=USER, token=PASSWORD) as db:
                 assert (db.call("roll", {"sides": 6}) == 100) == (served == "v2")
+
+
+def test_the_recipe_for_tls_without_caddy_serves_everything(tmp_path: Path) -> None:
+    key = "-newkey rsa:2048 -nodes -keyout privkey.pem"
+    name = "-subj /CN=localhost -addext subjectAltName=DNS:localhost"
+    command = f"openssl req -x509 {key} {name} -out cert.pem && cp cert.pem chain.pem"
+    subprocess.run(["sh", "-c", command], cwd=tmp_path, check=True)
+    (port,) = free_ports(1)
+    page = (ROOT / "docs/operations/deploy.md").read_text()
+    (address,) = re.findall(r"NUN_HTTP_ADDR=(.*ssl:443.*)", page)
+    address = address.replace(":3013", ":0").replace(":443", f":{port}:interface=127.0.0.1")
+    variables = {"NUN_HTTP_ADDR": address.replace("/etc/nuntwist", str(tmp_path))}
+    url = f"https://localhost:{port}"
+    authority = str(tmp_path / "cert.pem")
+    trust = ssl.create_default_context(cafile=authority)
+    with Process(tmp_path / "node", variables=settings(tmp_path) | variables):
+        Admin(url, USER, PASSWORD, ca_file=authority).create_database("app", "tok")
+        for path in ("/app.js", "/console", "/v1/db/app/keys?pattern=*"):
+            httpx.get(url + path, headers=BEARER, verify=trust, trust_env=False).raise_for_status()
