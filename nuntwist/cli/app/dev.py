@@ -26,6 +26,14 @@ POLL_MS: Final = 400
 LOAD_SECONDS: Final = 60
 """How long ``functions.py`` may take to load."""
 _DEFAULTS: Final = NodeConfig()
+_CHECK_FUNCTIONS: Final = """
+from nuntwist.errors import StartError
+from nuntwist.server.application import load_app
+try:
+    load_app(".")
+except StartError as error:
+    raise SystemExit(str(error))
+"""
 
 
 @click.command()
@@ -85,7 +93,7 @@ def source_files(folder: Path, paths: Iterable[str]) -> set[Path]:
 
 
 class _DevServer:
-    """Keeps a node at the last version of an application in which no file was broken."""
+    """Keeps a node at the last good rules and the last good functions of an application."""
 
     def __init__(self, folder: Path, database: str, port: int) -> None:
         self._folder = folder
@@ -99,23 +107,33 @@ class _DevServer:
 
     def start(self) -> None:
         """Load the application for the first time."""
-        self._load()
+        self._load_functions()
+        self._load_rules()
         # Looking for a database that does not exist yet has been recorded as a refused login.
         self._printed = self._admin.refusals()
 
-    def _load(self) -> None:
-        """Check the files, write the types, and bring the node up to date."""
-        rules = checked_rules(self._folder)
-        self._write_types()
+    def _load_functions(self) -> None:
+        """Check the functions, write the types, and restart the node if it is out of date."""
+        # Both branches load the functions in a new process before the node is stopped.
+        try:
+            checked_rules(self._folder)
+        except CliError:
+            # The types need valid rules. _load_rules reports the mistake.
+            self._run_python("-c", _CHECK_FUNCTIONS)
+        else:
+            self._run_python("-m", "nuntwist.cli", "types")
         if self._needs_restart or not self._node.is_running:
             self._node.restart()
             self._needs_restart = False
             self._was_running = True
-        store_rules(self._admin, self._database, rules)
 
-    def _write_types(self) -> None:
-        # This loads the functions in a new process, and so checks them before the node is stopped.
-        command = [sys.executable, "-P", "-m", "nuntwist.cli", "types"]
+    def _load_rules(self) -> None:
+        rules = checked_rules(self._folder)
+        if self._node.is_running:
+            store_rules(self._admin, self._database, rules)
+
+    def _run_python(self, *arguments: str) -> None:
+        command = [sys.executable, "-P", *arguments]
         try:
             result = subprocess.run(
                 command,
@@ -133,14 +151,19 @@ class _DevServer:
     def reload(self, changed: set[Path]) -> None:
         """Load the application after a change of files, and print the outcome."""
         self._needs_restart |= any(file.suffix == ".py" for file in changed)
-        try:
-            self._load()
-        except (CliError, client.NuntwistError, OSError) as error:
-            remark(str(error))
-            if self._node.is_running:
-                remark("The last good version goes on serving.")
-        else:
-            say(printable(f"Reloaded {', '.join(sorted(map(str, changed)))}."))
+        rules = changed & {Path(RULES_FILE)}
+        reloaded: set[Path] = set()
+        for load, files in ((self._load_functions, changed - rules), (self._load_rules, rules)):
+            try:
+                load()
+            except (CliError, client.NuntwistError, OSError) as error:
+                remark(str(error))
+                if self._node.is_running:
+                    remark("The last good version goes on serving.")
+            else:
+                reloaded |= files
+        if reloaded and self._node.is_running:
+            say(printable(f"Reloaded {', '.join(sorted(map(str, reloaded)))}."))
 
     def report(self) -> None:
         """Print the refusals since the last call, or that the node has exited."""

@@ -90,6 +90,17 @@ def test_dev_shows_what_functions_do_and_survives_its_node(folder: Path) -> None
         wait_until(lambda: has_exited(node), "the node ends with dev")
 
 
+def test_dev_reloads_rules_and_functions_independently(folder: Path) -> None:
+    with Dev(folder) as dev:
+        dev.edit("rules.toml", "[auth]", "[auht]", prints="last good")
+        dev.edit("functions.py", "return number", "return 77", prints="Reloaded functions.py")
+        dev.edit("functions.py", "return 77", "return (", prints="functions.py, line 17")
+        dev.edit("rules.toml", "[auht]", "[auth]  # Mended.", prints="Reloaded rules.toml")
+        assert "Mended" in str(client.Admin(dev.url, "nun", "nun-pwd").get_rules("app"))
+        with client.connect(dev.url, "app") as visitor:
+            assert visitor.call("roll", {"sides": 2}) == 77
+
+
 def has_exited(process: psutil.Process) -> bool:
     try:
         return process.status() == psutil.STATUS_ZOMBIE
