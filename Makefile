@@ -15,7 +15,7 @@ TARGET ?=
 SECONDS_EACH ?= 60
 MINUTES ?= 30
 
-.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls demo chat accounts demo-sites bench bench-compare dist docs picture format clean
+.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls demo chat accounts demo-sites bench bench-compare dist docs site picture format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
@@ -33,7 +33,8 @@ help:
 	@echo "make bench          benchmark against Redis, or a revision: make bench-compare REV=HEAD~1"
 	@echo "make dist           build the wheel and the npm package into dist/ (needs npm)"
 	@echo "make docs           write the tables of commands, methods and settings into docs/reference"
-	@echo "make picture        retake the screenshot in the README (needs chromium)"
+	@echo "make site           build the manual into build/site (needs npm)"
+	@echo "make picture        retake the screenshots in the documents (needs chromium)"
 	@echo "make format         format the sources"
 	@echo "make pins           update constraints.txt to the newest releases (installs uv)"
 	@echo "make clean          remove the files that these commands made (not the data in dbs)"
@@ -143,9 +144,19 @@ dist: $(VENV)/.run-installed
 docs: $(VENV)/.run-installed
 	$(BIN)/python docs/generate.py
 
+# TypeDoc needs an older TypeScript than the checks use, so it is installed separately.
+site: $(VENV)/.site-installed
+	mkdir -p build/typedoc
+	cp docs/site/package*.json build/typedoc
+	cd build/typedoc && npm ci --silent --no-audit --no-fund
+	build/typedoc/node_modules/.bin/typedoc --options docs/site/typedoc.json
+	rm build/javascript/README.md
+	$(BIN)/sphinx-build --quiet --fresh-env --fail-on-warning --keep-going \
+		--conf-dir docs/site --doctree-dir build/doctrees . build/site
+	@echo "Open build/site/index.html"
+
 picture: $(VENV)/.test-installed
-	NUNTWIST_PICTURE=docs/images/board.png $(PYTEST) \
-		tests/integration/project/test_gallery.py -k picture
+	NUNTWIST_PICTURES=docs/images $(PYTEST) tests/integration/project -k picture
 
 format: $(VENV)/.test-installed
 	$(BIN)/ruff check --fix .
@@ -189,4 +200,8 @@ $(VENV)/.fuzz-installed: $(VENV)/.test-installed
 
 $(VENV)/.bench-installed: $(VENV)/.python pyproject.toml $(PINS)
 	$(INSTALL) -e '.[bench]'
+	touch $@ $(VENV)/.run-installed
+
+$(VENV)/.site-installed: $(VENV)/.python pyproject.toml $(PINS)
+	$(INSTALL) -e '.[site]'
 	touch $@ $(VENV)/.run-installed

@@ -25,7 +25,7 @@ from benchmarks.harness.wire import frame
 from benchmarks.web_pages.reconnect import UPGRADE
 
 PAGES_OF_AN_ADDRESS = 50
-"""This is well below the new anonymous users that the README's rules allow an address."""
+"""This is well below the new anonymous users that the tutorial's rules allow an address."""
 
 # These seconds are those of nuntwist/web/connection.js, for a page with one URL.
 SILENCE = 35.0

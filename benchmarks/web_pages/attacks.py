@@ -1,4 +1,4 @@
-"""Visitors who try to stall a node with the README's rules, and what an honest client notices.
+"""Visitors who try to stall a node with the tutorial's rules, and what an honest client notices.
 
 The traffic is that of ``tests/support/inputs/attacks.py``. A wait is the processor time that the
 honest client's node uses between a request and its answer, so nodes that share a core do not count
@@ -34,7 +34,7 @@ def parts(bench: Bench) -> Iterator[Iterator[Row]]:
 
 
 class _Board:
-    """Nodes with the README's rules, the primary first. Their clients are closed with them."""
+    """Nodes with the tutorial's rules, the primary first. Their clients are closed with them."""
 
     def __init__(self, nodes: Sequence[Node], stack: contextlib.ExitStack) -> None:
         self.nodes = nodes

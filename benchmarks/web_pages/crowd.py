@@ -1,4 +1,4 @@
-"""A whole event with the README's page: a crowd arrives, votes, and returns after a restart.
+"""A whole event with the tutorial's page: a crowd arrives, votes, and returns after a restart.
 
 Each page shows its name, and watches the number of pages, a few names and the top 20 cards. So
 every writer is also a watcher. Each phase has a time limit, and a node that collapses gets the
@@ -88,7 +88,7 @@ def _board(
     has_names: bool,
     tls: bool,
 ) -> Iterator[tuple[Node, Audience]]:
-    """A node with the README's rules and some cards, and its pages, which have not connected yet.
+    """A node with the tutorial's rules and some cards, and its pages, which have not connected yet.
 
     With TLS the pages use the WebSocket port, so that the HTTP port stays plain for the probes.
     """

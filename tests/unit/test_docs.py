@@ -130,7 +130,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
 
 
 def test_the_limits_of_queries_are_those_of_the_code() -> None:
-    guide, limits = (ROOT / "docs/guide/queries.md").read_text(), Limits()
+    guide, limits = (ROOT / "docs/reference/queries.md").read_text(), Limits()
     both = (
         f"| {limits.windows:,}, each of {MAX_IN_WINDOW:,} keys |",
         f"| {limits.orders:,} of {limits.order_total >> 20} MiB together, and {OF_KEY} that have",
@@ -150,7 +150,7 @@ def test_the_sessions_are_so(part: int, least: int) -> None:
         # What the page takes for granted.
         node.post("auth admin password; create-db shop shop-token")
         node.post("use-db shop shop-token; set-safe stock 2 12")
-    text = (ROOT / "docs/guide/nundb-clients.md").read_text().split("## Users and permission")[part]
+    text = (ROOT / "docs/reference/classic.md").read_text().split("## Users and permission")[part]
     sessions = re.findall(r"^```session (\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert len(sessions) > least
     for who, lines in sessions:
@@ -325,9 +325,9 @@ def test_targets_of_make_exist(page: Path) -> None:
 
 
 def test_the_readme_leads_to_every_document() -> None:
-    linked = {
-        (ROOT / target).resolve() for target in LINK.findall((ROOT / "README.md").read_text())
-    }
+    index = ROOT / "docs/index.md"
+    assert "(docs/index.md)" in (ROOT / "README.md").read_text()
+    linked = {index} | {(index.parent / name).resolve() for name in LINK.findall(index.read_text())}
     documents = {*(ROOT / "docs").rglob("*.md"), ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"}
     assert documents <= linked
 
@@ -350,7 +350,7 @@ def test_the_architecture_names_every_room() -> None:
 
 def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    # What nundb-clients.md makes first.
+    # What classic.md makes first.
     Path("board.secret").write_text("0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52\n")
     # These need real nodes, so tests in tests/integration run them.
     elsewhere = ROOT / "README.md", ROOT / "docs/guide/python.md", ROOT / "docs/guide/sites.md"
@@ -358,3 +358,9 @@ def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.Monkey
     assert found
     for block in found:
         exec(compile(block, "document", "exec"), {})
+
+
+@pages
+def test_the_lines_of_code_are_short(page: Path) -> None:
+    code = "".join(blocks(page, "(?:python|js|tsx?|html|toml|sh|diff)"))
+    assert [line for line in code.splitlines() if len(line) > 100] == []

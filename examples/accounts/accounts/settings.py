@@ -5,6 +5,8 @@ from os import environ
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from django.contrib.messages import constants as message_levels
+
 
 def _required(name: str) -> str:
     if not environ.get(name):
@@ -47,6 +49,7 @@ INSTALLED_APPS = [
     "django.contrib.auth",
     "django.contrib.contenttypes",
     "django.contrib.humanize",
+    "django.contrib.messages",
     "django.contrib.sessions",
     "allauth",
     "allauth.account",
@@ -55,18 +58,25 @@ INSTALLED_APPS = [
 ]
 MIDDLEWARE = [
     "accounts.guests.cookie_middleware",
+    "accounts.sign_in.code_middleware",
     "django.middleware.security.SecurityMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
     "allauth.account.middleware.AccountMiddleware",
 ]
 TEMPLATES = [
     {
         "BACKEND": "django.template.backends.django.DjangoTemplates",
         "APP_DIRS": True,
-        "OPTIONS": {"context_processors": ["django.template.context_processors.request"]},
+        "OPTIONS": {
+            "context_processors": [
+                "django.template.context_processors.request",
+                "django.contrib.messages.context_processors.messages",
+            ]
+        },
     }
 ]
 LOGGING = {
@@ -75,6 +85,8 @@ LOGGING = {
     "handlers": {"stderr": {"class": "logging.StreamHandler", "level": "ERROR"}},
     "root": {"handlers": ["stderr"]},
 }
+# The application does not show messages of success, so they would appear on a later form.
+MESSAGE_LEVEL = message_levels.ERROR
 TIME_ZONE = "UTC"
 
 SESSION_COOKIE_AGE = 90 * 24 * 3600
@@ -92,6 +104,7 @@ ACCOUNT_SIGNUP_FIELDS = ["email*"]
 ACCOUNT_LOGIN_BY_CODE_ENABLED = True
 ACCOUNT_EMAIL_VERIFICATION = "mandatory"
 ACCOUNT_EMAIL_VERIFICATION_BY_CODE_ENABLED = True
+ACCOUNT_ADAPTER = "accounts.sign_in.MailAdapter"
 ACCOUNT_FORMS = {"request_login_code": "accounts.sign_in.AddressForm"}
 ACCOUNT_RATE_LIMITS = {"new_guest": f"{int(environ.get('ACCOUNTS_GUESTS_AN_HOUR', 600))}/h/ip"}
 

@@ -1,8 +1,11 @@
 """Decides which e-mail addresses, and which users of GitHub and Google, get an account."""
 
+import logging
+import threading
 from datetime import timedelta
 from typing import NoReturn
 
+from allauth.account.adapter import DefaultAccountAdapter
 from allauth.account.forms import RequestLoginCodeForm
 from allauth.account.models import EmailAddress
 from allauth.core.exceptions import ImmediateHttpResponse
@@ -11,11 +14,14 @@ from allauth.socialaccount.models import SocialLogin
 from django.contrib.auth.models import User
 from django.contrib.sessions.backends.db import SessionStore
 from django.db import transaction
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
+from django.urls import reverse
 from django.utils import timezone
 
-from accounts.guests import new_id
+from accounts.guests import View, new_id
+
+_logger = logging.getLogger(__name__)
 
 
 class AddressForm(RequestLoginCodeForm):
@@ -36,6 +42,35 @@ def _remove_abandoned() -> None:
     yesterday = timezone.now() - timedelta(days=1)
     User.objects.filter(identity=None, date_joined__lt=yesterday).delete()
     SessionStore.clear_expired()
+
+
+class MailAdapter(DefaultAccountAdapter):
+    """Tells the visitor when a code cannot be sent."""
+
+    def send_mail(self, template_prefix: str, email: str, context: dict[str, object]) -> None:
+        """Send a mail, or end the request with status 503."""
+        try:
+            super().send_mail(template_prefix, email, context)
+        except (OSError, ValueError) as error:
+            _logger.error("A code was not sent: %r. If this repeats, check ACCOUNTS_MAIL.", error)
+            reason = "We could not send the code. Check the address, or try again later."
+            _refuse(self.request, reason, status=503)
+
+
+def code_middleware(view: View) -> View:
+    """Check one code at a time, from loading the session to saving it.
+
+    The session counts the wrong codes, so parallel guesses would otherwise count as one.
+    """
+    lock = threading.Lock()
+
+    def respond(request: HttpRequest) -> HttpResponse:
+        if request.path != reverse("account_confirm_login_code"):
+            return view(request)
+        with lock:
+            return view(request)
+
+    return respond
 
 
 class ProviderAdapter(DefaultSocialAccountAdapter):
@@ -60,5 +95,5 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
         sociallogin.user.email = address.email.lower()
 
 
-def _refuse(request: HttpRequest, reason: str) -> NoReturn:
-    raise ImmediateHttpResponse(render(request, "refused.html", {"reason": reason}, status=403))
+def _refuse(request: HttpRequest, reason: str, status: int = 403) -> NoReturn:
+    raise ImmediateHttpResponse(render(request, "refused.html", {"reason": reason}, status=status))

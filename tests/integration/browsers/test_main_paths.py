@@ -1,4 +1,4 @@
-"""The README's first page, a reload without a node, and the console's sign-in."""
+"""The tutorial's first page, a reload without a node, and the console's sign-in."""
 
 from __future__ import annotations
 

@@ -294,7 +294,7 @@ def test_a_bad_start_is_one_sentence(words: tuple[str, ...], part: str) -> None:
 
 @pytest.mark.smoke
 def test_the_scripts_of_the_page_about_users_do_what_it_says(start: Start, tmp_path: Path) -> None:
-    page = (ROOT / "docs/guide/nundb-clients.md").read_text().partition("## Users and perm")[2]
+    page = (ROOT / "docs/reference/classic.md").read_text().partition("## Users and perm")[2]
     scripts = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     node = start()
     node.create("board")

@@ -187,6 +187,37 @@ def test_a_provider_signs_up_a_guest_although_a_stranger_asked_for_a_code(device
         assert client.grant().items() >= {"user": user, "guest": False}.items()
 
 
+def test_the_third_wrong_code_is_explained(device: Devices) -> None:
+    client = device()
+    client.submit(LOGIN, email="wrong@a.test")
+    answers = [client.submit(f"{LOGIN}code/", code="WRONG1") for _ in range(3)]
+    assert "Too many failed" in answers[-1].text
+
+
+def test_parallel_guesses_of_a_code_are_all_counted(device: Devices) -> None:
+    client = device()
+    client.submit(LOGIN, email="guessed@a.test")
+    fields = {"code": "WRONG1", "csrfmiddlewaretoken": client.cookies["csrftoken"]}
+    copies = [device(client.cookies) for _ in range(16)]
+    with ThreadPoolExecutor(len(copies)) as pool:
+        answers = pool.map(lambda copy: copy.post(f"{LOGIN}code/", data=fields), copies)
+    assert sum("Incorrect code" in answer.text for answer in answers) == 2
+
+
+def test_one_mailbox_gets_only_so_many_codes(device: Devices) -> None:
+    paths = [device().submit(LOGIN, email="flooded@a.test").url.path for _ in range(4)]
+    assert paths == [f"{LOGIN}code/"] * 3 + [LOGIN]
+
+
+def test_an_unsent_code_is_explained(device: Devices, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = device()
+    assert "could not send" in client.submit(LOGIN, email=f"a@{'ü' * 62}.test").text
+    with monkeypatch.context() as outage:
+        outage.setattr(Mail, "handle", lambda _: None)
+        assert "could not send" in client.submit(LOGIN, email="later@a.test").text
+    assert not client.sign_in("later@a.test")["guest"]
+
+
 def test_google_is_asked_for_the_address(device: Devices, site: Site) -> None:
     url = httpx.URL(device().submit("/accounts/google/login/", follow=False).headers["location"])
     assert url.params["redirect_uri"] == f"{site.origin}/accounts/google/login/callback/"

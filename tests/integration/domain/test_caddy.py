@@ -71,8 +71,8 @@ def test_only_assets_that_exist_are_cached(web: httpx.Client) -> None:
     headers = web.get("/assets/app-1.js", headers={"Accept-Encoding": "gzip"}).headers
     assert headers["content-encoding"] == "gzip"
     assert headers["cache-control"] == "public, max-age=31536000, immutable"
-    for path in ("/", "/assets/app-2.js"):
-        assert "max-age" not in web.get(path).headers.get("cache-control", "")
+    for path in ("/", "/assets/app-2.js", "/assets/missing"):
+        assert "max-age" not in web.get(path, headers=NAVIGATION).headers.get("cache-control", "")
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/metrics?a", "/%6detrics", "/metrics/"])
@@ -109,7 +109,7 @@ def test_compose_publishes_only_caddy() -> None:
 def test_a_deployment_a_broken_release_and_a_rollback(tmp_path: Path) -> None:
     variables = settings(tmp_path)
     (tmp_path / "nuntwist.env").write_text("\n".join(map("=".join, variables.items())))
-    for name, result in (("v2", "100"), ("broken", "(")):
+    for name, result in (("v2", "100"), ("broken", "("), ("fails-to-start", "200")):
         release = shutil.copytree(tmp_path / "v1", tmp_path / name)
         source = (release / "functions.py").read_text()
         (release / "functions.py").write_text(source.replace("return number", f"return {result}"))
@@ -117,7 +117,9 @@ def test_a_deployment_a_broken_release_and_a_rollback(tmp_path: Path) -> None:
     script = (FILES / "activate-release").read_text()
     script = re.sub("/srv/app|/etc/nuntwist", str(tmp_path), script)
     script = script.replace("/opt/nuntwist/bin", os.path.dirname(sys.executable))
-    script = script.replace("systemctl restart nuntwist", "echo restart; read answer")
+    script = script.replace("systemctl reset-failed nuntwist", "true")
+    restart = f"! [ {tmp_path}/current -ef {tmp_path}/fails-to-start ] && echo restart && read _"
+    script = script.replace("systemctl restart nuntwist", restart)
 
     def activate(name: str) -> int:
         command = ["sh", "-c", script, "sh", name]
@@ -130,8 +132,9 @@ def test_a_deployment_a_broken_release_and_a_rollback(tmp_path: Path) -> None:
 
     url = f"http://{variables['NUN_HTTP_ADDR']}"
     with Process(tmp_path / "node", variables=variables) as node:
-        for name, served in (("v2", "v2"), ("broken", "v2"), ("v1", "v1")):
+        for name, served in {"v2": "v2", "broken": "v2", "fails-to-start": "v2", "v1": "v1"}.items():
             assert (activate(name) == 0) == (name == served)
+            assert (tmp_path / "current").resolve().name == served
             rules = (tmp_path / served / "rules.toml").read_text()
             assert Admin(url, USER, PASSWORD).get_rules("app") == rules
             with connect(url, "app", user=USER, token=PASSWORD) as db:

@@ -70,7 +70,9 @@ def test_the_calls_print_what_their_comments_say(
         page.add_script_tag(content=script, type="module")
         expect(page).to_have_title("done")
         assert page.evaluate("printed") == expected
-        (encoding,) = re.findall(r"`(name\.replace.*)`", GUIDE.read_text())
+        (encoding,) = re.findall(
+            r"`(name\.replace.*)`", (ROOT / "docs/reference/firebase.md").read_text()
+        )
         name = "new york\u00a0100% c++ *{é}\\/"
         assert page.evaluate(f"(name) => {encoding}", name) == escaped(name)
         page.evaluate("db.signOut()")

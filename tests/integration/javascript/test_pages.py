@@ -19,7 +19,7 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.documents import blocks
-from tests.support.inputs.board import BOARD, BOARD_RULES, README, ROOT
+from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT, TUTORIAL
 from tests.support.inputs.recipes import RECIPES, RULES_GUIDE
 from tests.support.memory_nodes.signed_tokens import SECRET, signed
 from tests.support.npm import BUILT
@@ -29,7 +29,7 @@ from tests.support.processes.replica_set import Nodes
 from tests.support.processes.wire import create_with_rules
 
 RULES = (ROOT / "examples/rules.toml").read_text()
-CURL = re.findall(r"^curl .*$", README, re.MULTILINE)
+CURL = re.findall(r"(?m)^curl .*", TUTORIAL.replace("\\\n", "").replace("/db/app/", "/db/ideas/"))
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def node(browser: Any, tmp_path: Path) -> Iterator[Process]:
     ports = [f"127.0.0.1:{port}" for port in free_ports(3)]
     public = tmp_path / "public"
     shutil.copytree(ROOT / "examples", public, ignore=BUILT)
-    (public / "readme.html").write_text(BOARD)
+    (public / "tutorial.html").write_text(BOARD)
     variables = {**dict(zip(names, ports, strict=True)), "NUN_PUBLIC_DIR": str(public)}
     with Process(tmp_path / "node", variables=variables) as node:
         node.create("board", "board-token")
@@ -69,8 +69,8 @@ def test_a_site_has_its_own_first_page(browser: Any, node: Process, tmp_path: Pa
 
 def test_a_live_board(browser: Any, node: Process) -> None:
     one, two = (
-        open_page(browser, node, "readme.html", "Ann"),
-        open_page(browser, node, "readme.html", "Ben"),
+        open_page(browser, node, "tutorial.html", "Ann"),
+        open_page(browser, node, "tutorial.html", "Ben"),
     )
     for page in (one, two):
         expect(page.locator("#here")).to_contain_text("Ann")
@@ -117,9 +117,9 @@ def add_card(page: Any, text: str) -> None:
 
 
 def test_the_first_page_gets_through_a_reload_while_offline(browser: Any, node: Process) -> None:
-    page = open_page(browser, node, "readme.html", "Ann")
+    page = open_page(browser, node, "tutorial.html", "Ann")
     # The page has no service worker for its own files, so it gets that of the example.
-    worker = (ROOT / "examples/board-worker.js").read_text().replace("board.html", "readme.html")
+    worker = (ROOT / "examples/board-worker.js").read_text().replace("board.html", "tutorial.html")
     Path(node.variables["NUN_PUBLIC_DIR"], "worker.js").write_text(worker)
     page.evaluate("navigator.serviceWorker.register('worker.js') && navigator.serviceWorker.ready")
     add_card(page, "milk")
@@ -135,7 +135,7 @@ def test_the_first_page_gets_through_a_reload_while_offline(browser: Any, node: 
     page.reload()
     expect(page.locator("li")).to_have_count(12)
     node.start()
-    other = open_page(browser, node, "readme.html", "Ben")
+    other = open_page(browser, node, "tutorial.html", "Ben")
     expect(other.locator("li")).to_have_count(12)
     for one in (page, other):
         expect(one.locator("li").first).to_have_text("milk: 1 votes")
@@ -143,9 +143,9 @@ def test_the_first_page_gets_through_a_reload_while_offline(browser: Any, node: 
 
 
 def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
-    """The lines of the README: one writes, the other is told of each change."""
+    """The lines of the tutorial: one writes, the other is told of each change."""
     assert f"open http://{node.variables['NUN_HTTP_ADDR']}/" in node.log
-    page = open_page(browser, node, "readme.html", "Ann")
+    page = open_page(browser, node, "tutorial.html", "Ann")
     address = node.variables["NUN_HTTP_ADDR"]
     lines = [line.replace("127.0.0.1:3013", address) for line in CURL]
     put, events = [shlex.split(line.replace("$TOKEN", "ideas-token")) for line in lines]

@@ -1,4 +1,4 @@
-"""The board of the README runs unchanged on one node, on an engine and on linked sites."""
+"""The board of the tutorial runs unchanged on one node, on an engine and on linked sites."""
 
 from __future__ import annotations
 

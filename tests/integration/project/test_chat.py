@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import time
@@ -441,3 +442,24 @@ def test_images_in_the_frames_of_the_gallery(public: Path, open_page: Open, tmp_
         click(ann, "Delete my account")
         wait_until(lambda: count_objects() == 0, "the images of the account to go")
         expect(ben.get_by_role("article")).to_have_count(len(starting_data.MESSAGES))
+
+
+def test_the_pictures_of_the_readme(tmp_path: Path, public: Path, open_page: Open) -> None:
+    """``make picture`` names the folder in the repository; other runs leave that folder alone."""
+    folder = Path(os.environ.get("NUNTWIST_PICTURES", tmp_path))
+    text = "I have booked the room for Friday."
+    with started(tmp_path / "node", public) as (port, _):
+        page = open_page(f"http://127.0.0.1:{port}/chat/public/#room=launch&code=welcome")
+        page.set_viewport_size({"width": 1000, "height": 580})
+        join(page, "Ann")
+        submit(page, "Message", text)
+        console = open_page(f"http://127.0.0.1:{port}/console")
+        console.set_viewport_size(page.viewport_size)
+        console.locator("[autocomplete=username]").fill(USER)
+        submit(console, "Password", PASSWORD)
+        console.get_by_text("messages/", exact=True).first.click()
+        expect(console.locator("tbody tr")).to_have_count(len(starting_data.MESSAGES) + 1)
+        expect(console.get_by_text(text)).to_be_visible()
+        console.screenshot(path=folder / "console.png", animations="disabled")
+        page.mouse.move(0, 0)
+        page.screenshot(path=folder / "chat.png", animations="disabled")

@@ -307,7 +307,7 @@ def test_the_page_names_services_and_ports_that_are() -> None:
 
 
 def test_a_set_on_one_machine(tmp_path: Path) -> None:
-    page = (ROOT / "docs/operations/replication.md").read_text()
+    page = (ROOT / "docs/operations/replication.md").read_text().replace("\\\n", "")
     (line,) = re.findall(r"^  \.venv/bin/(nun-db start .*) &$", page, re.MULTILINE)
     names = [f"40{kind}{node}" for kind in "123" for node in "123"]
     ports = dict(zip(names, free_ports(9), strict=True))

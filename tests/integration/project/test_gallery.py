@@ -1,4 +1,4 @@
-"""``make demo`` in a real browser: the gallery, dragging, and the picture of the README."""
+"""``make demo`` in a real browser: the gallery, dragging, and the picture of the board."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def pick_up(page: Any, element: Any, to: tuple[float, float]) -> None:
 # -- the board -------------------------------------------------------------------------------------
 
 
-def test_the_picture_of_the_readme(page: Any, tmp_path: Path) -> None:
+def test_the_picture_of_the_board(page: Any, tmp_path: Path) -> None:
     """``make picture`` names the file in the repository; other runs leave that file alone."""
     ann, ben = open_board(page)
     x, y = centre(column(ann, "Doing"))
@@ -91,7 +91,7 @@ def test_the_picture_of_the_readme(page: Any, tmp_path: Path) -> None:
     expect(ben.locator(".pointer")).to_have_text("Ann")
     picture = page.screenshot(clip=page.locator("#visitors").bounding_box())
     assert len(picture) < PICTURE_BYTES
-    Path(os.environ.get("NUNTWIST_PICTURE", tmp_path / "board.png")).write_bytes(picture)
+    Path(os.environ.get("NUNTWIST_PICTURES", tmp_path), "board.png").write_bytes(picture)
 
 
 def test_a_mouse_drags_a_card_by_its_text(page: Any) -> None:

@@ -13,8 +13,6 @@ from typing import Any
 
 import pytest
 
-from nuntwist.client import connect
-from tests.support.inputs.board import BOARD_RULES
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process, clean_environment
 
 ROOT = Path(__file__).parents[3]
@@ -107,19 +105,17 @@ def test_the_first_session(node: Process) -> None:
         assert f"`{said}`" in SESSION
 
 
-def test_the_python_program_shows_each_vote(node: Process, tmp_path: Path) -> None:
-    (create,) = re.findall(r"`(\.venv/bin/nun-db create-db .*?)`", README)
-    (tmp_path / "rules.toml").write_text(BOARD_RULES)
+def test_the_python_program_shows_each_change(node: Process) -> None:
+    (create,) = re.findall(r"^nun-db create-db .*", README, re.MULTILINE)
+    (change,) = re.findall(r"`(nun-db set .*?)`", README)
     (program,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
     url = f"http://127.0.0.1:{node.address('HTTP')[1]}"
-    said = run(create.replace("rules.toml", str(tmp_path / "rules.toml")), node)
-    token = said.partition("\nToken ")[2].strip()
+    run(f".venv/bin/{create}".replace("$TOKEN", "secret"), node)
     command = [sys.executable, "-u", "-c", program.replace("http://127.0.0.1:3013", url)]
-    with Background(command, TOKEN=token) as board, connect(url, "ideas") as db:
-        assert board.line() == "{'from Python': 0}\n"
-        (key,) = db.query("cards/*")
-        db.set(f"{key.replace('cards', 'votes')}/{db.user}", True)
-        assert board.line() == "{'from Python': 1}\n"
+    with Background(command, TOKEN="secret") as watcher:
+        assert watcher.line() == "1\n"
+        run(f".venv/bin/{change}", node)
+        assert watcher.line() == "2\n"
 
 
 def test_an_example_says_why_it_was_refused(node: Process) -> None:

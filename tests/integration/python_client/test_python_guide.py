@@ -75,7 +75,8 @@ def test_the_limits_are_those_of_the_code() -> None:
         f"or {state.MAX_MESSAGE_BYTES >> 20} MiB",
         f"| {state.MAX_REMOVED:,} unread removals",
     )
-    assert [text for text in told if text not in GUIDE] == []
+    reference = (ROOT / "docs/reference/python.md").read_text()
+    assert [text for text in told if text not in GUIDE + reference] == []
 
 
 def test_the_fastapi_service_passes_its_tests() -> None:

@@ -1,4 +1,4 @@
-"""Hostile visitors of a node with the README's rules, who come directly, through a secondary and
+"""Hostile visitors of a node with the tutorial's rules, who come directly, through a secondary and
 through a worker.
 
 The attacks are those of ``python -m benchmarks --only hostile``, at a small size. These tests check
@@ -76,7 +76,7 @@ def servers(
 
 
 class Board:
-    """A new database with the README's rules and some cards, and its clients on one route."""
+    """A new database with the tutorial's rules and some cards, and its clients on one route."""
 
     def __init__(self, servers: Servers, stack: ExitStack) -> None:
         self.name = f"board{next(_numbers)}"

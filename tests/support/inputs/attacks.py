@@ -1,4 +1,4 @@
-"""What hostile visitors send to a node with the README's rules, for tests and benchmarks.
+"""What hostile visitors send to a node with the tutorial's rules, for tests and benchmarks.
 
 Each attack returns how its requests ended, as a count by outcome: ``ok``, the kind of an error, or
 ``closed`` if the node hung up first. This module does not use pytest, because the benchmarks run

@@ -20,11 +20,12 @@ class Dev:
     :param programs: the directory that contains ``nun-db``.
     """
 
-    def __init__(self, folder: Path, programs: Path = PROGRAMS) -> None:
-        (self.port,) = free_ports(1)
+    def __init__(self, folder: Path, programs: Path = PROGRAMS, port: int | None = None) -> None:
+        self.port = port or free_ports(1)[0]
         self.url = f"http://127.0.0.1:{self.port}"
         self._folder = folder
         self._output = folder.with_suffix(".log")
+        self._output.write_text("")
         self._position = 0
         environment = clean_environment()
         environment.pop("PYTHONPATH", None)
@@ -65,9 +66,12 @@ class Dev:
 
     def edit(self, name: str, old: str, new: str, *, prints: str) -> None:
         """Replace a text in a file, and wait for the expected output."""
-        file = self._folder / name
-        text = file.read_text()
+        text = (self._folder / name).read_text()
         assert old in text
+        self.write(name, text.replace(old, new), prints=prints)
+
+    def write(self, name: str, text: str, *, prints: str) -> None:
+        """Write a file, and wait for the expected output."""
         self._position = len(self.printed())
-        file.write_text(text.replace(old, new))
+        (self._folder / name).write_text(text)
         self.wait_for(prints)

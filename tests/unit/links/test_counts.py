@@ -12,7 +12,7 @@ from tests.support.models.queries import Windows
 
 
 def boards(strategy: str = "none", **options: Any) -> tuple[World, MemorySite, MemorySite]:
-    """Return two linked sites with the rules of the README, and one card."""
+    """Return two linked sites with the rules of the tutorial, and one card."""
     world = World()
     main, ship = world.site("main", strategy), world.site("ship", strategy, **options)
     main.set_rules(BOARD_RULES)

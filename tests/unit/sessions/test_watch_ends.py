@@ -1,4 +1,4 @@
-"""A watch never ends silently: see "When a watch ends" in docs/guide/nundb-clients.md."""
+"""A watch never ends silently: see "When a watch ends" in docs/reference/classic.md."""
 
 from __future__ import annotations
 

@@ -38,7 +38,8 @@ def check(*steps: tuple[PageConnection, str, dict[str, Any], str]) -> None:
 
 
 def test_the_table_shows_only_what_the_rules_have() -> None:
-    table = GUIDE.read_text().partition("| in Firebase | here | note |")[2].partition("\n\n")[0]
+    reference = (ROOT / "docs/reference/firebase.md").read_text()
+    table = reference.partition("| in Firebase | here | note |")[2].partition("\n\n")[0]
     cells = [row.split("|")[2] for row in table.strip().splitlines()]
     terms = re.findall(r"`(.+?)`", "".join(cells))
     assert len(terms) > 20

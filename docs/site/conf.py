@@ -1,0 +1,75 @@
+"""The configuration of Sphinx for ``make site``. Its source directory is the whole project.
+
+The documents are plain Markdown, so that they stay readable in the repository. The hooks below
+derive what Sphinx needs from them.
+"""
+
+import re
+from pathlib import Path
+
+from sphinx.application import Sphinx
+
+from nuntwist import __version__
+
+project = "nuntwist"
+release = __version__
+root_doc = "docs/index"
+_UNLISTED = ["examples/*/README.md", "benchmarks/results.md", "tests/*/README.md"]
+"""Other pages link to these documents, but the navigation leaves them out."""
+include_patterns = ["*.md", "docs/**.md", "*/README.md", "build/javascript/*.md", *_UNLISTED]
+exclude_patterns = [".*", "node_modules", "**/node_modules", "*.egg-info"]
+extensions = [
+    "myst_parser",
+    "repoze.sphinx.autointerface",
+    "sphinx.ext.autodoc",
+    "sphinxcontrib.mermaid",
+]
+myst_heading_anchors = 6
+myst_fence_as_directive = ["mermaid"]
+autodoc_member_order = "bysource"
+autodoc_preserve_defaults = True
+maximum_signature_line_length = 90
+python_use_unqualified_type_names = True
+toc_object_entries_show_parents = "hide"
+highlight_language = "text"
+smartquotes = False
+
+html_theme = "furo"
+html_title = f"nuntwist {release}"
+html_extra_path = ["root"]
+html_copy_source = False
+html_show_copyright = False
+
+_LINK = re.compile(r"\[([^][]+)\]\(([^)#:]+)\)")
+
+
+def _navigation(index: str) -> str:
+    """Return a hidden table of contents for each section of the manual's first page."""
+    tables = []
+    for section in index.split("\n## ")[1:]:
+        caption = section.partition("\n")[0]
+        entries = "".join(f"{title} <{path}>\n" for title, path in _LINK.findall(section))
+        tables.append(f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n")
+    return "".join(tables)
+
+
+def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
+    file = Path(app.srcdir, f"{name}.md")
+
+    def without_folder(link: re.Match[str]) -> str:
+        # A site cannot show a folder of the repository.
+        return link[1] if (file.parent / link[2]).is_dir() else link[0]
+
+    text = _LINK.sub(without_folder, source[0])
+    text = re.sub(r"(?m)^```session (\w+)", r"```{code-block} text\n:caption: \1\n", text)
+    text = text.replace("```conversation", "```text")
+    if name == root_doc:
+        text += _navigation(text)
+    if any(map(file.match, _UNLISTED)):
+        text = f"---\norphan: true\n---\n{text}"
+    source[0] = text
+
+
+def setup(app: Sphinx) -> None:
+    """Register the hook."""
+    app.connect("source-read", _adapt)

@@ -1,0 +1,80 @@
+"""The steps of the tutorial, and the first lines of JavaScript, as a reader follows them."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+from typing import Any
+
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.documents import ROOT, blocks
+from tests.support.inputs.board import TUTORIAL, files_before
+from tests.support.processes.dev import Dev
+from tests.support.processes.programs import PYTEST, python
+
+
+def add_card(page: Any, text: str) -> None:
+    page.get_by_placeholder("A new card").fill(text)
+    page.keyboard.press("Enter")
+
+
+def test_the_tutorial(browser: Any, tmp_path: Path) -> None:
+    folder = tmp_path / "board"
+    (folder / "public").mkdir(parents=True)
+    for name, text in files_before("## Let visitors write").items():
+        (folder / name).write_text(text)
+    ann = browser.new_page()
+    ben = browser.new_page()
+    ann.on("dialog", lambda dialog: dialog.accept("Ann"))
+    ben.on("dialog", lambda dialog: dialog.accept("Ben"))
+
+    def read_until(place: str) -> None:
+        for name, text in files_before(place).items():
+            file = folder / name
+            if not file.exists() or file.read_text() != text:
+                is_loaded = name in ("rules.toml", "functions.py")
+                dev.write(name, text, prints=f"Reloaded {name}" if is_loaded else "")
+        for page in (ann, ben):
+            page.goto(dev.url)
+
+    with Dev(folder) as dev:
+        read_until("## Let visitors write")
+        (command,) = re.findall(r"(?m)^nun-db (set .*)", TUTORIAL)
+        python(folder, "-m", "nuntwist.cli", *shlex.split(command), NUN_URL=dev.url)
+        expect(ann.locator("li")).to_have_text("Picnic")
+        read_until("The node refuses it")
+        add_card(ann, "Cinema")
+        dev.wait_for("Refused set cards/")
+        expect(ann.locator("li")).to_have_count(1)
+        read_until("## Count votes")
+        add_card(ann, "Bowling")
+        expect(ben.get_by_text("Bowling")).to_be_visible()
+        read_until("## Show who is here")
+        ben.get_by_text("Bowling").click()
+        expect(ann.locator("li")).to_have_text(["Bowling: 1 votes", "Picnic: 0 votes"])
+        read_until("## Go offline")
+        expect(ann.locator("#here")).to_contain_text("Ben")
+    add_card(ann, "Hiking")
+    expect(ann.get_by_text("Hiking")).to_be_visible()
+    with Dev(folder, port=dev.port) as dev:
+        expect(ben.get_by_text("Hiking")).to_have_count(1)
+        read_until("## Put it on a domain")
+        ben.get_by_role("button").click()
+        expect(ann.locator("output")).to_have_text("Bowling")
+        ben.close()
+        expect(ann.locator("#here")).to_have_text("Here (1): Ann")
+    assert "1 passed" in python(folder, *PYTEST)
+
+
+def test_the_first_lines_run_in_a_new_application(browser: Any, tmp_path: Path) -> None:
+    python(tmp_path, "-m", "nuntwist.cli", "init", "notes")
+    page = browser.new_page()
+    with Dev(tmp_path / "notes") as dev:
+        page.goto(dev.url)
+        for number, name in enumerate(["README.md", "docs/guide/pages.md"], 1):
+            (tmp_path / f"notes/public/{number}.js").write_text(blocks(ROOT / name, "js")[0])
+            page.evaluate(f"import('/{number}.js')")
+            expect(page.locator("li")).to_have_text(["Hello"] * number)
