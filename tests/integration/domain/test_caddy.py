@@ -132,7 +132,12 @@ def test_a_deployment_a_broken_release_and_a_rollback(tmp_path: Path) -> None:
 
     url = f"http://{variables['NUN_HTTP_ADDR']}"
     with Process(tmp_path / "node", variables=variables) as node:
-        for name, served in {"v2": "v2", "broken": "v2", "fails-to-start": "v2", "v1": "v1"}.items():
+        for name, served in {
+            "v2": "v2",
+            "broken": "v2",
+            "fails-to-start": "v2",
+            "v1": "v1",
+        }.items():
             assert (activate(name) == 0) == (name == served)
             assert (tmp_path / "current").resolve().name == served
             rules = (tmp_path / served / "rules.toml").read_text()
