@@ -63,6 +63,8 @@ def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
     text = _LINK.sub(without_folder, source[0])
     text = re.sub(r"(?m)^```session (\w+)", r"```{code-block} text\n:caption: \1\n", text)
     text = text.replace("```conversation", "```text")
+    # TypeDoc names a binding by its file, and not by the path from which it is imported.
+    text = re.sub(r"\A# types/", "# nuntwist/", text)
     if name == root_doc:
         text += _navigation(text)
     if any(map(file.match, _UNLISTED)):

@@ -39,7 +39,7 @@ def node(browser: Any, tmp_path: Path) -> Iterator[Process]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         rules = "\n".join(blocks(GUIDE, "toml"))
         keys = f'jwks_uri = "http://127.0.0.1:{server.server_port}/keys"'
-        (tmp_path / "rules.toml").write_text(re.sub(r"jwks_uri = .*", keys, rules))
+        (tmp_path / "rules.toml").write_text(re.sub(r'jwks_uri = "+[^"]+"+', keys, rules))
         yield node
         server.shutdown()
 

@@ -177,7 +177,7 @@ def test_the_guide_to_queries(browser: Any, node: Process) -> None:
     expect(page).to_have_title("done")
     assert page.evaluate("printed") == expected
     (line,) = blocks(guide, "sh")
-    line = line.replace("$TOKEN", "board-token")
+    line = line.replace("\\\n", "").replace("$TOKEN", "board-token")
     command = shlex.split(line.replace("127.0.0.1:3013", node.variables["NUN_HTTP_ADDR"]))
     done = subprocess.run([*command, "-sS"], capture_output=True, check=True, timeout=60)
     assert [one["key"] for one in json.loads(done.stdout)["entries"]] == ["questions/c"]

@@ -453,11 +453,12 @@ def test_the_pictures_of_the_readme(tmp_path: Path, public: Path, open_page: Ope
         page.set_viewport_size({"width": 1000, "height": 580})
         join(page, "Ann")
         submit(page, "Message", text)
-        console = open_page(f"http://127.0.0.1:{port}/console")
+        console = open_page(
+            f"http://127.0.0.1:{port}/console#/data?db=chat&prefix=messages/launch/"
+        )
         console.set_viewport_size(page.viewport_size)
         console.locator("[autocomplete=username]").fill(USER)
         submit(console, "Password", PASSWORD)
-        console.get_by_text("messages/", exact=True).first.click()
         expect(console.locator("tbody tr")).to_have_count(len(starting_data.MESSAGES) + 1)
         expect(console.get_by_text(text)).to_be_visible()
         console.screenshot(path=folder / "console.png", animations="disabled")

@@ -19,7 +19,7 @@ ANN, BOB = "firebase:ann", "firebase:bob"
 def chat() -> tuple[Scene, PageConnection, PageConnection, PageConnection]:
     """The chat, with Ann, with Bob, who has the claim ``admin``, and with an anonymous user."""
     scene = Scene(RULES)
-    (address,) = re.findall(r'jwks_uri = "(.*)"', RULES)
+    (address,) = re.findall(r'jwks_uri = "+\n?([^"]+)"', RULES)
     scene.web.documents[address] = {"keys": [jwk("a")]}
     issuer = {"iss": "https://securetoken.google.com/PROJECT", "aud": "PROJECT"}
     tokens = token(**issuer, sub="ann"), token(**issuer, sub="bob", admin=True), None

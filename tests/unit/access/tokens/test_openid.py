@@ -98,7 +98,7 @@ def test_the_rules_of_the_guide_take_the_tokens_of_each_provider(name: str) -> N
     site, claims = Scene(QA + table), SHAPES[name]
     key, algorithm = ("a", "ES256") if name == "supabase" else ("rsa", "RS256")
     keys = [jwk("rsa", use="enc", alg="RSA-OAEP", kid="e"), jwk(key, use="sig", alg=algorithm)]
-    if uri := re.search(r'jwks_uri = "(.*)"', table):
+    if uri := re.search(r'jwks_uri = "+\n?([^"]+)"', table):
         site.web.documents[uri[1]] = {"keys": keys}
     else:
         site.web.publish(claims["iss"], *keys)
