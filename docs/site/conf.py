@@ -27,6 +27,8 @@ extensions = [
 myst_heading_anchors = 6
 myst_fence_as_directive = ["mermaid"]
 autodoc_member_order = "bysource"
+# Inherited docstrings of Twisted are not reStructuredText.
+autodoc_inherit_docstrings = False
 autodoc_preserve_defaults = True
 maximum_signature_line_length = 90
 python_use_unqualified_type_names = True

@@ -14,6 +14,8 @@ _UNUSED: Final = {
     "start": ("host", "ca_file", "timeout"),
     "init": OF_A_NODE,
     "dev": OF_A_NODE,
+    "types": OF_A_NODE,
+    "pack": OF_A_NODE,
     "oplog stat": OF_A_NODE,
     "oplog verify": OF_A_NODE,
     "oplog dump": OF_A_NODE,

@@ -22,7 +22,7 @@ MAX_REASON = 500
 
 
 class Refused(CommandError):
-    """Raise this in a validator or a command to refuse the request. Nothing is changed.
+    """Raise this in a transaction, a validator or a command to refuse the whole request.
 
     A listener raises it for an expected failure, which is then logged without a traceback.
 

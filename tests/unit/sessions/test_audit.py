@@ -300,3 +300,16 @@ def test_a_full_disk_is_told_of_and_no_trouble(
     gap, auth = lines(tmp_path / "audit")
     assert gap["message"] == "3 lines dropped here; the output was blocked or full"
     assert auth["fields"]["command"] == "auth"
+
+
+def test_another_program_may_truncate_the_file(tmp_path: Path) -> None:
+    path = tmp_path / "audit.json"
+    file = AuditFile(str(path), Clock())
+    try:
+        admin = audited().admin()
+        assert path.stat().st_size
+        path.write_text("")
+        admin.ask("create-db d hush")
+    finally:
+        file.close()
+    assert [line["fields"]["command"] for line in lines(path)] == ["create-db"]
