@@ -307,8 +307,7 @@ def test_another_program_may_truncate_the_file(tmp_path: Path) -> None:
     file = AuditFile(str(path), Clock())
     try:
         admin = audited().admin()
-        assert path.stat().st_size
-        path.write_text("")
+        file.writer.call(lambda: path.write_text(""))
         admin.ask("create-db d hush")
     finally:
         file.close()
