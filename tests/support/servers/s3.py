@@ -30,6 +30,8 @@ KEY_ID, SECRET = "test-key-id", "test-secret-key"
 BUCKET = "snapshots"
 START_LIMIT = 120.0
 """Seconds until the first object can be put; it takes about 8."""
+VOLUMES = 7
+"""How many volumes SeaweedFS creates for the first object of a bucket."""
 WEED = shutil.which("weed")
 
 
@@ -95,6 +97,10 @@ class Seaweed:
                 stderr=log,
             )
         wait_until(self._takes, "the S3 server to take an object", START_LIMIT)
+        # A new server creates its other volumes 15 s after the first. Until then, a burst of
+        # uploads can fail with an internal error.
+        last_volume = self.directory / "data" / f"{BUCKET}_{VOLUMES}.dat"
+        wait_until(last_volume.exists, "the volumes of the S3 server", START_LIMIT)
 
     def _takes(self) -> bool:
         assert self._child is not None
