@@ -110,12 +110,13 @@ ACCOUNT_RATE_LIMITS = {"new_guest": f"{int(environ.get('ACCOUNTS_GUESTS_AN_HOUR'
 
 SOCIALACCOUNT_ADAPTER = "accounts.sign_in.ProviderAdapter"
 SOCIALACCOUNT_PROVIDERS = {}
-for _name in ("github", "google"):
+for _name, _class in {"github": "GitHub", "google": "Google"}.items():
     if _client := environ.get(f"ACCOUNTS_{_name.upper()}_ID"):
         INSTALLED_APPS.append(f"allauth.socialaccount.providers.{_name}")
         SOCIALACCOUNT_PROVIDERS[_name] = {
             "APP": {"client_id": _client, "secret": _required(f"ACCOUNTS_{_name.upper()}_SECRET")},
             "OAUTH_PKCE_ENABLED": True,
+            "provider_class": f"accounts.providers.{_class}",
         }
 if _github_url := environ.get("ACCOUNTS_GITHUB_URL"):
     _required("ACCOUNTS_GITHUB_ID")

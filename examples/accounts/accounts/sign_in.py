@@ -85,7 +85,8 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
         addresses = sociallogin.email_addresses
         address = next((item for item in addresses if item.primary and item.verified), None)
         if address is None:
-            _refuse(request, "Verify your primary e-mail address at the provider first.")
+            reason = "Verify your primary address at the provider first, or sign in with a code."
+            _refuse(request, reason)
         same_address = User.objects.filter(email=address.email.lower())
         # Anybody can ask for a code for an address, which must not lock out its owner.
         same_address.filter(identity=None).delete()

@@ -178,6 +178,12 @@ def test_only_a_verified_primary_address_of_a_provider_counts(device: Devices) -
     assert second.grant()["guest"]
 
 
+def test_an_address_whose_lower_case_is_that_of_another_is_refused(device: Devices) -> None:
+    attacker = device()
+    assert attacker.use_github(4, {"\N{KELVIN SIGN}im@a.test": True}).status_code == 403
+    assert device().sign_in("kim@a.test")["user"] != attacker.grant()["user"]
+
+
 def test_a_provider_signs_up_a_guest_although_a_stranger_asked_for_a_code(device: Devices) -> None:
     device().submit(LOGIN, email="git@a.test")
     first = device()

@@ -1,0 +1,27 @@
+"""GitHub and Google as providers that accept only e-mail addresses in ASCII."""
+
+from allauth.account.models import EmailAddress
+from allauth.socialaccount.providers.github.provider import GitHubProvider
+from allauth.socialaccount.providers.google.provider import GoogleProvider
+
+
+class _AsciiAddresses:
+    def extract_email_addresses(self, data: dict[str, object]) -> list[EmailAddress]:
+        """Return the user's addresses, before django-allauth converts them to lower case.
+
+        That conversion turns the Kelvin sign into "k", which gives the address of another person.
+        """
+        addresses = super().extract_email_addresses(data)
+        return [address for address in addresses if address.email.isascii()]
+
+
+class GitHub(_AsciiAddresses, GitHubProvider):
+    """Signs in the users of GitHub."""
+
+    package = GitHubProvider.get_package()
+
+
+class Google(_AsciiAddresses, GoogleProvider):
+    """Signs in the users of Google."""
+
+    package = GoogleProvider.get_package()
