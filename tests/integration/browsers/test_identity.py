@@ -37,6 +37,21 @@ const isStored = async (prefix, store) => {
     if (count) return true;
   }
 };
+// WebKit may never close the connection of a worker that a reload ends while it uses IndexedDB,
+// which blocks the database. So a step ends only when these operations have ended.
+const unfinished = new Set();
+const track = ({ prototype }, method, endings) => {
+  const begin = prototype[method];
+  prototype[method] = function (...args) {
+    const operation = begin.apply(this, args);
+    unfinished.add(operation);
+    const finish = () => unfinished.delete(operation);
+    for (const type of endings) operation.addEventListener(type, finish);
+    return operation;
+  };
+};
+track(IDBFactory, "open", ["success", "error"]);
+track(IDBDatabase, "transaction", ["complete", "abort"]);
 const steps = {
   async read(db, key) {
     await new Promise((done) => db.watch(key, done));
@@ -56,7 +71,7 @@ globalThis.step = async (name, url, version = "new") => {
   await db.ready;
   const value = await (steps[name] ?? steps.read)(db, `counts/${db.user}`);
   db.close();
-  while ((await navigator.locks.query()).held.length);
+  while ((await navigator.locks.query()).held.length || unfinished.size);
   return { user: db.user, value: value ?? 0, durable: db.durable };
 };
 globalThis.onmessage = async ({ data }) => postMessage(await step(...data));
