@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from selenium.webdriver.common.keys import Keys
 
+from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser, Tab
 from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT
 from tests.support.processes.harness import PASSWORD, USER, Process
@@ -17,18 +18,6 @@ from tests.support.processes.wire import create_with_rules
 
 # WebDriver would dismiss the dialog that asks for the visitor's name.
 ANSWER_PROMPT = "<script>window.prompt = () => location.search.slice(1);</script>"
-IS_STORED = """(async () => {
-  const resultOf = (call) => new Promise((done) => (call.onsuccess = () => done(call.result)));
-  const records = [];
-  for (const { name } of await indexedDB.databases()) {
-    const database = await resultOf(indexedDB.open(name));
-    for (const store of database.objectStoreNames) {
-      records.push(await resultOf(database.transaction(store).objectStore(store).getAll()));
-    }
-    database.close();
-  }
-  return JSON.stringify(records).includes(args[0]);
-})()"""
 
 
 @pytest.fixture
@@ -87,7 +76,7 @@ def test_the_first_page_is_reloaded_while_offline(any_browser: Browser, node: Pr
     ann.run("await navigator.serviceWorker.register('board-worker.js');")
     ann.wait_for("(await navigator.serviceWorker.ready).active.state === 'activated'")
     add_card(ann, "milk")
-    ann.wait_for(IS_STORED, '"votes":0')
+    wait_until_stored(ann, "cache", "milk")
 
     node.kill()
     ann.reload()

@@ -18,6 +18,7 @@ import pytest
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.stored import wait_until_stored
 from tests.support.documents import blocks
 from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT, TUTORIAL
 from tests.support.inputs.recipes import RECIPES, RULES_GUIDE
@@ -94,23 +95,6 @@ def test_a_live_board(browser: Any, node: Process) -> None:
     expect(one.locator("#here")).to_have_text("Here (1): Ann")
 
 
-def wait_until_stored(page: Any, *texts: str) -> None:
-    """Wait until IndexedDB has some texts: the outbox and the cache store in the background."""
-    read = """async () => {
-        const resultOf = (one) => new Promise((done) => one.onsuccess = () => done(one.result));
-        const records = [];
-        for (const { name } of await indexedDB.databases()) {
-            const database = await resultOf(indexedDB.open(name));
-            for (const one of database.objectStoreNames) {
-                records.push(await resultOf(database.transaction(one).objectStore(one).getAll()));
-            }
-            database.close();
-        }
-        return JSON.stringify(records);
-    }"""
-    wait_until(lambda: all(text in page.evaluate(read) for text in texts), f"{texts} to be stored")
-
-
 def add_card(page: Any, text: str) -> None:
     page.get_by_placeholder("A new card").fill(text)
     page.get_by_placeholder("A new card").press("Enter")
@@ -123,7 +107,7 @@ def test_the_first_page_gets_through_a_reload_while_offline(browser: Any, node: 
     Path(node.variables["NUN_PUBLIC_DIR"], "worker.js").write_text(worker)
     page.evaluate("navigator.serviceWorker.register('worker.js') && navigator.serviceWorker.ready")
     add_card(page, "milk")
-    wait_until_stored(page, '"votes":0')
+    wait_until_stored(page, "cache", "milk")
     node.kill()
     add_card(page, "tea")
     page.reload()
@@ -237,14 +221,14 @@ def test_the_guide_to_offline_pages(browser: Any, node: Process) -> None:
     page.evaluate("db.add('messages/', { text: 'one' })")
     assert page.evaluate("db.set('own', 1).catch((error) => error.kind)") == "forbidden"
     expect(page.locator("li")).to_have_count(0)
-    wait_until_stored(page, '"author":')
+    wait_until_stored(page, "cache", '"one"')
     node.kill()
     page.evaluate("""() => {
         db.set("messages/0", { text: 7 }); // Its key sorts first, should the times be equal.
         db.transaction([{ op: "remove", key: "left" }, { op: "remove", key: "right" }]);
         db.add("messages/", { text: "two" });
     }""")
-    wait_until_stored(page, '"two"')
+    wait_until_stored(page, "outbox", '"two"')
     page.reload()
     expect(page.locator("#list")).to_have_text("one 7 (sending) two (sending)")
     node.start()
@@ -304,7 +288,7 @@ def test_the_board_loads_and_works_while_the_node_is_down(browser: Any, node: Pr
     page = open_page(browser, node, "board.html?name=Ann")
     page.evaluate("navigator.serviceWorker.ready")
     add_card(page, "milk")
-    wait_until_stored(page, '"votes":0')
+    wait_until_stored(page, "cache", "milk")
     node.kill()
     page.reload()
     milk = page.locator("main li").last

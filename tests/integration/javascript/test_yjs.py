@@ -15,6 +15,7 @@ from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import serving
+from tests.support.browsers.stored import wait_until_stored
 from tests.support.documents import ROOT, blocks
 from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.harness import PASSWORD, USER, Process
@@ -105,6 +106,9 @@ def test_the_guides_page_survives_a_killed_node_and_a_reload(
         ben.evaluate("text.insert(0, 'online')")
         expect(ann.locator("body")).to_have_text("online")
         ben.wait_for_function("provider.awareness.getStates().size === 2")
+        keys = "db.query('notes/plan/updates/*').then(({ entries }) => [...entries.keys()])"
+        (update,) = ann.evaluate(keys)
+        wait_until_stored(ann, "cache", update)
 
         node.stop(signal.SIGKILL)
         ann.wait_for_function("provider.status === 'disconnected' && !provider.synced")

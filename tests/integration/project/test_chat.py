@@ -20,6 +20,7 @@ from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import Network, serving
+from tests.support.browsers.stored import wait_until_stored
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
@@ -185,31 +186,15 @@ def share_a_note(ann: Page, ben: Page, cem: Page) -> None:
         expect_note(page, "Agenda: colours")
 
 
-IS_STORED = """async (text) => {
-    const result = (call) => new Promise((done) => (call.onsuccess = () => done(call.result)));
-    for (const { name } of await indexedDB.databases()) {
-        const db = await result(indexedDB.open(name));
-        for (const store of db.objectStoreNames) {
-            const rows = await result(db.transaction(store).objectStore(store).getAll());
-            if (JSON.stringify(rows).includes(text)) return true;
-        }
-    }
-}"""
-
-
-def wait_until_stored(page: Page, text: str) -> None:
-    wait_until(lambda: page.evaluate(IS_STORED, text), f"{text} to be in IndexedDB")
-
-
 def reload_offline(ann: Page, cem: Page, db: Database, network: Network) -> None:
     for update in db.query("notes/*").values():
         if isinstance(update, str):
-            wait_until_stored(cem, update)
+            wait_until_stored(cem, "cache", update)
     cem.evaluate("navigator.serviceWorker.ready.then(() => {})")
     network.switch("refuses")
     expect(cem.get_by_role("status")).to_contain_text("You are offline")
     submit(cem, "Message", "In a tunnel")
-    wait_until_stored(cem, "In a tunnel")
+    wait_until_stored(cem, "outbox", "In a tunnel")
     cem.reload()
     expect_note(cem, "Agenda: colours")
     append_to_note(cem, ", fonts")

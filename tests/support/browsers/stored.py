@@ -1,0 +1,34 @@
+"""Waiting for the cache and the outbox of a page, which both store in the background."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+from tests.support.processes.harness import wait_until
+
+_RECORDS = """(async (prefix) => {
+  const resultOf = (call) => new Promise((done) => (call.onsuccess = () => done(call.result)));
+  const records = [];
+  for (const { name } of await indexedDB.databases()) {
+    if (!name.startsWith(prefix)) continue;
+    const database = await resultOf(indexedDB.open(name));
+    for (const store of database.objectStoreNames) {
+      records.push(await resultOf(database.transaction(store).objectStore(store).getAll()));
+    }
+    database.close();
+  }
+  return JSON.stringify(records);
+})"""
+
+
+def wait_until_stored(page: Any, storage: Literal["cache", "outbox"], text: str) -> None:
+    """Wait until the records of the cache or of the outbox contain a text.
+
+    Args:
+        page: A page of Playwright, or a tab of WebDriver.
+        storage: Where to look. A page's own write is in the outbox before it is in the cache.
+        text: A part of the records' JSON. The name of a field does not identify a value, because
+            the cache also stores the fields that the node fills in, even for an empty watch.
+    """
+    read = f"{_RECORDS}('nuntwist {storage}')"
+    wait_until(lambda: text in page.evaluate(read), f"{text} to be in the {storage}")
