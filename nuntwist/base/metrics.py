@@ -95,6 +95,7 @@ class Counters:
     process_pauses: int = _event("process_pauses", "Pauses of the whole process of over 250 ms.")
     slowed: int = _event("rate_limited", "Pauses of connections over NUN_COMMAND_RATE.")
     posts_cut_short: int = _event("posts_cut_short", "POSTs with too many commands and no login.")
+    misdirected: int = _event("misdirected_requests", "HTTP writes that no route has accepted.")
     routes_refused: int = _event("route_refusals", "Requests to routes that a limit has refused.")
     failed_downloads: int = _event("download_failures", "Public files that could not be sent.")
     resumes_failed: int = _event("resume_failures", "Failed log reads for a resuming client.")
@@ -108,6 +109,9 @@ class Counters:
         "job_interruptions", "Runs of jobs that a crash has interrupted."
     )
     jobs_failed: int = _event("job_failures", "Jobs that have become failed.")
+    jobs_expired: int = _event(
+        "jobs_expired", "Failed jobs that were removed because of their age."
+    )
     threads_abandoned: int = _event("threads_abandoned", "Threads that have outlived their run.")
     orders_refused: int = _event("orders_refused", "Queries refused at a limit on indexes.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")

@@ -48,6 +48,7 @@ EVENTS: Final = {
         "requests to routes refused at a limit (block the address, raise the route's rate, or move"
         " its slow work to a job)"
     ),
+    "misdirected": "requests refused as no route accepts them (check the sender's URL and method)",
     "posts_cut_short": (
         "POST requests cut short as they sent many commands without a login (check the client's"
         " token, or block the address)"

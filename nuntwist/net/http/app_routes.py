@@ -25,6 +25,15 @@ def find_endpoint(routes: Routes | None, target: bytes) -> Endpoint | None:
     return routes.find(_path_of(target)) if routes else None
 
 
+def report_misdirected(routes: Routes, request: HttpRequest, peer: str) -> None:
+    """Count and log a request that no route accepts, with the route that it probably meant."""
+    path = _path_of(request.target)
+    similar = routes.most_similar(path)
+    advice = f"the most similar route is {similar}" if similar else "the application has no routes"
+    sender = f"{peer}, with {request.method.decode('latin-1'):.10} {path!r:.100}"
+    request.channel.site.policy.report("misdirected", sender, advice)
+
+
 def serve_route(routes: Routes, endpoint: Endpoint, request: HttpRequest, peer: str) -> int:
     """Call the application's handler for an HTTP request, and send the response when it returns.
 
@@ -33,6 +42,7 @@ def serve_route(routes: Routes, endpoint: Endpoint, request: HttpRequest, peer: 
     """
     method = request.method.decode("latin-1")
     if method not in endpoint.route.methods:
+        report_misdirected(routes, request, peer)
         allowed = ", ".join(endpoint.route.methods).encode()
         text = b"this path accepts only %b\n" % allowed
         return answer(request, 405, text, (*PLAIN_TEXT, (b"allow", allowed)))

@@ -11,8 +11,10 @@ rest.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections import deque
+from collections.abc import Container
 from typing import Any, Final
 
 from nuntwist.net.connection import LINE_BYTES, RateLimiter, is_over_rate
@@ -28,6 +30,13 @@ from nuntwist.sessions.session import Session
 MAX_WITHOUT_LOGIN: Final = 100
 """The maximum number of commands of one POST that are run without a successful login."""
 NO_LOGIN: Final = b"no login in the first %d commands: the rest was not run" % MAX_WITHOUT_LOGIN
+_FIRST_WORD: Final = re.compile(rb"[\s;]{0,1000}+([^\s;]{1,1000})")
+
+
+def begins_with_command(body: bytes, commands: Container[bytes]) -> bool:
+    """Whether the first word of a request's body is the name of one of the commands."""
+    first_word = _FIRST_WORD.match(body)
+    return first_word is not None and first_word[1] in commands
 
 
 class CommandRequest:

@@ -16,8 +16,8 @@ from twisted.web.server import NOT_DONE_YET, Request
 from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.app_routes import find_endpoint, serve_route
-from nuntwist.net.http.classic_commands import CommandRequest
+from nuntwist.net.http.app_routes import find_endpoint, report_misdirected, serve_route
+from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
 from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
@@ -109,6 +109,8 @@ class HttpResource(Resource):
         if not self.origins.admit_host(asked, request.isSecure()):
             return _refuse_host(request, asked, is_rest)
         is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
+        if not is_rest and (refusal := self._misdirected(request)) is not None:
+            return _refuse(request, *refusal)
         if is_rest or is_preflight or method == b"POST":
             return self._admit(request, asked, is_rest)
         if method not in (b"GET", b"HEAD"):
@@ -132,6 +134,30 @@ class HttpResource(Resource):
         if path == b"/":
             return send_file(request, *console_response(CONSOLE))
         return _refuse(request, 404, b"nothing here: " + USAGE)
+
+    def _misdirected(self, request: HttpRequest) -> tuple[int, bytes] | None:
+        """Return the status and the text with which a node with an application refuses a write
+        that is neither for a route nor classic commands; None for any other request.
+
+        The classic dialect responds with 200 even to an unknown command, so the sender of a
+        webhook with a mistyped URL would never retry it.
+        """
+        if self._routes is None or not self._routes.has_application:
+            return None
+        if request.method in (b"GET", b"HEAD", b"OPTIONS"):
+            return None
+        content: Any = request.content
+        if request.path != b"/":
+            refusal = 404, b"no route has this path\n"
+        elif request.method != b"POST":
+            request.setHeader(b"allow", METHODS)
+            refusal = 405, b"this method is not supported: " + USAGE
+        elif begins_with_command(content.getvalue(), self._pipeline.dispatcher.registry.commands):
+            return None
+        else:
+            refusal = 400, b"unknown command: this path accepts only classic commands\n"
+        report_misdirected(self._routes, request, _client_of(request)[1])
+        return refusal
 
     def _admit(self, request: HttpRequest, asked: str, is_rest: bool) -> int:
         """Check the origin of a REST request or a POST of commands. Then run the request, or

@@ -16,6 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from difflib import get_close_matches
 from functools import partial
 from itertools import count
 from typing import Final, TypeVar
@@ -52,6 +53,8 @@ limit."""
 GRACE_SECONDS: Final = 2.0
 """How long a graceful shutdown waits for the requests that are already queued or running."""
 CHECK_SECONDS: Final = 0.02
+MAX_COMPARED: Final = 64
+"""The number of characters of a mistyped path that are compared with the paths of the routes."""
 _STATUSES: Final = {"forbidden": 403, "not_found": 404, "conflict": 409, "rate_limited": 429}
 """The HTTP status for each kind of ``Refused``, except for ``invalid``."""
 _Key = TypeVar("_Key")
@@ -119,6 +122,7 @@ class Routes:
 
     :param apps: the applications, by the name of their database.
     :raise StartError: if two applications have a route with the same path.
+    :ivar has_application: whether the node has an application, with or without routes.
     """
 
     def __init__(
@@ -130,6 +134,7 @@ class Routes:
         threads: Threads,
         calls: PluginCalls,
     ) -> None:
+        self.has_application = bool(apps)
         self._endpoints: dict[str, Endpoint] = {}
         for database, app in apps.items():
             for path, route in app.routes.items():
@@ -167,6 +172,11 @@ class Routes:
             return endpoint
         prefix = next(filter(path.startswith, self._prefixes), None)
         return None if prefix is None else self._endpoints[prefix + "*"]
+
+    def most_similar(self, path: str) -> str | None:
+        """Return the path of the route that a sender most likely meant; None without routes."""
+        matches = get_close_matches(path[:MAX_COMPARED], self._endpoints, n=1, cutoff=0.0)
+        return matches[0] if matches else None
 
     def run(self, endpoint: Endpoint, request: Request, address: str) -> Deferred[Response]:
         """Run a route for a request.

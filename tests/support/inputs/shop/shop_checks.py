@@ -37,11 +37,17 @@ def test_pydantic_validates_the_order_that_a_visitor_places(nuntwist_app):
 
 
 def test_a_signed_webhook_that_arrives_twice_takes_effect_once(nuntwist_app):
-    session = {"object": "checkout.session", "client_reference_id": "1"}
+    session = {"object": "checkout.session", "id": "cs_1", "client_reference_id": None}
+    session["payment_status"] = "paid"
     event = {"id": "evt_1", "object": "event", "type": "checkout.session.completed"}
     event["data"] = {"object": session}
     assert deliver(nuntwist_app.url, event, "whsec_forged") == 400
-    assert nuntwist_app.get("payments/1") is None
+    assert deliver(nuntwist_app.url, event, "whsec_shop") == 204
+    session |= {"client_reference_id": "1", "payment_status": "unpaid"}
+    assert deliver(nuntwist_app.url, event, "whsec_shop") == 204
+    assert nuntwist_app.query("payments/*") == {}
+    event["type"] = "checkout.session.async_payment_succeeded"
+    session["payment_status"] = "paid"
     assert deliver(nuntwist_app.url, event, "whsec_shop") == 204
     payment = nuntwist_app.get_versioned("payments/1")
     assert payment is not None

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist import client
 from nuntwist.app import App, Database, Refused, Request, Response
@@ -83,6 +84,32 @@ def test_a_route_gets_the_raw_request_and_uses_the_database() -> None:
     assert "content-type: application/json" in head
     assert head.count("set-cookie") == 2
     assert ask(node, "get", key="body")["value"] == "ff0d0a20"
+
+
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [("POST /hooks/pay/", 404), ("POST /hook/pay", 404), ("PUT /hooks/pay", 405), ("POST /", 400)],
+)
+@pytest.mark.parametrize("body", [b"", b'{"note": ";use-db shop tok;set a 1;"}'])
+def test_a_misdirected_webhook_is_refused_and_logged(line: str, status: int, body: bytes) -> None:
+    app = new_app()
+    for path in ("/hooks/pay", "/downloadable-reports"):
+        app.route(path, methods=["POST"])(lambda db, request: Response(status=204))
+    node = start(app)
+    with capturedLogs() as events:
+        assert Client(node, line, body).status == status
+    assert "the most similar route is /hooks/pay" in formatEvent(events[0])
+    assert ask(node, "get", key="a") == {}
+
+
+@pytest.mark.parametrize("path", ["/healthz", "/metrics", "/console", "/v1/openapi.json", "/x"])
+def test_with_an_application_only_the_root_path_takes_classic_commands(path: str) -> None:
+    node = start(new_app())
+    commands = b"\n use-db shop tok;increment a"
+    assert Client(node, f"POST {path}", commands).status in (404, 405)
+    assert Client(node, "POST /", commands).status == 200
+    assert ask(node, "get", key="a")["value"] == 1
+    assert Client(MemoryNode(), "POST /x", b"{}").status == 200
 
 
 def test_the_exact_path_and_then_the_longest_prefix_is_chosen() -> None:
