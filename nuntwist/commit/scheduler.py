@@ -19,6 +19,10 @@ would not be enough, because a running task cannot be preempted by a request tha
 An attacker can create users for free, and so could run each long task as a different user. If such
 tasks take a fifth of the CPU time, all users at their address are heavy. Short tasks do not count
 towards this, so many ordinary users can share an address.
+
+After a step that has blocked the reactor for ``SLOW_STEP_SECONDS``, no task runs for
+``PEER_SECONDS``. In that time the node exchanges heartbeats and acknowledgements with its peers, so
+a series of slow steps does not add up to a silence that causes an election.
 """
 
 from __future__ import annotations
@@ -52,6 +56,10 @@ T = TypeVar("T")
 NO_TURN: Final = math.inf
 SHORT_QUEUE: Final = 32
 """The number of requests that may wait before the node counts as busy."""
+SLOW_STEP_SECONDS: Final = 0.25
+"""A turn that exceeds its deadline by this many seconds contains a slow step."""
+PEER_SECONDS: Final = 0.05
+"""How long all tasks wait after a slow step, so that the primary can renew its lease."""
 HEAVY_SHARE: Final = 0.4
 """The share of CPU time that all heavy users (those that have recently used much of it) get
 together while other clients are active."""
@@ -137,6 +145,7 @@ class Scheduler:
         self._light_at = self._other_light_at = self.trusted_at = -math.inf
         self._highest_level = self._paused_until = self._overloaded_at = -math.inf
         self._is_unpausing = False
+        self._is_serving_peers = False
 
     # -- turns ---------------------------------------------------------------------------------
 
@@ -144,7 +153,10 @@ class Scheduler:
         """Start the time limit of this reactor iteration, unless it has already started, and
         arrange for the current batch to be committed at the end of the iteration."""
         if self.deadline is NO_TURN:
-            self.deadline = self.seconds() + self.turn_seconds
+            if self._is_serving_peers:
+                self.deadline = -math.inf
+            else:
+                self.deadline = self.seconds() + self.turn_seconds
             self._call_at_end(self._close_turn)
 
     def turn_is_over(self) -> bool:
@@ -367,17 +379,33 @@ class Scheduler:
     # -- the queues ----------------------------------------------------------------------------
 
     def _close_turn(self) -> None:
+        may_run_tasks = self._may_run_tasks()
         self.deadline = NO_TURN
         visitors = self._visitors
         handshakes = self._handshakes
-        if self._end_turn() or self._trusted or visitors.addresses or handshakes.addresses:
+        if self._end_turn():
+            self.open_turn()
+        if may_run_tasks and (self._trusted or visitors.addresses or handshakes.addresses):
             self.open_turn()
             if self._trusted:
                 self._run_trusted()
-            if visitors.addresses:
+            if visitors.addresses and self._may_run_tasks():
                 self._run_fairly(visitors, visitors.size)
-            if handshakes.addresses:
+            if handshakes.addresses and self._may_run_tasks():
                 self._run_fairly(handshakes, 1 if self.is_busy else handshakes.size)
+
+    def _may_run_tasks(self) -> bool:
+        """Return False during the peers' time, which begins now if this turn had a slow step."""
+        if not self._is_serving_peers and self.seconds() > self.deadline + SLOW_STEP_SECONDS:
+            self._is_serving_peers = True
+            self.call_later(PEER_SECONDS, self._resume_tasks)
+        return not self._is_serving_peers
+
+    def _resume_tasks(self) -> None:
+        self._is_serving_peers = False
+        self.open_turn()
+        # A turn that was already open has an expired deadline, which would look like a slow step.
+        self.deadline = self.seconds() + self.turn_seconds
 
     def _run_trusted(self) -> None:
         now = self.seconds()

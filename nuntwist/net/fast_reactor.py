@@ -26,6 +26,7 @@ the iteration, ``FastLoop`` is not installed. The original is restored when the 
 from __future__ import annotations
 
 import select
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from itertools import chain
 from time import monotonic
@@ -59,8 +60,12 @@ EVENT_SECONDS = 8e-6
 """With very many ready sockets, the time allowed for reading in one reactor iteration grows to this
 many seconds per socket. Each poll reports all postponed sockets again, so with a fixed allowance
 most of the time would go to polling."""
+CLOSE_SECONDS = 0.002
+"""The time that one iteration spends on cleaning up the connections that were lost in a burst."""
 _READABLE = 1
 """``select.EPOLLIN``, a name that exists only on Linux."""
+_RESET = _READABLE | 8 | 16
+"""The event of a connection that the client has reset: ``EPOLLIN | EPOLLERR | EPOLLHUP``."""
 
 
 class CountedTransport:
@@ -272,6 +277,9 @@ class FastLoop:
         self._next_bulk = 0
         self._postponed: dict[int, None] = {}
         self._calls: list[Callable[[], None]] = []
+        # These connections are lost, and wait for their cleanup. They still count towards the
+        # connection limit, which therefore bounds their number.
+        self._lost: OrderedDict[FastTransport, BaseException] = OrderedDict()
 
     def install(self) -> None:
         """Install this loop as the reactor's ``doIteration``, unless that is already overridden."""
@@ -319,12 +327,16 @@ class FastLoop:
         are_many = len(events) > MANY_EVENTS or self._postponed
         for descriptor, event in self._in_time(dict(events)) if are_many else events:
             selectable = selectables.get(descriptor)
-            if event == _READABLE and type(selectable) is FastTransport:
+            if event in (_READABLE, _RESET) and type(selectable) is FastTransport:
                 if selectable.expected == LARGE_READ and not selectable.is_peer:
                     bulk.append(descriptor)
                     continue
                 reason = selectable.read_ready()
-                if reason is not None:
+                if reason is None:
+                    continue
+                if are_many and not selectable.is_peer:
+                    self._close_later(selectable, reason)
+                else:
                     reactor._disconnectSelectable(selectable, reason, True)
             elif selectable is not None:
                 log.callWithLogger(
@@ -333,6 +345,26 @@ class FastLoop:
         if bulk:
             self._read_bulk(bulk)
         return bool(events)
+
+    def _close_later(self, transport: FastTransport, reason: BaseException) -> None:
+        """Stop polling a lost connection, and queue its cleanup, which costs ten times as much.
+        The requests of other clients then do not wait for thousands of cleanups."""
+        transport.stopReading()
+        if not self._lost:
+            self._call_later(0.0, self._close_lost)
+        self._lost.setdefault(transport, reason)
+
+    def _close_lost(self) -> None:
+        deadline = monotonic() + CLOSE_SECONDS
+        try:
+            while self._lost and monotonic() < deadline:
+                transport, reason = self._lost.popitem(last=False)
+                # A failed write or a timeout may have closed the connection meanwhile.
+                if not transport.disconnected:
+                    self._reactor._disconnectSelectable(transport, reason, True)
+        finally:
+            if self._lost:
+                self._call_later(0.0, self._close_lost)
 
     def _in_time(self, events: dict[int, int]) -> Iterator[tuple[int, int]]:
         """Yield epoll events for a limited time, and postpone the rest to a later iteration.

@@ -134,12 +134,12 @@ class Pipeline:
             and isinstance(lines, list)
             and fast_path.run(self, session, lines, 0, 1)
         ):
+            # Set the deadline before the commands run, so that their time counts against it.
+            scheduler.open_turn()
             if not is_ready or scheduler.seconds() > scheduler.deadline:
                 session.input.add(lines, plain)
                 self._postpone(session)
                 return
-            # Set the deadline before the commands run, so that their time counts against it.
-            scheduler.open_turn()
             self._run(session, lines, 0, plain)
         if started is None:
             self._until_timed -= 1

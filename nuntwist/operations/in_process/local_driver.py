@@ -19,6 +19,7 @@ from nuntwist.client.errors import Closed, Invalid, Timeout, WriteTimeout, error
 from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.state import Subscription
 from nuntwist.client.values import Body
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import NOT_RUNNING, CommandError
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.protocol.calls.call import Call
@@ -41,6 +42,8 @@ class LocalDriver:
         empty for none.
     :param job_run: the run of a job that makes the calls.
     :param is_open: returns whether requests may still be made; called in the reactor's thread.
+    :param scheduler: if it is given, code that awaits a call continues as a task of its own, so
+        that the steps of several ``async`` jobs do not block the reactor as one.
     """
 
     id = ""
@@ -60,6 +63,7 @@ class LocalDriver:
         payer: str = "",
         job_run: JobRun | None = None,
         is_open: Callable[[], bool] = lambda: True,
+        scheduler: Scheduler | None = None,
     ) -> None:
         self.status: Status = "online"
         self._requests = requests if callable(requests) else lambda: requests
@@ -68,6 +72,7 @@ class LocalDriver:
         self._payer = payer
         self._job_run = job_run
         self._is_open = is_open
+        self._scheduler = scheduler
         # Use a lambda, because a bound method would create a reference cycle, and a cycle is never
         # collected after gc.freeze.
         self._new_keys = NewKeys(lambda: int(clock.wall() * 1000), random.SystemRandom())
@@ -109,13 +114,19 @@ class LocalDriver:
         done: Deferred[list[object]] = Deferred(lambda _: cancel())
         is_starting = True
 
+        def resume(outcome: object) -> None:
+            if not done.called:
+                done.callback([outcome])
+
         def fire(outcome: object) -> None:
-            if is_starting:
+            if self._scheduler is not None:
+                self._scheduler.submit(None, partial(resume, outcome))
+            elif is_starting:
                 # The call has finished synchronously. Deliver its outcome in a later reactor
                 # iteration, so that code that retries in a loop cannot block the node.
-                self._clock.callLater(0.0, fire, outcome)
-            elif not done.called:
-                done.callback([outcome])
+                self._clock.callLater(0.0, resume, outcome)
+            else:
+                resume(outcome)
 
         cancel = self._start(start, timeout, fire)
         is_starting = False

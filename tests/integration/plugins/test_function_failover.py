@@ -239,3 +239,30 @@ def test_a_bank_with_jobs_stays_exact_through_a_kill_and_a_pause(tmp_path: Path,
         runs = db.query("runs/*")
         assert set(runs.values()) == {1}, "two runs had the same attempt number"
         assert len(runs) > len(transfers), "no run was interrupted"
+
+
+SLOW = """
+import time
+from nuntwist.app import App
+
+app = App()
+
+@app.transaction
+def slow(context) -> None:
+    time.sleep(1.8)
+    context.increment("calls")
+"""
+
+
+def test_a_series_of_slow_calls_does_not_depose_the_primary(tmp_path: Path) -> None:
+    calls = 6
+    with started_nodes(tmp_path, "bully", SLOW, NUN_FUNCTION_TIMEOUT="4") as nodes:
+        primary = nodes.primary()
+        nodes.admin(primary, "create-db app tok").close()
+        address = url(nodes.processes[primary])
+        admin = Admin(address, USER, PASSWORD)
+        admin.set_rules("app", 'auth.anonymous = "9/day"\nfunctions.slow.call = "anyone"')
+        epoch = nodes.state(primary)["epoch"]
+        with connect(address, "app", timeout=2 * LIMIT) as db, ThreadPoolExecutor(calls) as pool:
+            list(pool.map(db.call, ["slow"] * calls))
+        assert (nodes.primaries(), nodes.state(primary)["epoch"]) == ([primary], epoch)

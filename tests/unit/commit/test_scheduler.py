@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from statistics import median
 from typing import Any
 
@@ -11,7 +12,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
 from nuntwist.base.limits import Limits
-from nuntwist.commit.scheduler import CALM_SECONDS
+from nuntwist.commit.scheduler import CALM_SECONDS, PEER_SECONDS
 from nuntwist.database.queries.query import Selection
 from nuntwist.pipeline.dispatch import Dispatcher
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
@@ -244,3 +245,21 @@ def test_the_pause_of_heavy_callers_does_not_grow_with_their_number(busy: Busy) 
         scheduler.trusted_at = busy.clock.now
         scheduler.charge(account, 0.2)
     assert 0.0 < scheduler.pause_of(account) < 0.5
+
+
+def test_no_queue_runs_in_the_time_of_the_peers_after_a_slow_step(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    busy = Busy(monkeypatch)
+    scheduler = busy.node.node.pipeline.scheduler
+    starts = []
+
+    def slow_step() -> None:
+        starts.append(busy.clock.now)
+        busy.clock.spend(1.0)
+
+    for account in (None, None, scheduler.accounts.of("a"), scheduler.accounts.of("b")):
+        scheduler.run_soon(account, slow_step)
+    busy.clock.advance(10.0)
+    intervals = [later - earlier for earlier, later in pairwise(starts)]
+    assert intervals == pytest.approx([1.0 + PEER_SECONDS] * 3)

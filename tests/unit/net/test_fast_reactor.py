@@ -5,6 +5,7 @@ Connections from other nodes, and sockets that become ready later, do not wait f
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,6 +16,31 @@ from nuntwist.net.fast_reactor import FastLoop, FastTransport
 from nuntwist.testing import HeapClock
 
 PEER, LATECOMER = 5_000, 5_001
+
+
+def test_a_client_is_read_before_a_burst_of_resets_is_cleaned_up() -> None:
+    steps: list[str] = []
+    ready = dict.fromkeys(range(40), fast_reactor._RESET) | {LATECOMER: 1}
+    transports: dict[int, Any] = {}
+    for descriptor in ready:
+        transport = transports[descriptor] = FastTransport.__new__(FastTransport)
+        transport.read_ready = ConnectionResetError
+        transport.stopReading = partial(ready.pop, descriptor)
+    transports[LATECOMER].read_ready = lambda: ready.pop(LATECOMER) and steps.append("read")
+    reactor = SimpleNamespace(
+        _selectables=transports,
+        _poller=SimpleNamespace(poll=lambda *_: list(ready.items())),
+        _disconnectSelectable=lambda *_: steps.append("closed"),
+        threadCallQueue=[],
+        running=True,
+    )
+    clock = HeapClock()
+    FastLoop(reactor, clock).install()
+    while ready:
+        reactor.doIteration(0.0)
+    transports[0].disconnected = True
+    clock.advance(0)
+    assert steps == ["read"] + ["closed"] * 39
 
 
 def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
