@@ -174,6 +174,7 @@ class Limits:
     :ivar key: bytes of a key that is set or watched.
     :ivar quota: the maximum size of each database.
     :ivar memory: the maximum estimated memory of all databases, in bytes; 0 for unlimited.
+    :ivar jobs: stored jobs of one database, in any state.
     :ivar output_high_water: bytes of replies that one session may produce in a reactor iteration.
         Its next commands wait until a later one, and until those replies were read.
     :ivar output_limit: bytes of unsent output of one session, above which it is closed.
@@ -222,6 +223,7 @@ class Limits:
     key: int = 4096
     quota: Quota = UNLIMITED
     memory: int = 0
+    jobs: int = 100_000
     output_high_water: int = 256 << 10
     output_limit: int = OUTPUT_LIMIT
     output_total: int = 256 << 20

@@ -343,6 +343,10 @@ class Settings:
         "Seconds for which a transaction, a plugin or a step of an `async` job may block the node"
         " before it is interrupted; 0 for no limit, as for a debugger",
     )
+    max_jobs: int = setting(
+        "NUN_MAX_JOBS", whole(10, 10_000_000), "100000",
+        "How many jobs a database may store. One address may fill 10 %, and all visitors 90 %",
+    )
     public_dir: str = setting(
         "NUN_PUBLIC_DIR", path, "public",
         "Directory whose files the HTTP port serves; with NUN_APP, the default is in that folder",

@@ -14,6 +14,7 @@ the same state.
 - ``json_values``            stored texts as JSON values; keys and versions of the JSON dialect
 - ``lifetimes``              the TTLs and owners of expiring and ephemeral keys
 - ``expired_sessions``       which writes have run, of sessions whose saved responses have expired
+- ``jobs``                   the stored jobs, indexed by state, due time and address
 - ``link_state``             a database's replication state with linked sites
 - ``patterns``               the patterns of the classic dialect
 - ``prefixes``               finds the watched prefixes of a key

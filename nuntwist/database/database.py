@@ -21,6 +21,7 @@ from nuntwist.base.heap import permanent_dicts
 from nuntwist.base.limits import Usage
 from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.expired_sessions import EXPIRED_PREFIX, ExpiredSessions
+from nuntwist.database.jobs import StoredJobs
 from nuntwist.database.key_index import KeyIndex
 from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.link_state import DIAL_PREFIX, LINK_PREFIX, LinkState
@@ -180,7 +181,7 @@ class Database:
     resolved: dict[bytes, None] = field(default_factory=dict)
     arbiters: dict[Session, None] = field(default_factory=dict)
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
-    jobs: dict[bytes, LogEntry] = field(default_factory=dict)
+    jobs: StoredJobs = field(default_factory=StoredJobs)
     links: LinkState | None = None
     sessions: OrderedDict[bytes, int] = field(default_factory=OrderedDict)
     session_bytes: int = 0
@@ -362,9 +363,7 @@ class Database:
         elif key.startswith(SESSION_PREFIX):
             self._index_session(key, value)
         elif key.startswith(JOB_PREFIX):
-            self.jobs.pop(key, None)
-            if value is not None:
-                self.jobs[key] = entry
+            self.jobs.apply(entry)
         elif key == RULES_KEY:
             self.rules = value
 

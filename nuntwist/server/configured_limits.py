@@ -139,6 +139,7 @@ def node_limits(config: NodeConfig) -> Limits:
         partitions=config.s3_number_of_partitions,
         quota=Quota(config.max_keys, config.max_database_size),
         memory=memory_limit(config),
+        jobs=config.max_jobs,
     )
 
 

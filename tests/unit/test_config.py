@@ -130,6 +130,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_PUBLIC_DIR": "/pages",
         "NUN_ACCOUNTS_URL": "http://accounts:3020",
         "NUN_FUNCTION_TIMEOUT": "0",
+        "NUN_MAX_JOBS": "50",
     }
     # The settings of an engine conflict with those of the built-in election, so test them apart.
     engine = make_config({}, {"NUN_OPLOG": "nats://engine", "NUN_SET_NAME": "shop"})

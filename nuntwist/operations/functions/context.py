@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from secrets import token_hex
@@ -18,6 +19,7 @@ from nuntwist.client.calls.options import Query, Range, params_of, require_objec
 from nuntwist.client.database import Entries
 from nuntwist.client.values import decode, encode
 from nuntwist.client.watches import T
+from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, parsed, to_json, version_of
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import CommandError, Error, ErrorKind, UsageError
@@ -110,7 +112,8 @@ class Context:
         # value as `keep_ttl`.
         self._is_command = is_command
         self._jobs = jobs
-        self._scheduled = 0
+        # How many stored jobs this call adds for each address; negative if it removes them.
+        self._added_jobs = Counter[str]()
         self._read_keys = 0
         self._read_bytes = 0
         self._written_bytes = 0
@@ -273,18 +276,15 @@ class Context:
         if len(arguments) > records.MAX_ARGUMENT_BYTES:
             self._staged.abort(records.ARGUMENTS_TOO_LONG)
         stored_key = records.new_key() if key is None else records.storage_key(key)
-        is_new = not self._has_job(stored_key)
-        if is_new and len(self._database.jobs) + self._scheduled >= records.MAX_JOBS:
-            self._staged.abort(records.TOO_MANY_JOBS)
         nonce = "" if key is None else token_hex(8)
         payer = self._staged.author.payer
-        header = records.Header(name=name, due=0, payer=payer, key=key, nonce=nonce)
+        header = Header(name=name, due=0, payer=payer, key=key, nonce=nonce)
         run = self._staged.job_run
         if run is not None and run.name == name:
             header = header.scheduled_by(run.job_id, run.interruptions)
         value = header.due_in(after, self.now).encode(arguments)
+        self._reserve_job(stored_key)
         self._stage(JobWrite(source="classic", kind="set", key=stored_key, value=value))
-        self._scheduled += is_new
         return records.id_of(stored_key, header)
 
     def cancel(self, key: str) -> bool:
@@ -296,16 +296,37 @@ class Context:
         """
         stored_key = records.storage_key(key)
         self._charge_read(keys=1)
-        if not self._has_job(stored_key):
+        address = self._address_of_job(stored_key)
+        if address is None:
             return False
         self._stage(JobWrite(source="classic", kind="remove", key=stored_key))
-        self._scheduled -= 1
+        self._added_jobs[address] -= 1
         return True
 
-    def _has_job(self, stored_key: bytes) -> bool:
+    def _reserve_job(self, stored_key: bytes) -> None:
+        """Count a job towards the limits of the database and of the caller's address."""
+        address = self._staged.author.payer
+        replaced_address = self._address_of_job(stored_key)
+        if replaced_address == address:
+            return
+        if replaced_address is not None:
+            self._added_jobs[replaced_address] -= 1
+        self._added_jobs[address] += 1
+        jobs = self._database.jobs
+        refusal = records.check_room(
+            limit=self._reads.limits.jobs,
+            stored=len(jobs) + self._added_jobs.total(),
+            of_address=jobs.by_address[address] + self._added_jobs[address] if address else None,
+        )
+        if refusal is not None:
+            self._staged.abort(refusal)
+
+    def _address_of_job(self, stored_key: bytes) -> str | None:
+        """Return the address that has scheduled a job: empty for a back end, None without a job."""
         if (write := self._staged.writes.get(stored_key)) is not None:
-            return write.value is not None
-        return stored_key in self._database.jobs
+            return None if write.value is None else self._staged.author.payer
+        entry = self._database.jobs.get(stored_key)
+        return None if entry is None else header_of(entry).payer
 
     def _single_key(self, key: str, instead: str) -> bytes:
         if key.endswith("/*") and not self._is_command:

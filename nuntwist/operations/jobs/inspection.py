@@ -6,15 +6,15 @@ These functions change nothing, and need no running node.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, get_args
 
-from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import Database
+from nuntwist.base.log_entry import INDEX, LogEntry
+from nuntwist.database.database import JOBS_HELD_KEY, Database
+from nuntwist.database.jobs import DueJob, Header, JobGroup, header_of
 from nuntwist.errors import CommandError
 from nuntwist.operations.functions.definitions import App
 from nuntwist.operations.jobs import records
-from nuntwist.operations.jobs.records import Header
 from nuntwist.protocol.calls.results import JobState
 
 
@@ -46,31 +46,51 @@ class Mismatch(NamedTuple):
 def state_of(app: App | None, database: Database, entry: LogEntry, header: Header) -> JobState:
     """Return the state of a stored job. ``app`` is the application that this node has for the job's
     database, or None if it has none."""
-    if header.has_failed:
-        return "failed"
-    if records.is_held(database, entry, header):
+    if not header.has_failed and records.is_held(database, entry, header):
         return "held"
-    if app is None or header.name not in app.jobs:
+    return _state_unless_held(app, JobGroup.of(header))
+
+
+def _state_unless_held(app: App | None, group: JobGroup) -> JobState:
+    if group.has_failed:
+        return "failed"
+    if app is None or group.name not in app.jobs:
         return "missing"
-    return "running" if header.is_started else "scheduled"
+    return "running" if group.is_started else "scheduled"
+
+
+def jobs_by_state(
+    app: App | None, database: Database
+) -> Iterator[tuple[JobState, JobGroup, Sequence[DueJob]]]:
+    """Yield all jobs of a database in lists, each with one state and sorted by due time."""
+    marker = database.find(JOBS_HELD_KEY)
+    for group, jobs in database.jobs.groups.items():
+        state = _state_unless_held(app, group)
+        if marker is None or group.has_failed or group.repeats:
+            yield state, group, jobs
+        else:
+            restored_at = marker[INDEX]
+            yield "held", group, [job for job in jobs if job[1] < restored_at]
+            yield state, group, [job for job in jobs if job[1] >= restored_at]
 
 
 def summarize(app: App | None, database: Database, now: int) -> JobSummary:
-    """Count the jobs of a database. This reads their headers, and not their arguments.
+    """Count the jobs of a database.
 
     :param now: the wall time, in milliseconds since 1970.
     """
     by_state: dict[JobState, int] = dict.fromkeys(get_args(JobState), 0)
     failures = {}
     oldest_due = now
-    for entry in database.jobs.values():
-        header = records.header_of(entry)
-        state = state_of(app, database, entry, header)
-        by_state[state] += 1
-        if state == "scheduled" and header.due < oldest_due:
-            oldest_due = header.due
-        if header.repeats and state in ("scheduled", "running"):
-            failures[header.name] = header.attempts
+    for state, group, jobs in jobs_by_state(app, database):
+        if not jobs:
+            continue
+        by_state[state] += len(jobs)
+        due, _, key = jobs[0]
+        if state == "scheduled":
+            oldest_due = min(oldest_due, due)
+        if group.repeats and state in ("scheduled", "running"):
+            failures[group.name] = header_of(database.jobs[key]).attempts
     return JobSummary(database.name.decode(), by_state, (now - oldest_due) / 1000.0, failures)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from heapq import nsmallest
+from itertools import islice
 from typing import Final
 
 from msgspec import json, structs
@@ -13,6 +15,7 @@ from twisted.logger import Logger
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, Database
+from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import CommandError, ErrorKind, counted, shorten
 from nuntwist.operations.common import selected, shown
 from nuntwist.operations.functions.definitions import App, Function
@@ -22,11 +25,11 @@ from nuntwist.operations.jobs.inspection import (
     JobSummary,
     Mismatch,
     find_mismatches,
+    jobs_by_state,
     state_of,
     summarize,
 )
 from nuntwist.operations.jobs.outcomes import Outcomes
-from nuntwist.operations.jobs.records import Header
 from nuntwist.operations.jobs.runner import Isolation, Runner
 from nuntwist.operations.jobs.threads import Threads
 from nuntwist.operations.writes.validators import PluginCalls
@@ -92,6 +95,7 @@ class Jobs:
                 threads=threads,
                 time_limit=calls.time_limit,
                 isolation=isolation,
+                scheduler=scheduler,
             )
             for name, app in apps.items()
             if app.jobs
@@ -129,7 +133,7 @@ class Jobs:
         mismatches: Counter[Mismatch] = Counter()
         for entry in tuple(database.jobs.values()):
             yield None
-            header = records.header_of(entry)
+            header = header_of(entry)
             # Do not warn about a repeating job whose function still exists: if that function has
             # changed, the runner replaces or removes the job.
             is_renewed = header.repeats and app is not None and header.name in app.jobs
@@ -228,13 +232,16 @@ class Jobs:
         :param full_args: whether long arguments are complete, instead of truncated.
         """
         database = selected(session)
-        keys = [
-            key
-            for key, entry in database.jobs.items()
-            if state is None or state == self._state(database, entry, records.header_of(entry))
-        ]
         start = JOB_PREFIX + after.encode()
-        following = sorted(key for key in keys if key > start)
+        if state is None:
+            total = len(database.jobs)
+            later_keys = database.jobs.sorted_keys.irange(start, inclusive=(False, True))
+            following = list(islice(later_keys, LISTED + 1))
+        else:
+            groups = jobs_by_state(self._apps.get(database.name), database)
+            keys = [key for found, _, jobs in groups if found == state for _, _, key in jobs]
+            total = len(keys)
+            following = nsmallest(LISTED + 1, (key for key in keys if key > start))
         listed = []
         size = 0
         for key in following[:LISTED]:
@@ -244,7 +251,7 @@ class Jobs:
             if size >= LISTED_BYTES:
                 break
         cursor = listed[-1].id if len(following) > len(listed) else None
-        return JobList(total=len(keys), jobs=listed, next=cursor)
+        return JobList(total=total, jobs=listed, next=cursor)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
     def retry_job(self, session: Session, job_id: bytes) -> None:
@@ -252,7 +259,7 @@ class Jobs:
         restore) is released, and keeps its due time."""
         database = selected(session)
         entry = _stored(database, job_id)
-        header = records.header_of(entry)
+        header = header_of(entry)
         state = self._state(database, entry, header)
         if state == "running":
             raise CommandError(b"the job is running", ErrorKind.CONFLICT)
@@ -275,7 +282,7 @@ class Jobs:
         """Remove a job, and cancel its run."""
         database = selected(session)
         entry = _stored(database, job_id)
-        header = records.header_of(entry)
+        header = header_of(entry)
         if header.repeats and self._state(database, entry, header) != "missing":
             text = b"the job repeats: remove `every` or `cron` from its function to end it"
             raise CommandError(text, ErrorKind.CONFLICT)
@@ -287,7 +294,7 @@ class Jobs:
         return state_of(self._apps.get(database.name), database, entry, header)
 
     def _view(self, database: Database, entry: LogEntry, full_args: bool) -> JobView:
-        header = records.header_of(entry)
+        header = header_of(entry)
         limit = records.MAX_ARGUMENT_BYTES if full_args else SHOWN_ARGUMENTS
         return JobView(
             id=records.id_of(entry[KEY], header),

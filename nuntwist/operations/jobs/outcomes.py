@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from msgspec import structs
@@ -9,10 +10,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import Database
+from nuntwist.database.jobs import Header, header_of
 from nuntwist.operations.functions.definitions import Job
 from nuntwist.operations.jobs import records
-from nuntwist.operations.jobs.records import Header
+from nuntwist.operations.jobs.queue import SLICE_JOBS
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
@@ -23,6 +26,8 @@ MAX_ATTEMPTS: Final = 10
 MAX_INTERRUPTIONS: Final = 3
 """A job fails permanently when this many of its runs in a row were interrupted, as by a crash of
 the primary. A graceful shutdown does not count."""
+FAILED_DAYS: Final = 14
+"""The number of days for which a failed job stays stored."""
 MAX_ERROR: Final = 300
 """The number of characters of an error that are stored with its job."""
 INTERRUPTED: Final = "its run was interrupted, because the primary crashed, hung or lost its role"
@@ -49,6 +54,7 @@ class Outcomes:
         self._writer = writer
         self._counters = writer.counters
         self._calls = calls
+        self._expiry_log = LogThrottle()
 
     def now(self) -> int:
         """Return the wall time, in milliseconds since 1970."""
@@ -65,7 +71,7 @@ class Outcomes:
 
     def started(self, database: Database, entry: LogEntry) -> LogEntry:
         """Record that a run begins, and return the new entry of its job."""
-        header = records.header_of(entry)
+        header = header_of(entry)
         # Jobs stored by release 1.2.0 have no count of runs, only one of failed attempts, so use
         # the larger number.
         earlier = header.runs if header.repeats else max(header.runs, header.attempts)
@@ -76,7 +82,7 @@ class Outcomes:
     def released(self, database: Database, entry: LogEntry) -> None:
         """Record that a run was cancelled by a graceful shutdown or step-down. The job runs again,
         and this does not count as a failed attempt."""
-        header = records.header_of(entry)
+        header = header_of(entry)
         _logger.info(
             "the job {name} ({id}) has not finished before this node stopped being primary, so it"
             " will run again",
@@ -88,7 +94,7 @@ class Outcomes:
     def interrupted(self, database: Database, entry: LogEntry) -> None:
         """Record that a run was interrupted: an earlier primary started it, but never stored its
         outcome."""
-        header = records.header_of(entry)
+        header = header_of(entry)
         header = structs.replace(
             header,
             is_started=False,
@@ -114,7 +120,7 @@ class Outcomes:
 
     def predecessor_interrupted(self, database: Database, entry: LogEntry) -> None:
         """Record that the run which scheduled a job was interrupted on an earlier primary."""
-        header = records.header_of(entry)
+        header = header_of(entry)
         header = structs.replace(header, predecessor="", interruptions=header.interruptions + 1)
         if header.interruptions >= MAX_INTERRUPTIONS:
             header = structs.replace(header, error=PREDECESSOR_INTERRUPTED)
@@ -131,13 +137,13 @@ class Outcomes:
 
     def predecessor_ended(self, database: Database, entry: LogEntry) -> None:
         """Record that the run which scheduled a job has ended without a crash."""
-        header = structs.replace(records.header_of(entry), predecessor="", interruptions=0)
+        header = structs.replace(header_of(entry), predecessor="", interruptions=0)
         self._store(database, entry, header)
 
     def ended(self, database: Database, entry: LogEntry, job: Job, failure: Failure | None) -> None:
         """Store the outcome of a run, unless its job was replaced or cancelled meanwhile."""
         is_current = database.jobs.get(entry[KEY]) is entry
-        header = records.header_of(entry)
+        header = header_of(entry)
         header = structs.replace(header, is_started=False, interruptions=0)
         self._counters.job_runs += 1
         if failure is None:
@@ -161,12 +167,33 @@ class Outcomes:
             self._log(header, failure, "it will run again")
             self._store(database, entry, header.due_in(2**header.attempts, self.now()))
 
+    def expire_failed(self, database: Database) -> None:
+        """Remove up to ``SLICE_JOBS`` of the jobs that failed over ``FAILED_DAYS`` ago. A repeating
+        job stays, because its removal would start the repetition again."""
+        cutoff = self.now() - FAILED_DAYS * 86_400_000
+        expired = [
+            (group.name, key)
+            for group, jobs in database.jobs.groups.items()
+            if group.has_failed and not group.repeats
+            for _, _, key in islice(jobs.irange(maximum=(cutoff, 0, b"")), SLICE_JOBS)
+        ]
+        for name, key in expired[:SLICE_JOBS]:
+            self._writer.decide(database, key, None)
+            self._counters.jobs_expired += 1
+            if self._expiry_log.add(self._writer.clock.seconds()):
+                _logger.warn(
+                    "jobs that failed over {days} days ago are removed, such as one of {name};"
+                    " retry failed jobs before then with nun-db jobs",
+                    days=FAILED_DAYS,
+                    name=name,
+                )
+
     def _repeat(self, database: Database, entry: LogEntry, header: Header, job: Job) -> None:
         header = structs.replace(header, runs=0).due_in(job.every or 0, self.now())
         if job.cron is not None:
             # If the clock was set back during the run, the job must not be scheduled for the same
             # time again.
-            ran_at = max(self.now(), records.header_of(entry).due)
+            ran_at = max(self.now(), header_of(entry).due)
             header = structs.replace(header, due=job.cron.next_after(ran_at), wait=None)
         # Store the next repetition under a new id. A job may use its id as an idempotency key, and
         # an external service would then ignore the repetition as a duplicate.

@@ -14,6 +14,8 @@ from nuntwist.base.recent import Recent
 
 MAX_RUNNING: Final = 16
 """The maximum number of jobs of one database that run at the same time."""
+SLICE_JOBS: Final = 500
+"""The number of jobs that are queued, become due or expire in one step."""
 REMEMBERED_PAYERS: Final = 1_000
 """The number of client addresses for which the queue remembers when it last started one of their
 jobs."""
@@ -81,11 +83,13 @@ class JobQueue:
                 del lanes[job.payer]
 
     def advance(self, now: int) -> int | None:
-        """Make the jobs that are due at the given time eligible to start.
+        """Make up to ``SLICE_JOBS`` of the jobs that are due at a time eligible to start.
 
         :return: when the next of the other jobs is due; None if there are no others.
         """
-        while self._not_due and self._not_due[0].due <= now:
+        for _ in range(SLICE_JOBS):
+            if not self._not_due or self._not_due[0].due > now:
+                break
             job = self._not_due.pop(0)
             if job.runs_alone:
                 self.isolated[job.key] = job

@@ -11,92 +11,44 @@ from hashlib import sha256
 from secrets import token_hex
 from typing import Final
 
-from msgspec import DecodeError, Struct, json, structs
-
+from nuntwist.base.limits import VISITOR_PERCENT
 from nuntwist.base.log_entry import INDEX, VALUE, LogEntry
 from nuntwist.database.database import JOB_PREFIX, JOBS_HELD_KEY, Database
+from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import Error, ErrorKind, UsageError
 
-MAX_JOBS: Final = 10_000
-"""The maximum number of jobs that a database may store, including failed jobs and those suspended
-after a restore."""
+ADDRESS_PERCENT: Final = 10
+"""The percentage of a database's limit of jobs that one IP address may fill."""
 MAX_ARGUMENT_BYTES: Final = 64 << 10
 """The size limit of a job's arguments, as JSON."""
 MAX_KEY: Final = 1_000
 """The maximum number of characters in the key with which a job is scheduled."""
 MAX_DELAY: Final = 100 * 366 * 86_400
 """The longest delay of a job: a hundred years, in seconds."""
-TOO_MANY_JOBS: Final = Error(
-    ErrorKind.TOO_LARGE,
-    b"a database may store %d jobs: wait, or discard some with nun-db jobs" % MAX_JOBS,
-)
 ARGUMENTS_TOO_LONG: Final = Error(
     ErrorKind.TOO_LARGE,
     b"the arguments of a job may have %d bytes: pass a key instead" % MAX_ARGUMENT_BYTES,
 )
 
 
-class Header(Struct, frozen=True, omit_defaults=True, gc=False):
-    """All that is stored about a job, except for its arguments.
+def check_room(limit: int, stored: int, of_address: int | None) -> Error | None:
+    """Return the error if a database may not store this many jobs; otherwise None.
 
-    :ivar name: the name of its function.
-    :ivar due: when it runs next, in milliseconds since 1970.
-    :ivar attempts: the number of runs that have failed or were interrupted. For a repeating job,
-        these are the failures since its last success.
-    :ivar error: why the last of them failed.
-    :ivar has_failed: whether its attempts are used up.
-    :ivar repeats: whether it is the next run of a function with ``every`` or ``cron``.
-    :ivar wait: the delay in milliseconds from which ``due`` was computed. The job's remaining wait
-        never exceeds this delay, even if the clock is set back.
-    :ivar cron: the cron expression and the time zone from which ``due`` was computed.
-    :ivar payer: the IP address whose ``growth`` limit (on added data) is charged for its writes;
-        empty if there is none.
-    :ivar key: the key with which it was scheduled.
-    :ivar nonce: makes the id of a job with a key differ from those of the jobs that it replaces.
-    :ivar is_started: whether a run has begun, and its end is not stored.
-    :ivar runs: the number of runs that have begun.
-    :ivar interruptions: how many of its latest runs in a row were interrupted by the loss of the
-        primary.
-    :ivar predecessor: if a job of the same function has scheduled this one and has not finished
-        yet, the id of that job; otherwise empty. That job's interruptions count against this one
-        too. Otherwise a job that schedules its successor and then crashes the node would crash it
-        for ever.
+    :param limit: the setting ``NUN_MAX_JOBS``.
+    :param stored: the number of jobs, including the new one.
+    :param of_address: how many of them the caller's IP address has scheduled; None for a back end.
     """
-
-    name: str
-    due: int
-    attempts: int = 0
-    error: str | None = None
-    has_failed: bool = False
-    repeats: bool = False
-    wait: int | None = None
-    cron: str = ""
-    payer: str = ""
-    key: str | None = None
-    nonce: str = ""
-    is_started: bool = False
-    runs: int = 0
-    interruptions: int = 0
-    predecessor: str = ""
-
-    def scheduled_by(self, job_id: str, interruptions: int) -> Header:
-        """Return a copy that records the running job that has scheduled this one, and inherits that
-        job's count of interruptions."""
-        return structs.replace(self, predecessor=job_id, interruptions=interruptions)
-
-    def due_in(self, seconds: float, now: int) -> Header:
-        """Return a copy that is due ``seconds`` after ``now``, which is in milliseconds since
-        1970."""
-        wait = int(seconds * 1000)
-        return structs.replace(self, due=now + wait, wait=wait)
-
-    def encode(self, arguments: bytes) -> bytes:
-        """Return the stored value of a job with this header."""
-        return json.encode(self) + b"\t" + arguments
-
-
-_decode_header = json.Decoder(Header).decode
-_UNREADABLE: Final = Header(name="", due=0, error="the job cannot be read", has_failed=True)
+    address_limit = max(1, limit * ADDRESS_PERCENT // 100)
+    visitor_limit = limit * VISITOR_PERCENT // 100
+    if stored > limit:
+        text = b"a database may store %d jobs: discard some with nun-db jobs" % limit
+    elif of_address is not None and of_address > address_limit:
+        text = b"one address may have %d stored jobs: wait until they have run" % address_limit
+    elif of_address is not None and stored > visitor_limit:
+        text = b"beyond %d stored jobs only back ends may schedule: wait" % visitor_limit
+    else:
+        return None
+    return Error(ErrorKind.TOO_LARGE, text + b", or raise NUN_MAX_JOBS")
 
 
 def new_key() -> bytes:
@@ -126,15 +78,6 @@ def find(database: Database, job_id: bytes) -> LogEntry | None:
     entry = database.jobs.get(key)
     is_same = entry is not None and id_of(key, header_of(entry)).encode() == job_id
     return entry if is_same else None
-
-
-def header_of(entry: LogEntry) -> Header:
-    """Return the header of a job. A malformed job, as from an import, counts as failed."""
-    value = entry[VALUE] or b""
-    try:
-        return _decode_header(value[: value.find(b"\t")])
-    except (DecodeError, RecursionError):
-        return _UNREADABLE
 
 
 def arguments_of(entry: LogEntry) -> bytes:

@@ -10,8 +10,10 @@ jobs. So the code of a job never runs in the middle of a request or of a change 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from heapq import merge
+from itertools import islice
 from typing import Final
 
 from twisted.internet.defer import Deferred
@@ -21,14 +23,15 @@ from twisted.python.failure import Failure
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.base.time_limit import TimeLimit
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, Database
+from nuntwist.database.jobs import DueJob, Header, header_of
 from nuntwist.operations.functions.definitions import Job
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.jobs import records
 from nuntwist.operations.jobs.outcomes import Outcomes, runs_alone
-from nuntwist.operations.jobs.queue import JobQueue, QueuedJob
-from nuntwist.operations.jobs.records import Header
+from nuntwist.operations.jobs.queue import SLICE_JOBS, JobQueue, QueuedJob
 from nuntwist.operations.jobs.runs import Run, Stage, thread_name
 from nuntwist.operations.jobs.threads import Threads
 from nuntwist.operations.writes.writer import Writer
@@ -78,6 +81,7 @@ class Runner:
         threads: Threads,
         time_limit: TimeLimit,
         isolation: Isolation,
+        scheduler: Scheduler,
     ) -> None:
         self._name = name
         self._jobs = jobs
@@ -89,10 +93,14 @@ class Runner:
         self._threads = threads
         self._time_limit = time_limit
         self._isolation = isolation
+        self._scheduler = scheduler
         self.running: dict[bytes, Run] = {}
         # The database whose jobs are queued; None if the queue must be rebuilt.
         self._database: Database | None = None
         self._queue = JobQueue()
+        # The stored jobs that are not queued yet, earliest first. They are queued in slices, so
+        # that a new primary with many jobs serves its clients and peers meanwhile.
+        self._unqueued: Iterator[DueJob] = iter(())
         # The wall time minus the monotonic time at the last call of `_review`. A decrease shows
         # that the wall clock was set back.
         self._clock_offset = 0.0
@@ -150,7 +158,7 @@ class Runner:
             self._wake()
 
     def _note_successor(self, entry: LogEntry) -> None:
-        predecessor = "" if entry[VALUE] is None else records.header_of(entry).predecessor
+        predecessor = "" if entry[VALUE] is None else header_of(entry).predecessor
         if predecessor:
             for run in self.running.values():
                 if run.id == predecessor:
@@ -161,7 +169,7 @@ class Runner:
         self._queue.remove(key)
         if entry[VALUE] is None or key in self.running:
             return
-        header = records.header_of(entry)
+        header = header_of(entry)
         job = self._jobs.get(header.name)
         if job is None or header.has_failed or header.is_started:
             return
@@ -185,16 +193,22 @@ class Runner:
 
     def _fill_queue(self, database: Database) -> None:
         self._queue = JobQueue()
-        for entry in database.jobs.values():
-            self._enqueue(database, entry)
+        self._unqueued = merge(*(list(jobs) for jobs in database.jobs.groups.values()))
 
     def _load(self, database: Database) -> None:
         """Record the runs that an earlier primary has left unfinished, keep exactly one job for
         each repeating function, and queue the jobs."""
         self._database = None
         unscheduled = {name for name, job in self._jobs.items() if job.repeats}
-        for key, entry in tuple(database.jobs.items()):
-            header = records.header_of(entry)
+        keys = [
+            key
+            for group, jobs in database.jobs.groups.items()
+            if group.repeats or group.is_started or group.has_predecessor
+            for _, _, key in jobs
+        ]
+        for key in keys:
+            entry = database.jobs[key]
+            header = header_of(entry)
             job = self._jobs.get(header.name)
             if job is None or records.is_held(database, entry, header):
                 continue
@@ -293,7 +307,7 @@ class Runner:
             if database is None or self._journal.refusal is not None:
                 return
             entry = database.jobs.get(key)
-            if entry is not None and records.header_of(entry).predecessor == run.id:
+            if entry is not None and header_of(entry).predecessor == run.id:
                 self._outcomes.predecessor_ended(database, entry)
 
     def _update_queue(self, database: Database) -> None:
@@ -303,9 +317,14 @@ class Runner:
         elif offset < self._clock_offset - SET_BACK_SECONDS:
             self._fill_queue(database)
         self._clock_offset = offset
+        for _, _, key in islice(self._unqueued, SLICE_JOBS):
+            if (entry := database.jobs.get(key)) is not None:
+                self._enqueue(database, entry)
+            self._wake()
+        self._outcomes.expire_failed(database)
         now = self._outcomes.now()
         if (next_due := self._queue.advance(now)) is not None:
-            self._wake((next_due - now) / 1000.0)
+            self._wake(max(0, next_due - now) / 1000.0)
 
     def _store_starts(self, database: Database) -> None:
         """Record the start of as many due jobs as the concurrency limits allow. These log entries
@@ -351,6 +370,7 @@ class Runner:
                 payer=waiting.header.payer,
                 job_run=JobRun(waiting.id, waiting.job.name, waiting.header.interruptions),
                 is_open=self._is_current,
+                scheduler=self._scheduler,
             )
             waiting.launch(driver, self._clock.seconds(), self._time_limit)
             self._wake()

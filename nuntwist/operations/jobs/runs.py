@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.time_limit import TimeLimit
+from nuntwist.database.jobs import header_of
 from nuntwist.operations.functions.definitions import Job
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.jobs import records
@@ -62,7 +63,7 @@ class Run:
     ) -> None:
         self.entry = entry
         self.job = job
-        self.header = records.header_of(entry)
+        self.header = header_of(entry)
         self.id = records.id_of(entry[KEY], self.header)
         self.successors: set[bytes] = set()
         self.stage = Stage.STORED

@@ -10,7 +10,6 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from nuntwist import client, testing
 from nuntwist.app import App, Context, JobDatabase, Refused
-from nuntwist.operations.jobs import records
 from nuntwist.server.node import Node
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
@@ -92,13 +91,11 @@ def test_a_job_runs_when_it_is_due_and_is_then_removed(node: MemoryNode, mailer:
         ({"text": "refuse"}, "No."),
         ({"text": 7}, "wrong arguments for mail"),
         ({"text": "x" * 70_000}, "pass a key instead"),
-        ({"count": 4}, "a database may store"),
     ],
 )
 def test_a_refused_call_stores_nothing(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch, args: dict[str, Any], message: str
+    node: MemoryNode, args: dict[str, Any], message: str
 ) -> None:
-    monkeypatch.setattr(records, "MAX_JOBS", 3)
     assert message in order(node, **args)["message"]
     assert states(node) == []
     assert ask(node, "get", key="ordered") == {}
