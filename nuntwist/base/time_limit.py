@@ -7,7 +7,8 @@ handler measures the current step, and raises :class:`Interrupted` in it, as Ctr
 the GIL but checks for signals.
 
 The exception is never raised in the code of nuntwist or Twisted, whose state it could damage. If
-the signal arrives there, a trace function raises it at the application's next line.
+the signal arrives there, a trace function raises it at the application's next line. Only the code
+that checks values against type hints is interrupted directly, because it has no state.
 
 A client can repeat a call that was interrupted, and the repeated steps must not block the node for
 long enough to cause an election. So after a step has used the whole limit, a much shorter limit
@@ -44,8 +45,18 @@ CLEANUP_SECONDS: Final = 0.1
 again."""
 _PROTECTED: Final = ("nuntwist", "twisted")
 _BLOCKING_CLIENT: Final = "nuntwist.client.blocking"
-"""The one module of nuntwist that may be interrupted. An application uses it like any other
+"""A module of nuntwist that may be interrupted. An application uses it like any other
 library, and it tolerates Ctrl-C."""
+_TYPE_CHECKS: Final = (
+    "nuntwist.client.values:decode",
+    "nuntwist.client.values.models:",
+    "nuntwist.operations.functions.argument_limits:",
+    "nuntwist.operations.functions.arguments:",
+    "nuntwist.operations.functions.results:",
+)
+"""The code that checks values against an application's type hints, as prefixes of
+``module:function``. A hint can have a regular expression that never ends, and that runs without a
+frame of the application."""
 
 _Result = TypeVar("_Result")
 
@@ -207,11 +218,13 @@ class TimeLimit:
         if seconds < max(step.limit, step.repeat_at):
             return
         own_frames, is_protected = _application_frames(frame)
-        if not own_frames:
+        if _is_checking_types(frame):
+            is_protected = False
+        elif not own_frames:
             return
         is_repeated = bool(step.reason)
         if not is_repeated:
-            step.reason = self._describe(step.limit, own_frames[0])
+            step.reason = self._describe(step.limit, own_frames)
             if step.limit == self._seconds:
                 self._used_up_at[name] = now.monotonic
         step.repeat_at = seconds + CLEANUP_SECONDS
@@ -230,10 +243,13 @@ class TimeLimit:
             return min(SHORT_SECONDS, self._seconds)
         return self._seconds
 
-    def _describe(self, limit: float, frame: FrameType) -> str:
-        file = os.path.basename(frame.f_code.co_filename)
-        line = frame.f_lineno or frame.f_code.co_firstlineno
-        reason = f"interrupted in {file}, line {line}, after blocking the node for {limit:g} s"
+    def _describe(self, limit: float, own_frames: list[FrameType]) -> str:
+        place = "the check of its type hints"
+        if own_frames:
+            code = own_frames[0].f_code
+            line = own_frames[0].f_lineno or code.co_firstlineno
+            place = f"{os.path.basename(code.co_filename)}, line {line}"
+        reason = f"interrupted in {place}, after blocking the node for {limit:g} s"
         if limit < self._seconds:
             reason += f" (the limit is lower because code has just blocked for {self._seconds:g} s)"
         return reason
@@ -270,6 +286,16 @@ def _application_frames(innermost: FrameType) -> tuple[list[FrameType], bool]:
         frame for frame, module in zip(frames, modules, strict=True) if module == application
     ]
     return own_frames, bool(protected) and protected[0] != _BLOCKING_CLIENT
+
+
+def _is_checking_types(frame: FrameType | None) -> bool:
+    """Whether the innermost frame of nuntwist or Twisted belongs to ``_TYPE_CHECKS``."""
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        if module.partition(".")[0] in _PROTECTED:
+            return f"{module}:{frame.f_code.co_name}".startswith(_TYPE_CHECKS)
+        frame = frame.f_back
+    return False
 
 
 def _is_foreign(module: str) -> bool:

@@ -36,6 +36,7 @@ from nuntwist.client.errors import Conflict, Invalid, NotFound, NuntwistError, T
 from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.state import Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
+from nuntwist.client.values.unset import encode_arguments, encode_patch
 from nuntwist.client.watches import Message, Picture, Stream, T, Wrapper, message_decoder
 
 if TYPE_CHECKING:
@@ -388,7 +389,7 @@ class Database:
 
     async def merge(self, key: str, members: object, **options: Unpack[WriteOptions]) -> str:
         """Merge fields into an object; a field set to None is removed. Return the version."""
-        text = encode(members)
+        text = encode_patch(members)
         require_object("members", members, text)
         params = {"key": key, "value": text, **params_of(options)}
         return (await self._call("merge", params, options)).version or ""
@@ -540,7 +541,7 @@ class Database:
             method = name
             params = {"key": key} if value is MISSING else {"key": key, "value": encode(value)}
         elif key is None and value is MISSING:
-            text = encode({} if args is None else args)
+            text = encode_arguments({} if args is None else args)
             require_object("args", args, text)
             method = "call"
             params = {"name": name, "args": text}

@@ -14,6 +14,7 @@ from msgspec import Raw
 from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.errors import Invalid, WrongType
 from nuntwist.client.values import encode, plain_scalar
+from nuntwist.client.values.unset import encode_patch
 
 Bound = str | int | float | bool | date | UUID | Enum | Raw
 """The types that a query accepts as a range bound or a filter value. Their JSON encoding sorts in
@@ -125,7 +126,7 @@ def params_of(options: Mapping[str, object]) -> dict[str, Any]:
     params: dict[str, Any] = {}
     for name, value in options.items():
         if name == "value":
-            params[name] = encode(value)
+            params[name] = encode_patch(value) if options.get("op") == "merge" else encode(value)
         elif name in ("from_", "to", "equal"):
             params[name.rstrip("_")] = _bound(name, value)
         elif name == "where":

@@ -4,6 +4,8 @@ Two modules help to decode a value into the type that an application asks for:
 
 - ``hints``   finds the constraints in a type hint, and the library that enforces them
 - ``models``  lets Pydantic validate and describe its own types
+
+``unset`` encodes patches and arguments, which omit the unset fields of Pydantic models.
 """
 
 from __future__ import annotations
@@ -21,10 +23,11 @@ from msgspec import MsgspecError, Raw, Struct, convert, field, json, to_builtins
 
 from nuntwist.client.errors import Invalid, NotJSON, WrongType
 from nuntwist.client.values.hints import Survey
-from nuntwist.client.values.models import Adapter, is_pydantic_type
+from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
 
 MISSING: Final = Raw()
 """Stands for an absent value. It is falsy, unlike the ``Raw`` of JSON's null."""
+ENCODING_ERRORS: Final = (MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
 _ZONED_TIME: Final = re.compile(rb"T[0-9]{2}:[0-9:.]{5,12}[Z+-]")
 
 
@@ -124,11 +127,11 @@ def encode(value: object) -> Raw:
         text = _encode(value)
         # msgspec writes NaN and the infinities as null, and times in a form that does not sort.
         if b"null" in text or _ZONED_TIME.search(text):
-            plain = to_builtins(value, builtin_types=[Raw, datetime], enc_hook=_convert)
+            plain = to_builtins(value, builtin_types=[Raw, datetime], enc_hook=convert_other)
             text = _encode(_normalised(plain))
         # msgspec copies a ``Raw`` unchecked, so its text could damage the request around it.
         _check_syntax(text)
-    except (MsgspecError, TypeError, ValueError, OverflowError, RecursionError) as error:
+    except ENCODING_ERRORS as error:
         raise NotJSON(f"this is not a JSON value: {error}") from None
     return Raw(text)
 
@@ -154,7 +157,7 @@ def _is_numeric(value: Any) -> bool:
     return value.dtype.kind in "biuf"
 
 
-def _convert(value: Any) -> object:
+def convert_other(value: Any) -> object:
     """Convert a value that msgspec does not know into one that it knows."""
     if value is None or isinstance(value, bool):
         # Values of these types reach this function only as the keys of a dict. Convert them as
@@ -162,9 +165,8 @@ def _convert(value: Any) -> object:
         return json.encode(value).decode()
     if type(plain := plain_scalar(value)) is not type(value):
         return plain
-    if is_pydantic_type(type(value)) and hasattr(value, "model_dump"):
-        dump = partial(value.model_dump, by_alias=True, round_trip=True)
-        return _restored(dump(mode="json"), dump(warnings=False))
+    if is_model(type(value)):
+        return dump_model(value)
     if isinstance(value, Mapping):
         return dict(value)
     if type(value).__module__.startswith("pydantic") and is_pydantic_type(type(value)):
@@ -179,6 +181,15 @@ def _convert(value: Any) -> object:
             raise ValueError("a time must be a whole number of microseconds")
         return datetime.combine(value.date(), value.timetz())
     raise TypeError(f"the type {type(value).__name__} is not supported")
+
+
+def dump_model(model: Any, by_alias: bool = True, **options: Any) -> Any:
+    """Convert a Pydantic model into plain values for :func:`encode`.
+
+    :param options: those of ``model_dump``.
+    """
+    dump = partial(model.model_dump, by_alias=by_alias, round_trip=True, **options)
+    return _restored(dump(mode="json"), dump(warnings=False))
 
 
 def _restored(dumped: Any, original: Any) -> Any:
@@ -214,7 +225,7 @@ def _normalised(value: object) -> object:
     return value
 
 
-_encode: Final = json.Encoder(enc_hook=_convert).encode
+_encode: Final = json.Encoder(enc_hook=convert_other).encode
 _check_syntax: Final = json.Decoder(Raw).decode
 
 

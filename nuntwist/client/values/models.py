@@ -22,6 +22,11 @@ def is_pydantic_type(kind: Any) -> bool:
     return hasattr(kind, "__get_pydantic_core_schema__")
 
 
+def is_model(kind: Any) -> bool:
+    """Whether a class is a Pydantic model."""
+    return is_pydantic_type(kind) and hasattr(kind, "model_dump")
+
+
 def is_field(value: object) -> bool:
     """Whether a value is a ``Field(...)`` of Pydantic 2."""
     pydantic = sys.modules.get("pydantic")
@@ -80,6 +85,11 @@ class Adapter:
             raise TypeError(str(error).splitlines()[0].partition(". Set `")[0]) from None
         has_option = "by_name" in inspect.signature(self._adapter.validate_json).parameters
         self._options = {"by_name": True} if by_name and has_option else {}
+
+    @property
+    def core_schema(self) -> Any:
+        """Pydantic's description of how it validates a tuple with one item of the type."""
+        return self._adapter.core_schema
 
     def decode(self, text: Any) -> Any:
         """Return the value of a JSON text.

@@ -27,15 +27,19 @@ from msgspec import (
     json,
     structs,
 )
+from msgspec.inspect import type_info
 
 from nuntwist.access.rules.templates import MAX_SEGMENT
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
 from nuntwist.client.values.hints import Survey, is_declaration
 from nuntwist.client.values.models import Adapter, SharedMeta, is_field, is_pydantic_type
-from nuntwist.errors import CommandError, shorten, wrong_parameters
+from nuntwist.client.values.unset import encode_arguments
+from nuntwist.errors import CommandError, ErrorKind, shorten, wrong_parameters
+from nuntwist.operations.functions.argument_limits import ArgumentMeter, LimitExceeded
 
 _MAX_REASON: Final = 300
+_split: Final = json.Decoder(dict[str, Raw]).decode
 # A key segment of more than MAX_SEGMENT bytes matches no key template in the rules, so its value
 # would evade the schema. A regular expression counts characters, not bytes, so an id that is not
 # plain ASCII may have only a quarter as many characters (UTF-8 needs up to four bytes for each).
@@ -74,53 +78,89 @@ class Arguments:
         fields = [self._field_of(parameter, hints) for parameter in parameters[1:]]
         self.struct = defstruct(self._name, fields, kw_only=True, forbid_unknown_fields=True)
         self._decoder = json.Decoder(self.struct, dec_hook=self._decode_nested)
+        self._type_info = type_info(self.struct)
 
-    def decode(self, text: bytes) -> dict[str, Any]:
+    def decode(self, text: bytes, is_limited: bool = False) -> dict[str, Any]:
         """Validate a JSON object of arguments, and return them by name.
 
-        :raise CommandError: if an argument is missing, unknown or of the wrong type.
+        :param is_limited: whether they come from a visitor, so that ``argument_limits`` applies.
+        :raise CommandError: if an argument is missing, unknown, too large or of the wrong type.
         """
         try:
+            if is_limited:
+                ArgumentMeter(self._nested).check(text, self._type_info, self.adapters)
             arguments = structs.asdict(self._decoder.decode(text))
             for name in self.adapters:
                 arguments[name] = self._validate(name, arguments[name])
+        except LimitExceeded as error:
+            why = f"the arguments of {self._name} are too large: {error}"
+            raise CommandError(why.encode(), ErrorKind.TOO_LARGE) from None
         except (MsgspecError, ValueError, RecursionError) as error:
             why = str(error).replace(f"`str` matching regex {_ID_PATTERN!r}", _AN_ID)
             why = shorten(why.encode(), _MAX_REASON).decode()
             raise wrong_parameters(f"wrong arguments for {self._name}: {why}") from None
         return arguments
 
-    def encode(self, arguments: Mapping[str, object]) -> bytes:
+    def encode(self, arguments: Mapping[str, object], is_limited: bool = False) -> bytes:
         """Return the JSON text from which :meth:`decode` restores these arguments.
 
+        :param is_limited: as for :meth:`decode`.
         :raise CommandError: if they do not fit the hints.
         :raise NotJSON: if one cannot be encoded, such as a ``SecretStr``.
         :raise ValueError: if a Pydantic model would be changed by encoding and decoding it.
         """
-        text = bytes(encode(dict(arguments)))
-        with_models = self._with_pydantic & arguments.keys()
-        if not with_models:
-            self.decode(text)
-            return text
         with suppress(CommandError):
-            if not self._changed(arguments, text):
+            text, changed = self._round_trip(dict(arguments), is_limited, by_alias=True)
+            if not changed:
                 return text
         # The round trip has failed, perhaps because a model's field has different aliases for
         # serialization and validation. Try again with the names of the fields instead of their
         # aliases.
-        named = {
-            name: Raw(json.encode(arguments[name], enc_hook=_dump_by_name)) for name in with_models
-        }
-        text = bytes(encode({**arguments, **named}))
-        if changed := self._changed(arguments, text):
+        text, changed = self._round_trip(dict(arguments), is_limited, by_alias=False)
+        if changed:
             raise ValueError(
                 f"the argument `{changed[0]}` of {self._name} would change on its way through"
                 " JSON: a field is excluded, or a validator or a serializer alters it"
             )
         return text
 
-    def _changed(self, arguments: Mapping[str, object], text: bytes) -> list[str]:
-        decoded = self.decode(text)
+    def _round_trip(
+        self, arguments: dict[str, object], is_limited: bool, by_alias: bool
+    ) -> tuple[bytes, list[str]]:
+        """Encode the arguments, and return the text and the names of those that it changes. Unset
+        fields are omitted, unless an argument cannot be restored without them."""
+        sparse: dict[str, Raw] = {}
+        complete: dict[str, Raw] = {}
+        for name, value in arguments.items():
+            by_name = not by_alias and name in self._with_pydantic
+            sparse |= _split(encode_arguments({name: value}, by_alias=not by_name))
+            complete[name] = (
+                Raw(json.encode(value, enc_hook=_dump_by_name)) if by_name else encode(value)
+            )
+        chosen = sparse
+        if sparse != complete:
+            names = self._needing_defaults(arguments, sparse, complete, is_limited)
+            chosen = sparse | {name: complete[name] for name in names}
+        text = json.encode(chosen)
+        return text, self._changed(arguments, self.decode(text, is_limited))
+
+    def _needing_defaults(
+        self, arguments: dict[str, object], sparse: object, complete: object, is_limited: bool
+    ) -> list[str]:
+        try:
+            decoded = self.decode(json.encode(sparse), is_limited)
+        except CommandError:
+            return list(arguments)
+        names = self._changed(arguments, decoded)
+        with suppress(CommandError):
+            # Without its defaults, a model may be taken for another member of a union.
+            expected = self.decode(json.encode(complete), is_limited)
+            names += [
+                name for name in arguments if _classes(decoded[name]) != _classes(expected[name])
+            ]
+        return names
+
+    def _changed(self, arguments: Mapping[str, object], decoded: dict[str, Any]) -> list[str]:
         names = sorted(self._with_pydantic & arguments.keys())
         return [name for name in names if not _is_restored(arguments[name], decoded[name])]
 
@@ -227,6 +267,16 @@ def _dump_by_name(value: Any) -> Any:
     if hasattr(value, "model_dump"):
         return value.model_dump(mode="json", by_alias=False, round_trip=True)
     return encode(value)
+
+
+def _classes(value: Any) -> list[type]:
+    """Return the classes of the models, structs and dataclasses within a value."""
+    if isinstance(value, dict):
+        return _classes(list(value.values()))
+    if isinstance(value, list | tuple):
+        return [kind for item in value for kind in _classes(item)]
+    fields = [getattr(value, name, None) for name in _field_names(type(value))]
+    return [type(value), *_classes(fields)] if fields else []
 
 
 def _is_restored(given: Any, decoded: Any) -> bool:

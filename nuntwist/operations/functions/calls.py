@@ -150,5 +150,6 @@ def _invoke(function: Function, context: Context, arguments: bytes) -> bytes | N
     """Call an application's function, and return its result in the form in which values are stored.
     Decoding and encoding are done here, so that they get the same time limit and error handling:
     they can run the application's code too, such as a ``__post_init__``."""
-    returned = function.function(context, **function.decode(arguments))
+    decoded = function.arguments.decode(arguments, is_limited=context.principal.is_visitor)
+    returned = function.result_filter.apply(function.function(context, **decoded))
     return None if returned is None else to_text(bytes(encode(returned)))

@@ -18,6 +18,7 @@ from nuntwist.client.calls.arguments import check_fields
 from nuntwist.client.calls.options import Query, Range, params_of, require_object
 from nuntwist.client.database import Entries
 from nuntwist.client.values import decode, encode
+from nuntwist.client.values.unset import encode_patch
 from nuntwist.client.watches import T
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, parsed, to_json, version_of
@@ -210,7 +211,7 @@ class Context:
         """Merge fields into an existing object; a field set to None is removed."""
         name = key_of(key)
         self._check_options(name, WriteOptions, options)
-        patch = encode(members)
+        patch = encode_patch(members)
         require_object("members", members, patch)
         compute = KINDS["merge"].compute
         assert compute is not None
@@ -272,7 +273,9 @@ class Context:
             raise UsageError("the job is not declared with @app.job", name or job)
         if not 0 <= after <= records.MAX_DELAY:
             raise UsageError("`after` takes seconds, from 0 to a hundred years")
-        arguments = self._jobs[name].arguments.encode({} if args is None else args)
+        arguments = self._jobs[name].arguments.encode(
+            {} if args is None else args, is_limited=self.principal.is_visitor
+        )
         if len(arguments) > records.MAX_ARGUMENT_BYTES:
             self._staged.abort(records.ARGUMENTS_TOO_LONG)
         stored_key = records.new_key() if key is None else records.storage_key(key)

@@ -15,6 +15,7 @@ from nuntwist.access.rules.definitions import FUNCTION_NAME
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.interfaces import IApplication
 from nuntwist.operations.functions.arguments import Arguments
+from nuntwist.operations.functions.results import ResultFilter
 from nuntwist.operations.jobs.cron import Cron
 from nuntwist.operations.jobs.queue import MAX_RUNNING
 from nuntwist.operations.routes.definitions import Route, RouteOptions
@@ -46,6 +47,7 @@ class Function:
         hints = get_type_hints(function, include_extras=True)
         self.arguments = Arguments(function, hints, by_name)
         self.returns: Any = hints.get("return", Any)
+        self.result_filter = ResultFilter(self.returns, f"the result of {self.name}")
 
     def decode(self, text: bytes) -> dict[str, Any]:
         """Validate a JSON object of arguments, and return them by name.

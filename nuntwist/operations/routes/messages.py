@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from msgspec import MsgspecError, json
 
 from nuntwist.client.values import MISSING, encode
+from nuntwist.operations.functions.results import ResultFilter
 from nuntwist.operations.plugin_types import Refused
 
 MAX_FIELDS: Final = 1_000
@@ -121,8 +122,10 @@ class Response:
     :param body: a text is sent as ``text/plain`` in UTF-8, and bytes as
         ``application/octet-stream``, unless ``headers`` has a ``Content-Type``.
     :param json: a value to send as ``application/json``, in place of ``body``.
+    :param type: the type of ``json``; the fields that it lacks are not sent.
     :param headers: a mapping, or pairs if a name occurs several times.
     :raise ValueError: if the status, a header or the body cannot be sent.
+    :raise TypeError: if ``json`` has an object that cannot be filtered by ``type``.
     """
 
     def __init__(
@@ -132,9 +135,14 @@ class Response:
         status: int = 200,
         headers: Mapping[str, str] | Iterable[tuple[str, str]] = (),
         json: object = MISSING,
+        type: Any = None,
     ) -> None:
         if not isinstance(status, int) or not 200 <= status <= 599:
             raise ValueError("the status of a response is a number from 200 to 599")
+        if type is not None:
+            if json is MISSING:
+                raise ValueError("`type` of a response needs `json`")
+            json = _filter_of(type).apply(json)
         content_type, encoded = _content_of(body, json)
         if encoded and status in WITHOUT_BODY:
             raise ValueError(f"a response with the status {status} has no body")
@@ -164,6 +172,11 @@ class Response:
     def headers(self) -> tuple[tuple[str, str], ...]:
         """The names, in lower case, and the values of the headers."""
         return self._headers
+
+
+@lru_cache(256)
+def _filter_of(hint: Any) -> ResultFilter:
+    return ResultFilter(hint, f"a response of {hint}")
 
 
 def _content_of(body: object, value: object) -> tuple[str, bytes]:
