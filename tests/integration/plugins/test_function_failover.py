@@ -250,7 +250,7 @@ app = App()
 @app.transaction
 def slow(context) -> None:
     time.sleep(1.8)
-    context.increment("calls")
+    context.set("called", True)
 """
 
 
