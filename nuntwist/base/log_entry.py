@@ -17,8 +17,9 @@ the entry of its key. Use the names below to read its fields::
 
 The value of CREATE_DATABASE is ``STRATEGY SP TOKENHASH``. The value of NAME_DATABASE is the decimal
 id of the database that had the name before and is now dropped, or empty. BEGIN_EPOCH is the first
-entry of a new primary. CHECK_STATE makes each member of a replica set compute a checksum of its
-state. PUBLISH is a message to the current watchers of a key. These three do not change the state.
+entry of a new primary; with the key ``barrier``, it confirms that the epoch has not ended.
+CHECK_STATE makes each member of a replica set compute a checksum of its state. PUBLISH is a message
+to the current watchers of a key. These three do not change the state.
 All texts are UTF-8 bytes.
 """
 

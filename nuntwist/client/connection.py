@@ -584,6 +584,7 @@ class Connection:
         # affects rate limits. Only end users under access rules have rate limits, so other users
         # omit the parameter, which would slow the node down.
         self.requests.marks_backlog = outcome.outbox and outcome.rights == "rules"
+        self.requests.allows_late_retries = outcome.late_retries
         if self._is_ready:
             return
         self._is_ready = True

@@ -37,7 +37,8 @@ MAX_IN_FLIGHT: Final = 64
 """The maximum number of writes in flight. A node stores this many results per session, so that it
 can respond to a retried write without running it again."""
 REPEAT_SECONDS: Final = 1_800.0
-"""How long a node is guaranteed to recognise a retried write, in seconds."""
+"""How long a node is guaranteed to recognise a retried write, in seconds. A later retry states its
+age, from which the node decides whether the write may have run."""
 MAX_WAITING: Final = 100_000
 """The maximum number of requests that may be queued or in flight."""
 
@@ -145,6 +146,7 @@ class Requests:
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     :ivar marks_backlog: whether writes that were queued while offline are sent with the parameter
         ``backlog``.
+    :ivar allows_late_retries: whether the node accepts ``age_ms``; version 1.3.0 does not.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
 
@@ -153,6 +155,7 @@ class Requests:
         self._seconds = seconds
         self.message_limit: int | None = None
         self.marks_backlog = False
+        self.allows_late_retries = False
         self.is_paused = False
         # The requests that are QUEUED or EARLY, in order.
         self._waiting: OrderedDict[Request, None] = OrderedDict()
@@ -267,13 +270,10 @@ class Requests:
             self._waiting[request] = None
             self._waiting.move_to_end(request, last=False)
 
-    def _may_retry(self, sent_at: float) -> bool:
-        """Whether a write that was first sent at ``sent_at`` can be retried safely, because the
-        node would still detect the retry as a duplicate."""
-        return sent_at >= self._seconds() - REPEAT_SECONDS
-
     def _send_write(self, request: Request, once: int) -> None:
-        if request.sent_at is not None and not self._may_retry(request.sent_at):
+        age = 0.0 if request.sent_at is None else self._seconds() - request.sent_at
+        is_late = age > REPEAT_SECONDS
+        if is_late and not self.allows_late_retries:
             why = "the write may have been done: the connection was lost for too long"
             request.reply(OutcomeUnknown(why))
             return
@@ -282,6 +282,8 @@ class Requests:
         answered = next(iter(self._numbers), once) - 1
         again = request.sent_at is not None
         params = {**request.params, "once": once, "answered": answered, "again": again}
+        if is_late:
+            params["age_ms"] = round(age * 1000)
         if request.is_backlog and self.marks_backlog:
             params["backlog"] = True
         state = RequestState.RESENT if again else RequestState.SENT

@@ -31,6 +31,7 @@ class SetLog:
     sync_sender: SyncSender
     installer: Installer
     acknowledge: Callable[[], None]
+    has_lease: Callable[[], bool]
     has_arbiter: Callable[[int], bool]
     arbiters_changed: Callable[[], None]
 

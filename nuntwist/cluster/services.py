@@ -41,6 +41,9 @@ class Consensus(Protocol):
     def own_epoch(self) -> int | None:
         """The number of the epoch in which this node is primary; None if it is not."""
 
+    def has_lease(self) -> bool:
+        """Whether this primary knows, without asking, that no other node can be primary now."""
+
     def confirm(self) -> Deferred[None]:
         """Fire when this node has confirmed that it is still the primary; fail if it is not."""
 
@@ -123,6 +126,7 @@ class Services:
             sync_sender=sender,
             installer=parts.installer,
             acknowledge=consensus.acknowledge,
+            has_lease=consensus.has_lease,
             has_arbiter=self._arbiters.has_arbiter,
             arbiters_changed=self._arbiters.changed,
         )

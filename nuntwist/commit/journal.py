@@ -26,7 +26,15 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import INDEX, NO_EPOCH, REMOVE, LogEntry, StampClock
+from nuntwist.base.log_entry import (
+    ADMIN_ID,
+    BEGIN_EPOCH,
+    INDEX,
+    NO_EPOCH,
+    REMOVE,
+    LogEntry,
+    StampClock,
+)
 from nuntwist.commit.replica_set import ReplicatedLog
 from nuntwist.database.database import TOMBSTONE_VERSION, Database
 from nuntwist.errors import (
@@ -61,6 +69,7 @@ class Journal:
     :param fatal: ends the process; see :meth:`interrupted`.
     :ivar log: the replicated log; :mod:`nuntwist.cluster.services` assigns it after recovery.
     :ivar batch: the entries of the current batch; the fast path appends to it directly.
+    :ivar barriers: how many entries :meth:`confirm_primary` has added.
     :ivar majority: whether the node's write concern is ``majority``.
     :ivar is_lease_lapsed: whether this node is a primary that may have been replaced, because no
         majority has responded to it recently.
@@ -87,6 +96,7 @@ class Journal:
         self.visible: int = self.index
         self.committed: int = self.index
         self.batch: list[LogEntry] = []
+        self.barriers = 0
         self.not_primary: Error | None = None
         self.congestion: str | None = None
         self.refusal: Error | None = None
@@ -115,6 +125,16 @@ class Journal:
         entry: LogEntry = (value, version, self.index, self.stamps.next(), kind, number, key)
         self.batch.append(entry)
         return entry
+
+    def confirm_primary(self) -> None:
+        """Make sure that ``index`` becomes visible only if this node is still the primary now.
+
+        A valid lease proves that, and so does the commit of the current batch. If there is neither
+        a lease nor a batch, add a *barrier*: a log entry that changes nothing.
+        """
+        if not self.batch and self.refusal is None and not self.log.has_lease():
+            self.add(BEGIN_EPOCH, ADMIN_ID, b"barrier", b"")
+            self.barriers += 1
 
     def amend(self, entry: LogEntry, value: bytes) -> LogEntry | None:
         """Replace the value of an entry in the current batch. The caller applies it at once.

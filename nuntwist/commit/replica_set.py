@@ -91,6 +91,9 @@ class ReplicatedLog(Protocol):
     def acknowledge(self) -> None:
         """Count the entries that are durable on this node towards the commit index."""
 
+    def has_lease(self) -> bool:
+        """Whether this primary knows, without asking, that no other node can be primary now."""
+
     def confirm(self) -> Deferred[int]:
         """Begin a linearizable read.
 

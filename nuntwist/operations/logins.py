@@ -150,6 +150,7 @@ class Logins:
                 user=principal.name,
                 rights="rwix *" if rights is None else rights.decode("utf-8", "replace"),
                 outbox=True,
+                late_retries=True,
                 roles=[role.decode() for role in principal.roles] if principal.is_visitor else None,
                 token=new_token,
             )

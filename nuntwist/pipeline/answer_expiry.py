@@ -27,19 +27,18 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SESSION_PREFIX, Database
+from nuntwist.database.expired_sessions import CHUNK_VERSION
 from nuntwist.pipeline.idempotency import (
-    REPEAT_SECONDS,
+    KEEP_SECONDS,
     RESTORED,
     UNKNOWN,
+    IdempotencyTable,
     SavedAnswers,
     decode_answers,
     encode_results,
 )
 from nuntwist.pipeline.state_machine import StateMachine
 
-KEEP_SECONDS: Final = 2 * REPEAT_SECONDS
-"""The seconds after a session's last write for which its responses are kept for retries. This is
-twice as long as a client may retry, to allow for clocks that differ between nodes."""
 CHECK_SECONDS: Final = 60.0
 """The time between two checks for expired responses."""
 AT_ONCE: Final = 50
@@ -58,7 +57,9 @@ class AnswerExpiry:
         catalogue: Catalogue,
         counters: Counters,
         clock: IClock,
+        table: IdempotencyTable,
     ) -> None:
+        self._table = table
         self._state = state
         self._journal = journal
         self._scheduler = scheduler
@@ -72,6 +73,10 @@ class AnswerExpiry:
     def lead(self) -> None:
         """Schedule a check for expired responses, if any responses are saved for retries. Called
         when this node becomes the primary."""
+        self._table.lead()
+        self._schedule_if_needed()
+
+    def _schedule_if_needed(self) -> None:
         if any(database.sessions for database in self._catalogue.by_id.values()):
             self._schedule()
 
@@ -104,7 +109,7 @@ class AnswerExpiry:
         finally:
             self._timer = None
             if self._journal.not_primary is None:
-                self.lead()
+                self._schedule_if_needed()
 
     def _drop(self, database: Database, keys: Sequence[bytes]) -> None:
         """Drop the saved responses that are stored under the given keys, in one batch of log
@@ -121,10 +126,15 @@ class AnswerExpiry:
             else:
                 next_numbers[key] = decode_answers(value).next_number
                 changes.append((key, None))
-        if next_numbers:
+        if next_numbers or RESTORED in keys:
             # First record which sequence numbers the expired sessions have used, and only then
             # remove their responses. Without that record, a late retry could run a second time.
-            changes = database.expired_sessions.changes_to_add(next_numbers) + changes
+            records = next_numbers | self._table.horizons_to_store(database, keys)
+            for key, chunk in database.expired_sessions.changes_to_add(records):
+                if chunk is None:
+                    self._state.change(database, REMOVE, key)
+                else:
+                    self._state.change(database, SET, key, chunk, CHUNK_VERSION)
         for key, new_value in changes:
             self._state.change(database, REMOVE if new_value is None else SET, key, new_value)
         self._counters.sessions_expired += len(next_numbers)

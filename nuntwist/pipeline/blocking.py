@@ -57,6 +57,9 @@ class BlockingCalls:
             if has_concern:
                 outcome = concerns.outcome(session, outcome)
         if isinstance(outcome, Deferred):
+            if self.journal.batch:
+                # The call may have added a barrier, which must not wait for the call's end.
+                self.scheduler.open_turn()
             session.input.block(Reason.CALL)
             outcome.addErrback(error_of).addCallback(self._answer_late, session, call, awaits_log)
         else:

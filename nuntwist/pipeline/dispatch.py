@@ -135,11 +135,21 @@ class Dispatcher:
             except Exception as error:
                 journal.interrupted(error, since=before)
                 raise
+            if operation.writes and journal.index == before:
+                self._confirm_read(session, call, outcome)
             if operation.awaits_log:
                 # Hold the response until clients may see all log entries so far. This applies to
                 # errors too, because an error can reveal a write that may still be lost.
                 session.output.depend_on(journal.index)
         return outcome if self.audit is None else self.audit.outcome(session, call, outcome)
+
+    def _confirm_read(self, session: Session, call: Call, outcome: Any) -> None:
+        """Treat a write that has logged nothing as a read of the primary's data. Its result or
+        refusal would be stale if another node had become primary."""
+        if self.operations[call.operation].only_reports and not session.linearizable:
+            return
+        if depends_on_data(call, outcome):
+            self._journal.confirm_primary()
 
     def _run_for_visitor(self, session: Session, operation: Operation, call: Call) -> Any:
         """Run a call of an end user, and count it in the metrics if the access rules refuse it."""
@@ -175,6 +185,14 @@ def _needs_current_state(session: Session, operation: Operation) -> bool:
     if operation.needs & Needs.ADMIN or (session.identity.admin and operation.writes):
         return False
     return operation.needs is not Needs.NOTHING
+
+
+def depends_on_data(call: Call, outcome: Any) -> bool:
+    """Whether the outcome of a write could be different on a node with newer data."""
+    if not isinstance(outcome, Error):
+        return True
+    is_temporary = outcome.retry or outcome.kind in (ErrorKind.RATE_LIMITED, ErrorKind.UNAVAILABLE)
+    return call.error is None and not is_temporary
 
 
 def unmet_need(session: Session, operation: Operation, call: Call) -> Error | None:

@@ -17,6 +17,8 @@ safely be run again.
 
 The responses of a session expire an hour after its last write
 (:mod:`nuntwist.pipeline.answer_expiry`). A retry of those writes then gets ``outcome_unknown``.
+A write that has not run is applied however late it is retried, unless it was first sent before a
+*horizon*, up to which records may be missing (:mod:`nuntwist.database.expired_sessions`).
 
 A *backlog* consists of writes that have waited for a connection, and so arrive in a burst. If a
 rate limit refuses such a write for a short time, its number stays unused. The writes behind it are
@@ -41,11 +43,13 @@ from nuntwist.base.log_entry import (
     REMOVE,
     STAMP,
     VALUE,
+    VERSION,
     LogEntry,
     stamp_milliseconds,
 )
 from nuntwist.base.recent import Recent
 from nuntwist.database.database import SESSION_PREFIX, Database
+from nuntwist.database.expired_sessions import CHUNK_VERSION, horizon_name
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.requests import Numbering
@@ -64,7 +68,13 @@ has later writes in flight, those are refused with a retryable error."""
 UNANSWERED: Final = 64
 """How many of a client's latest writes have their responses saved for retries."""
 REPEAT_SECONDS: Final = 1_800.0
-"""For how many seconds after first sending a write a client may retry it."""
+"""For how many seconds after first sending a write a client may retry it without stating its
+age."""
+KEEP_SECONDS: Final = 2 * REPEAT_SECONDS
+"""The seconds after a session's last write for which its responses are kept for retries. This is
+twice ``REPEAT_SECONDS``, to allow for clocks that differ between nodes."""
+AGE_MARGIN_MS: Final = 300_000
+"""This is added to the age of a late retry, to allow for its transit and for clock errors."""
 MAX_BACKLOG_WAIT_MS: Final = 60_000
 """A write that was queued while its client was offline is retried if it hits a rate limit. It fails
 instead if it would have to wait longer than this."""
@@ -174,6 +184,13 @@ class IdempotencyTable:
         # For each session, the sequence number of the last write that was refused with a request to
         # retry later, as by a rate limit.
         self._postponed = Recent[tuple[int, bytes], int](UNLOGGED)
+        self._primary_since = clock.wall()
+
+    def lead(self) -> None:
+        """Begin an epoch as the primary."""
+        self._primary_since = self._clock.wall()
+        # These responses may have been computed after another node had replaced this one.
+        self._unlogged.clear()
 
     def once(
         self, session: Session, numbering: Numbering, run: Callable[[], WriteResult]
@@ -213,7 +230,7 @@ class IdempotencyTable:
         postponed = self._postponed.get(place, once)
         may_wait = numbering.backlog or answered < postponed < once
         must_wait = may_wait and not (numbering.again or kept.follows(once, answered))
-        if not must_wait and self._may_lack_writes(database, name):
+        if not must_wait and self._may_lack_writes(database, name, numbering.age_ms):
             # Saved responses may have been lost, so it is unknown which writes have run. Refuse all
             # writes with lower numbers, and this one if it is a retry, so that none runs twice.
             kept.lowest = max(kept.lowest, once + numbering.again)
@@ -245,23 +262,60 @@ class IdempotencyTable:
             self._unlogged.pop(place, None)
         return result
 
-    def _may_lack_writes(self, database: Database, session: bytes) -> bool:
-        """Whether responses that were recently saved for a session may have been lost.
+    def _may_lack_writes(self, database: Database, session: bytes, age_ms: int) -> bool:
+        """Whether a write of a session may have run without leaving a record.
 
-        This can happen in two ways. A backup was restored after the session's last saved write, or
+        This can happen if a backup was restored after the session's last saved write, or if
         sessions were evicted because the database or this end user had too many.
+
+        :param age_ms: how long ago the write was first sent; 0 for at most ``REPEAT_SECONDS``.
         """
-        own = database.find(SESSION_PREFIX + session)
-        sessions = database.sessions
-        losses = [database.find(RESTORED)]
+        period_ms = max(REPEAT_SECONDS * 1000.0, age_ms + AGE_MARGIN_MS)
+        since = max(self._clock.wall() * 1000.0 - period_ms, 1)
+        own = database.find(_key(session))
+        restored = database.find(RESTORED)
         if own is not None and own[VALUE] is not None:
-            losses = [loss for loss in losses if loss is not None and loss[INDEX] > own[INDEX]]
-        else:
-            if len(sessions) >= MAX_SESSIONS:
-                losses.append(database.find(next(iter(sessions))))
-            losses.append(_oldest_of_visitor(database, session, OF_VISITOR))
-        since = (self._clock.wall() - REPEAT_SECONDS) * 1000.0
-        return any(loss is not None and stamp_milliseconds(loss[STAMP]) >= since for loss in losses)
+            is_restored = restored is not None and restored[INDEX] > own[INDEX]
+            return is_restored and _time_of(restored) >= since
+        horizons = [
+            _time_of(restored),
+            _time_of(_oldest_if_full(database)),
+            _time_of(_oldest_of_visitor(database, session, OF_VISITOR)),
+        ]
+        if age_ms:
+            expired = database.expired_sessions
+            horizons.append(expired.horizon(b""))
+            horizons.append(expired.horizon(_user_of(session)))
+            horizons.append(self._inherited_horizon(database))
+            if (chunk_key := expired.key_after_removed) is not None:
+                horizons.append(_time_of(database.find(chunk_key)))
+        return max(horizons) >= since
+
+    def horizons_to_store(self, database: Database, keys: Sequence[bytes]) -> dict[bytes, int]:
+        """Return the horizons, by name, that must be stored before keys of the table expire.
+
+        A full table shows that sessions may have been evicted, and ``RESTORED`` shows a restore.
+        The expiry removes that evidence, which late retries still need.
+        """
+        of_database = max(
+            _time_of(database.find(RESTORED)) if RESTORED in keys else 0,
+            _time_of(_oldest_if_full(database)),
+            self._inherited_horizon(database),
+        )
+        horizons = {horizon_name(b""): of_database} if of_database else {}
+        for key in keys:
+            session = key.removeprefix(SESSION_PREFIX)
+            if (oldest := _oldest_of_visitor(database, session, OF_VISITOR)) is not None:
+                horizons[horizon_name(_user_of(session))] = _time_of(oldest)
+        return horizons
+
+    def _inherited_horizon(self, database: Database) -> int:
+        """Return the time up to which a primary of version 1.3.0 may have expired keys without
+        storing their horizons; 0 if a later version has done the last expiry."""
+        chunk = database.find(database.expired_sessions.newest_key)
+        if chunk is not None and chunk[VERSION] == CHUNK_VERSION:
+            return 0
+        return int((self._primary_since - KEEP_SECONDS) * 1000.0)
 
     def find(self, database: Database, session: int | bytes) -> SavedAnswers | None:
         """Return the saved responses of a session; None if it is not in the table."""
@@ -281,12 +335,13 @@ class IdempotencyTable:
             kept.lowest = max(kept.lowest, first + 1)
             value = json.encode(kept)
         self._state.set_coalesced(database, _key(session), value)
-        if len(database.sessions) > MAX_SESSIONS:
-            self._state.change(database, REMOVE, next(iter(database.sessions)))
         if database.visitor_sessions and isinstance(session, bytes):
             oldest = _oldest_of_visitor(database, session, OF_VISITOR + 1)
             if oldest is not None:
                 self._state.change(database, REMOVE, oldest[KEY])
+        # This comes last, so that the table stays full, which is the evidence of an eviction.
+        if len(database.sessions) > MAX_SESSIONS:
+            self._state.change(database, REMOVE, next(iter(database.sessions)))
 
 
 def _out_of_order(once: int, may_wait: bool) -> Error:
@@ -306,10 +361,27 @@ def _is_worth_waiting(error: Error) -> bool:
     return error.retry_after_ms is not None and error.retry_after_ms <= MAX_BACKLOG_WAIT_MS
 
 
+def _time_of(entry: LogEntry | None) -> int:
+    """Return when an entry was written, in milliseconds since 1970; 0 for None."""
+    return 0 if entry is None else stamp_milliseconds(entry[STAMP])
+
+
+def _user_of(session: bytes) -> bytes:
+    """Return the visitor who owns a session; empty for the sessions of other clients."""
+    return session.rpartition(b"/")[0]
+
+
+def _oldest_if_full(database: Database) -> LogEntry | None:
+    """Return the table entry of the least recently used session; None if the table has room."""
+    if len(database.sessions) < MAX_SESSIONS:
+        return None
+    return database.find(next(iter(database.sessions)))
+
+
 def _oldest_of_visitor(database: Database, session: bytes, least: int) -> LogEntry | None:
     """Return the table entry of the least recently used session of the visitor who owns
     ``session``; None if that visitor has fewer than ``least`` sessions."""
-    keys = database.visitor_sessions.get(session.rpartition(b"/")[0], ())
+    keys = database.visitor_sessions.get(_user_of(session), ())
     if len(keys) < least:
         return None
     return min(filter(None, map(database.find, keys)), key=lambda entry: entry[INDEX])

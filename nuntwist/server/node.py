@@ -276,7 +276,13 @@ class Node:
         clock = self.clock
         self.expiry = Expiry(self.state.feed, self.writer, journal, scheduler, catalogue, clock)
         self.answer_expiry = AnswerExpiry(
-            self.state, journal, scheduler, catalogue, self.counters, clock
+            self.state,
+            journal,
+            scheduler,
+            catalogue,
+            self.counters,
+            clock,
+            self.pipeline.idempotency,
         )
         address = self.info.address.encode()
         self.presence = Presence(

@@ -172,13 +172,13 @@ export class Outbox {
     if (!stored) return true;
     stored.call = request;
     // Do not mark a write as sent while the page is unloading. It might never be sent, and a write
-    // that is marked can be retried only for a limited time.
+    // that is marked can end as `outcome_unknown`.
     if (stored.state === "unsent" && !this.#isAway) this.#change(stored, "marking");
     return stored.state === "sent";
   }
 
-  /** Mark a write as unsent because the node has not run it. The time limit for retrying a sent
-   * write then no longer applies.
+  /** Mark a write as unsent because the node has not run it. It is then sent as a new write,
+   * which the node accepts even if it has lost the session.
    * @param {Request} request */
   markUnsent({ params }) {
     const stored = this.#stored.get(params);
@@ -196,7 +196,7 @@ export class Outbox {
    * This is called when the page is frozen or unloaded, or the connection has ended. */
   leave() {
     // If a write was marked as sent but never actually sent, mark it as unsent again. A sent write
-    // can be retried only for a limited time.
+    // can end as `outcome_unknown`.
     for (const stored of this.#stored.values()) {
       if (stored.state !== "unsent" && !stored.call.sent) this.#change(stored, "unsent");
     }

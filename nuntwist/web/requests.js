@@ -48,7 +48,8 @@ import { abortReason, failure, NuntwistError } from "./errors.js";
  *   resolve: (result: any) => void, reject: (error: any) => void}} Request */
 /** A write that has its sequence number. @typedef {Request & {once: number}} NumberedWrite */
 
-/** How long the node is guaranteed to recognise a retried write. */
+/** How long the node is guaranteed to recognise a retried write. A later retry states its age, from
+ * which the node decides whether the write may have run. */
 const REPEAT_MS = 30 * 60_000;
 /** The maximum number of writes in flight. The node keeps this many results per session, so that it
  * can respond to retries. */
@@ -296,8 +297,7 @@ export class Requests {
   /** Queue a request that a rate limit has refused, and pause the writes.
    * @param {Request} request @param {number} pause in milliseconds */
   #postpone(request, pause) {
-    // The node has just confirmed that no attempt of this write has run, so restart its time limit
-    // for retries.
+    // The node has just confirmed that no attempt of this write has run, so its age starts again.
     if (request.state === "resent") request.sent = Date.now();
     request.state = "queued";
     // The node refuses all writes behind this one too, so begin again with one at a time.
@@ -393,7 +393,8 @@ export class Requests {
     // A write that a closed tab has sent names that tab's `session`. Nodes of version 1.0 ignore
     // this parameter, so they would not detect the retry as a duplicate.
     if (request.session && !this.#connection.login.outbox) return false;
-    return sent >= Date.now() - REPEAT_MS;
+    // Nodes up to version 1.3 cannot tell whether an older write has run.
+    return this.#connection.login.late_retries || sent >= Date.now() - REPEAT_MS;
   }
 
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
@@ -404,7 +405,9 @@ export class Requests {
     // to access rules, because only such clients have rate limits.
     const { outbox, rights } = this.#connection.login;
     const backlog = (isBacklog && outbox && rights === "rules") || undefined;
-    return { once, answered, again: !!sent, session, backlog };
+    const age = sent ? Math.round(Date.now() - sent) : 0;
+    const isLate = age > REPEAT_MS && this.#connection.login.late_retries;
+    return { once, answered, again: !!sent, age_ms: isLate ? age : undefined, session, backlog };
   }
 
   /** Send a queued request, or else reject it; returns whether it was sent.

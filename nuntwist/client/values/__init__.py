@@ -81,6 +81,7 @@ class Body(Struct, gc=False):
     token: str | None = None
     rights: str = ""
     outbox: bool = False
+    late_retries: bool = False
     time: int = 0
     message_limit: int = 0
     event: str = ""

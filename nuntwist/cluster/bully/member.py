@@ -119,6 +119,9 @@ class Member:
     def own_epoch(self) -> int | None:
         return self.peers.number if self.primary.leads else None
 
+    def has_lease(self) -> bool:
+        return self.peers.clock.seconds() < self.voter.lease
+
     def confirm(self) -> Deferred[None]:
         confirmed: Deferred[None] = self.voter.election.confirm()
         return confirmed

@@ -125,7 +125,7 @@ class Executor:
         results: list[WriteResult] = []
         to_keep: list[WriteResult] = []
         spent: list[int] = []
-        before = self._journal.index
+        changes_before = self._journal.index - self._journal.barriers
         refusal_room = KEPT_REFUSAL_BYTES
         room = self._limits.output_high_water
         now = self._scheduler.seconds()
@@ -150,7 +150,7 @@ class Executor:
             room -= _size(outcome)
             began, now = now, self._scheduler.seconds()
             spent.append(round((now - began) * 1e6))
-        has_changed = self._journal.index > before
+        has_changed = self._journal.index - self._journal.barriers > changes_before
         self._answer(message, answer, results, to_keep if has_changed else (), spent)
 
     def _outcome(self, session: Session, call: Call) -> Any:

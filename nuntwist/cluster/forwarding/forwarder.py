@@ -50,7 +50,7 @@ from nuntwist.cluster.forwarding.requests import (
 from nuntwist.commit.concerns import not_met
 from nuntwist.commit.replica_set import WriteForwarder
 from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, ErrorKind, outcome_unknown
-from nuntwist.pipeline.dispatch import unmet_need
+from nuntwist.pipeline.dispatch import depends_on_data, unmet_need
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.protocol.calls.requests import Write
@@ -460,8 +460,12 @@ class Forwarder(WriteForwarder):
     def _expire(self, number: int, outcome: Outcome, milliseconds: int) -> None:
         """Respond to a request whose changes were not applied or committed within the timeout."""
         unmet = not_met(milliseconds)
-        results = [result if isinstance(result, Error) else unmet for result in outcome.results]
-        self._done(number, self._requests[number], results)
+        request = self._requests[number]
+        results = [
+            unmet if depends_on_data(entry.call, result) else result
+            for entry, result in zip(request.entries, outcome.results, strict=False)
+        ]
+        self._done(number, request, results)
 
     # -- responses ---------------------------------------------------------------------------
 

@@ -60,6 +60,7 @@ class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
     name: str = ""
     words: tuple[bytes | int, ...] = ()
     as_admin: bool = False
+    late_numbering: Numbering | None = None
 
 
 _decode_call = msgpack.Decoder(_SentCall).decode
@@ -69,6 +70,11 @@ def encode_call(call: Call, operation: Operation) -> bytes:
     """Encode a call for the primary."""
     audited = (call.name, call.words, call.as_admin) if is_audited(call, operation) else ()
     sent = _SentCall(call.operation, call.arguments, call.numbering, call.error, *audited)
+    if call.numbering is not None and call.numbering.age_ms:
+        # A primary of version 1.3.0 could run a late retry twice. It ignores `late_numbering`, and
+        # responds to the sequence number 0 with `outcome_unknown`.
+        sent.late_numbering = call.numbering
+        sent.numbering = Numbering(once=0, session=call.numbering.session)
     return msgpack.encode(sent)
 
 
@@ -88,7 +94,7 @@ def decode_call(data: bytes) -> Call | None:
         None,
         sent.words,
         None,
-        sent.numbering,
+        sent.late_numbering or sent.numbering,
         sent.error,
         sent.as_admin,
     )

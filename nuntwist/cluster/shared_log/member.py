@@ -218,6 +218,10 @@ class SharedLogMember:
     def own_epoch(self) -> int | None:
         return None if self.appender is None else self.appender.epoch
 
+    def has_lease(self) -> bool:
+        # Only an append that the engine accepts proves that this node is still the primary.
+        return False
+
     def confirm(self) -> Deferred[None]:
         if self.appender is None:
             return fail(CommandError(NO_PRIMARY))

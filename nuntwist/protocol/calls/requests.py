@@ -89,6 +89,8 @@ class Numbering(Struct, array_like=True, gc=False):
     :ivar backlog: whether the client would rather wait for a rate limit than have the write fail.
     :ivar session: the public name of the session that the numbers belong to; None for the session
         of the connection.
+    :ivar age_ms: for a *late retry*, one after more than half an hour, the milliseconds since the
+        write was first sent; otherwise 0.
     """
 
     once: int
@@ -96,6 +98,7 @@ class Numbering(Struct, array_like=True, gc=False):
     again: bool = False
     backlog: bool = False
     session: bytes | None = None
+    age_ms: int = 0
 
 
 def session_name(secret: bytes) -> bytes:

@@ -108,6 +108,8 @@ class LoggedIn(Struct, omit_defaults=True):
     :ivar rights: the session's permission list; the word ``rules`` for a visitor.
     :ivar outbox: always true. It tells the client that a write may have the parameters ``backlog``
         and ``session``, which version 1.0.0 refuses.
+    :ivar late_retries: always true. It tells the client that a write may have the parameter
+        ``age_ms``, which version 1.3.0 refuses.
     :ivar roles: the roles of a visitor; None for others.
     :ivar token: the token for an anonymous visitor's future logins; None for others.
     """
@@ -118,6 +120,7 @@ class LoggedIn(Struct, omit_defaults=True):
     user: str | None
     rights: str
     outbox: bool
+    late_retries: bool
     roles: list[str] | None = None
     token: str | None = None
 

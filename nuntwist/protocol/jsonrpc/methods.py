@@ -43,6 +43,7 @@ class Numbered(Struct):
     once: Count = 0
     answered: Count | None = None
     again: bool = False
+    age_ms: Count = 0
     backlog: bool = False
     session: str | None = None
 
@@ -96,6 +97,7 @@ class WriteParams(Change):
     once: Count = 0
     answered: Count | None = None
     again: bool = False
+    age_ms: Count = 0
     backlog: bool = False
     session: str | None = None
 
@@ -115,6 +117,8 @@ def numbering_of(
     :param changes: what the write changes.
     :raise CommandError: if the parameters contradict each other.
     """
+    if params.age_ms and not (params.once and params.again):
+        raise wrong_parameters("`age_ms` needs `once` and `again`")
     if not params.once:
         if params.backlog or params.session is not None:
             raise wrong_parameters("`backlog` and `session` need `once`")
@@ -122,7 +126,9 @@ def numbering_of(
     name = None if params.session is None else session_name(params.session.encode())
     if name is not None and any(change.ephemeral or change.renew for change in changes):
         raise wrong_parameters("a write with `session` cannot have `ephemeral` or `renew`")
-    return Numbering(params.once, params.answered or 0, params.again, params.backlog, name)
+    return Numbering(
+        params.once, params.answered or 0, params.again, params.backlog, name, params.age_ms
+    )
 
 
 class TransactionParams(Numbered, kw_only=True, forbid_unknown_fields=True):
@@ -550,7 +556,7 @@ def plugin_method(name: str, plain: str, numbered: str, help: str) -> Method:
 METHODS: Final = {
     "login": Method(
         LoginParams, login, "database [token] [user] [session]",
-        "resumed time user rights message_limit outbox [roles] [token]",
+        "resumed time user rights message_limit outbox late_retries [roles] [token]",
         "Selects a database, or renews the token.",
     ),
     "get": Method(

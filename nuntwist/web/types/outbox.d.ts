@@ -76,8 +76,8 @@ export declare class Outbox {
      * mark is stored.
      * @param {Request} request */
     maySend(request: Request): boolean;
-    /** Mark a write as unsent because the node has not run it. The time limit for retrying a sent
-     * write then no longer applies.
+    /** Mark a write as unsent because the node has not run it. It is then sent as a new write,
+     * which the node accepts even if it has lost the session.
      * @param {Request} request */
     markUnsent({ params }: Request): void;
     /** Delete the record of a write that has a response or is abandoned. @param {Request} request */

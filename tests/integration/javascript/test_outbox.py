@@ -203,7 +203,19 @@ def test_a_write_is_marked_as_sent_before_it_is_sent(profile: Profile) -> None:
     assert tab.reload('await start("up"); await drained(); return db.get("free/@/n")') == 1
 
 
-def test_a_day_later_an_unsent_write_is_sent_but_a_sent_one_has_an_unknown_outcome(
+def test_a_write_that_never_arrived_is_applied_after_more_than_half_an_hour(
+    profile: Profile,
+) -> None:
+    tab = profile.tab(
+        """await start("up"); network = "lossy"; db.increment("free/@/n");
+        await change("down"); await stored(1);"""
+    )
+    script = """const { now } = Date; Date.now = () => now() + 40 * 60000;
+        await start("up"); await drained(); return [errors, await db.get("free/@/n")];"""
+    assert tab.reload(script) == [[], 1]
+
+
+def test_a_write_older_than_the_nodes_records_has_an_unknown_outcome_only_if_it_was_sent(
     profile: Profile,
 ) -> None:
     tab = profile.tab(

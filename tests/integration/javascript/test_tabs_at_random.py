@@ -17,7 +17,7 @@ PLANTED = {
     "lost": ("nuntwist.js", "this.onerror(error, { method, params })", "0"),
     "overtaken": ("requests.js", "queue.sort(byStamp)", "queue"),
     "dropped": ("requests.js", "session, backlog }", "session }"),
-    "excused": ("requests.js", "REPEAT_MS = 30 * 60_000", "REPEAT_MS = 0"),
+    "excused": ("requests.js", "sent && !this.#mayRetry(request, sent)", "sent"),
     "cache": (
         "cache.js",
         "{ key, value, version,",

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from websockets.sync.client import connect as open_websocket
 
 from nuntwist.client import Admin, Database, connect
 from tests.support.processes.command_line import fetch, url
@@ -266,3 +267,46 @@ def test_a_series_of_slow_calls_does_not_depose_the_primary(tmp_path: Path) -> N
         with connect(address, "app", timeout=2 * LIMIT) as db, ThreadPoolExecutor(calls) as pool:
             list(pool.map(db.call, ["slow"] * calls))
         assert (nodes.primaries(), nodes.state(primary)["epoch"]) == ([primary], epoch)
+
+
+PEEK = """
+from nuntwist.app import App
+
+app = App()
+
+@app.transaction
+def peek(context) -> str:
+    return context.get("k")
+"""
+
+
+def test_a_replaced_primary_neither_returns_nor_refuses_by_old_data(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        nodes = stack.enter_context(
+            started_nodes(tmp_path, "replica set", PEEK, NUN_SILENCE_TIMEOUT="2000")
+        )
+        old = nodes.primary()
+        others = [place for place in range(3) if place != old]
+        nodes.processes[old].create("app")
+        writer = nodes.admin(old, "use-db app tok", "set k old")
+        address = url(nodes.processes[old]).replace("http", "ws") + "/v1/ws"
+        caller = stack.enter_context(open_websocket(address, proxy=None))
+        caller.send('{"id":1,"method":"login","params":{"database":"app","token":"tok"}}')
+        assert b'"result"' in caller.recv(LIMIT, decode=False)
+        call = '{"id":2,"method":"call","params":{"name":"peek"}}'
+        caller.send(call)
+        assert b'"old"' in caller.recv(LIMIT, decode=False)
+
+        # The node reads these requests when it resumes, before it learns that it was replaced.
+        nodes.pause(old)
+        process = psutil.Process(nodes.processes[old].pid)
+        wait_until(lambda: process.status() == psutil.STATUS_STOPPED, "the pause")
+        caller.send(call)
+        writer.send(b"increment k 1\n")
+        wait_until(lambda: "Primary" in map(nodes.role, others), "a new primary")
+        nodes.admin(others[0], "use-db app tok", "set k 1").close()
+        nodes.go_on(old)
+        response = caller.recv(LIMIT, decode=False)
+        assert re.search(rb'"value":"?[12]|outcome_unknown|unavailable', response), response
+        assert writer.answer()[-1].startswith((b"ok", b"error outcome unk", b"error no primary"))
+        writer.close()

@@ -140,6 +140,38 @@ def test_a_held_write_has_an_unknown_outcome_if_the_primary_is_replaced(
     assert answers(request)[-1].startswith("error outcome unknown")
 
 
+@pytest.mark.parametrize("concern", ["majority", "primary"])
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_refusal_that_depends_on_data_needs_the_lease(concern: str, is_replaced: bool) -> None:
+    nodes = formed(QuietSet(write_concern=concern))
+    first = send(nodes, 1, "set k text", "increment k 1")
+    nodes.run(10.0)  # A pending consistency check would hold the response too.
+    ways = isolate(nodes, 1)
+    nodes.run(0.5)
+    request = send(nodes, 1, "increment k 1")
+    nodes.run(2.5)
+    assert answers(request) == []
+    if not is_replaced:
+        nodes.network.restore_ways(ways)
+    nodes.run(3.0)
+    expected = "error outcome unknown" if is_replaced else answers(first)[-1]
+    assert answers(request)[-1].startswith(expected)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("place", [1, 2])
+def test_a_refusal_costs_a_log_entry_only_where_there_is_no_lease(kind: str, place: int) -> None:
+    nodes = formed(KINDS[kind]())
+    send(nodes, place, "set k text")
+    nodes.run(1.0)
+    journal = nodes.nodes[1].node.journal
+    before = journal.barriers
+    request = send(nodes, place, "increment k 1")
+    nodes.run(1.0)
+    assert "numeric" in answers(request)[-1]
+    assert journal.barriers - before == (1 if kind == "engine" else 0)
+
+
 def test_a_primary_does_not_hand_over_to_a_frozen_secondary() -> None:
     for frozen, other in ((2, 3), (3, 2)):
         nodes = formed(QuietSet())

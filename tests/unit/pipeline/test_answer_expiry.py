@@ -110,7 +110,7 @@ def test_the_records_of_expired_sessions_are_limited(
 ) -> None:
     monkeypatch.setattr(expired_sessions, "CHUNK_RECORDS", 2)
     monkeypatch.setattr(expired_sessions, "FULL_CHUNKS", 1)
-    for name in "abcde":
+    for name in "bcde":  # The first chunk also holds the horizon of the database.
         increment(node, name, 1)
         wait(node)
     assert sorted(saved(node)) == [b"$$session_expired_1", b"$$session_expired_2"]
