@@ -27,6 +27,8 @@ MIN_RSA: Final = 2048
 """The minimum size of an RSA key, in bits (RFC 7518, 3.3)."""
 LEEWAY_SECONDS: Final = 5.0
 """How far the issuer's clock may be ahead of this node's clock when ``nbf`` is checked."""
+VERIFICATION_FLAGS: Final = {"email_verified": "email", "phone_number_verified": "phone_number"}
+"""The claims that say whether another claim is verified (OpenID Connect Core, 5.1)."""
 RSA_ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 ALGORITHM_BY_CURVE: Final = {
     ("EC", "P-256"): "ES256",
@@ -106,7 +108,7 @@ def unverified(token: bytes) -> tuple[dict[str, Any], dict[str, Any]] | None:
 def signed_claims(
     token: bytes, keys: Iterable[Key], cache: SignatureCache | None = None
 ) -> dict[str, Any] | None:
-    """Return the claims of a token; None if none of the keys has signed it.
+    """Return the claims of a token, without unverified addresses; None if no key has signed it.
 
     :param cache: remembers verified signatures, so that they are not verified again.
     :raise CommandError: if the signature is valid, but the payload is not a JSON object.
@@ -118,8 +120,19 @@ def signed_claims(
         claims = json_object(payload)
         if claims is None:
             raise CommandError(b"the claims of the token are not JSON")
-        return claims
+        return without_unverified(claims)
     return None
+
+
+def without_unverified(claims: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the claims without the addresses that they mark as unverified. Anybody can enter
+    another person's address at a provider, so such an address must not grant anything."""
+    trusted = dict(claims)
+    for flag, address in VERIFICATION_FLAGS.items():
+        # Some providers, such as Apple and Amazon Cognito, send the flag as a string.
+        if claims.get(flag, True) not in (True, "true"):
+            trusted.pop(address, None)
+    return trusted
 
 
 def check_audience(claims: Mapping[str, Any], audiences: Sequence[str], default: object) -> None:

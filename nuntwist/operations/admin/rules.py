@@ -25,6 +25,7 @@ from nuntwist.access.rules.visitor_policy import (
     rule_error,
 )
 from nuntwist.access.tokens.openid import is_guest
+from nuntwist.access.tokens.verifier import without_unverified
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
@@ -115,6 +116,8 @@ class RuleOperations:
         depends_on_all(session, database)
         # Drop the roles that the rules never mention, as a real login does.
         kept = tuple(sorted(rules.roles.intersection(roles)))
+        if claims is not None:
+            claims = without_unverified(claims)
         listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
         guest = is_guest(user or b"", claims or {}, rules.providers)
         principal = Principal(user, rules=rules.digest, roles=kept, claims=listed, is_guest=guest)

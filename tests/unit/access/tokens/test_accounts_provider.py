@@ -69,6 +69,19 @@ def test_the_rules_distinguish_guests_accounts_and_email_addresses() -> None:
     assert "code" not in ann.call("get", key="settings")
 
 
+@pytest.mark.parametrize(
+    ("flag", "is_trusted"),
+    [(True, True), ("true", True), (False, False), ("false", False), (0, False), ([], False)],
+)
+def test_an_unverified_address_reaches_no_role_or_requirement(flag: Any, is_trusted: bool) -> None:
+    page = scene_with_server().node.page()
+    email = "ann@example.com"
+    page.call("login", database="d", token=account_token(email=email, email_verified=flag))
+    assert "code" not in page.call("get", key="private")
+    assert ("code" not in page.call("get", key="settings")) == is_trusted
+    assert ("code" not in page.call("set", key="address", value=email)) == is_trusted
+
+
 def test_the_log_names_the_setting_when_the_server_is_down() -> None:
     scene = Scene(RULES)
     with capturedLogs() as events:

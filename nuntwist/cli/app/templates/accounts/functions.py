@@ -18,6 +18,8 @@ def normalized(email: str) -> str:
 def invite(context: Context, email: str) -> None:
     """Let whoever signs in with an address read the caller's notes."""
     email = normalized(email)
+    if "email" not in context.claims:
+        raise Refused("Verify your e-mail address first.")
     if context.count(f"invitations/{context.user}/*") >= 20:
         raise Refused("You can invite 20 people.")
     invitation = {"owner": context.user, "from": context.claims["email"], "to": email}

@@ -41,3 +41,11 @@ def test_a_deleted_account_leaves_nothing(nuntwist_app: TemporaryDatabase) -> No
     assert ann.count(f"notes/{ann.user}/*") == 0
     assert ann.count(f"invitations/{ann.user}/*") == 0
     assert ben.count(f"shared/{ben.user}/*") == 0
+
+
+def test_an_unverified_address_accepts_no_invitation(nuntwist_app: TemporaryDatabase) -> None:
+    ann = nuntwist_app.visitor(email="ann@example.com")
+    eve = nuntwist_app.visitor("eve", claims={"email": "ben@example.com", "email_verified": False})
+    ann.call("invite", {"email": "ben@example.com"})
+    eve.call("accept_invitations")
+    assert eve.count(f"shared/{eve.user}/*") == 0
