@@ -90,7 +90,7 @@ def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
     """Return a socket that a proxy has connected to the node; None if no proxy applies."""
     # Import late, because the client is slow to import, and few machines have a proxy.
     from nuntwist.client.errors import Invalid
-    from nuntwist.client.proxy import MAX_ANSWER, proxy_for
+    from nuntwist.client.network.proxy import MAX_ANSWER, proxy_for
 
     try:
         proxy = proxy_for(url.geturl())

@@ -31,17 +31,11 @@ from websockets.uri import WebSocketURI, parse_uri
 
 from nuntwist.client import admin
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import (
-    CLOSE_SECONDS,
-    Connection,
-    HealthCheck,
-    Settings,
-    Start,
-    proxies_of,
-)
+from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
-from nuntwist.client.proxy import MAX_ANSWER, Proxy
+from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck
+from nuntwist.client.network.proxy import MAX_ANSWER, Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Stream
 
@@ -160,15 +154,15 @@ class Driver:
             reader = asyncio.StreamReader()
             protocol = asyncio.StreamReaderProtocol(reader)
             proxy = self._proxies[url]
-            # Ignore a failed health check; the connect timeout then reports the node as
-            # unreachable.
+            # The connection treats a failed health check like one without a response.
             with suppress(OSError), ExitStack() as stack:
-                transport = await _connect(protocol, parse_uri(url), tls=self._tls, proxy=proxy)
-                stack.callback(transport.abort)
-                transport.write(check.request)
-                while data := await reader.read(MAX_ANSWER):
-                    if check.receive(data):
-                        break
+                async with asyncio.timeout(HEALTH_SECONDS):
+                    transport = await _connect(protocol, parse_uri(url), tls=self._tls, proxy=proxy)
+                    stack.callback(transport.abort)
+                    transport.write(check.request)
+                    while data := await reader.read(MAX_ANSWER):
+                        if check.receive(data):
+                            break
 
         self._spawn(run())
 

@@ -35,8 +35,9 @@ from nuntwist.client.errors import (
     WriteTimeout,
     error_of,
 )
+from nuntwist.client.network.health import HealthCheck, HealthHost, Timer, Watchdog
+from nuntwist.client.network.proxy import Proxy, proxy_for
 from nuntwist.client.presence import Presence
-from nuntwist.client.proxy import Proxy, proxy_for
 from nuntwist.client.requests import Kind, Reply, Request, Requests, RequestState
 from nuntwist.client.state import State, Subscription
 from nuntwist.client.values import Body, Envelope, parse
@@ -144,46 +145,11 @@ def websocket_url(url: str) -> str:
     return f"{_SCHEMES[parts.scheme]}://{parts.netloc}{path}/v1/ws"
 
 
-class HealthCheck:
-    """One request for ``/healthz``, to which a node responds even when it is too busy to accept new
-    WebSockets.
-
-    :param url: the address of the node's WebSocket.
-    :param on_alive: called if the response has the status 200.
-    :ivar request: the bytes to send.
-    """
-
-    def __init__(self, url: str, on_alive: Callable[[], object]) -> None:
-        parts = urlsplit(url)
-        path = parts.path.removesuffix("v1/ws") + "healthz"
-        self.request = f"HEAD {path} HTTP/1.1\r\nHost: {parts.netloc}\r\n\r\n".encode()
-        self._on_alive = on_alive
-        self._answer = b""
-
-    def receive(self, data: bytes) -> bool:
-        """Process a part of the response, and return whether the check is complete."""
-        healthy = b"HTTP/1.1 200"
-        self._answer += data
-        if self._answer.startswith(healthy):
-            self._on_alive()
-        return len(self._answer) >= len(healthy)
-
-
-class Timer(Protocol):
-    """A call that is due later."""
-
-    def cancel(self) -> object:
-        """Cancel the call. ``Connection`` never cancels a timer that has fired."""
-
-
-class Host(Protocol):
+class Host(HealthHost, Protocol):
     """The I/O and the timers that a :class:`Connection` needs from asyncio or Twisted."""
 
     def seconds(self) -> float:
         """Return the wall time."""
-
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
-        """Call a function after some time."""
 
     def open(self, url: str) -> None:
         """Open a WebSocket; report its events to ``Connection.opened``, ``received``, ``lost``."""
@@ -197,9 +163,6 @@ class Host(Protocol):
         :param is_final: whether to close with code 1000, which makes the node remove the session's
             ephemeral keys at once.
         """
-
-    def check_health(self, url: str, check: HealthCheck) -> None:
-        """Run a health check on a second connection to a node. ``close`` abandons the check."""
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         """Call the application's ``get_token``; later pass its result or exception to ``reply``."""
@@ -286,7 +249,7 @@ class Connection:
         self.anonymous_token: str | None = None
         self.error: NuntwistError | None = None
         self.problem = ""
-        self.requests = Requests(host.send, host.seconds)
+        self.requests = Requests(self._send, host.seconds)
         self.presence = Presence(self.requests, host.seconds)
         self.state = State(self.requests, self.lost, self._set_online)
         self._url = ""
@@ -295,6 +258,7 @@ class Connection:
         self._is_open = self._is_ready = self._is_logging_in = self._has_logged_in = False
         self._timer: Timer | None = None
         self._slow_open: Timer | None = None  # Starts the health check.
+        self._watchdog = self._new_watchdog()
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
         self._pause: Timer | None = None  # The timer that resumes writes after a rate limit.
         self._first_reply: Reply | None = None
@@ -385,6 +349,10 @@ class Connection:
         # Hold requests back during a login, because the new token may belong to another user.
         return self._is_ready and not self._is_logging_in
 
+    def _send(self, message: bytes) -> None:
+        self._watchdog.sent()
+        self._host.send(message)
+
     def _send_waiting(self) -> None:
         if self._can_send:
             self.presence.renew()
@@ -422,6 +390,7 @@ class Connection:
             self.lost("it has sent a malformed message")
             return
         body = message.params
+        self._watchdog.received(is_response=body is None)
         if body is None:
             self._answered(message)
         elif message.method == "changes":
@@ -495,6 +464,7 @@ class Connection:
     def _open(self) -> None:
         urls = self.settings.urls
         self._url = urls[self._attempts % len(urls)]
+        self._watchdog = self._new_watchdog()
         self._attempts += 1
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
         if len(urls) > 1:
@@ -502,6 +472,14 @@ class Connection:
         # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
         self._host.open(f"{websocket_url(self._url)}?database={database}")
+
+    def _new_watchdog(self) -> Watchdog:
+        urls = [websocket_url(url) for url in self.settings.urls]
+        return Watchdog(self._host, urls, self._attempts % len(urls), self._move)
+
+    def _move(self, index: int) -> None:
+        self._attempts = index
+        self.lost("it does not respond, and another node is ready")
 
     def _check_health(self) -> None:
         self._slow_open = None
@@ -642,6 +620,7 @@ class Connection:
             self._timer.cancel()
             self._timer = None
         self._cancel_slow_open()
+        self._watchdog.stop()
         self._is_alive = False
         self._generation += 1
         self._is_open = self._is_ready = self._is_logging_in = False

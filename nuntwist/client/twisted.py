@@ -36,18 +36,11 @@ from zope.interface import implementer
 
 from nuntwist.client import admin, database, watches
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import (
-    CLOSE_SECONDS,
-    Connection,
-    HealthCheck,
-    Settings,
-    Start,
-    Timer,
-    proxies_of,
-)
+from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
-from nuntwist.client.proxy import Proxy
+from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck, Timer
+from nuntwist.client.network.proxy import Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Item, Wrapper
 
@@ -225,7 +218,7 @@ class _Driver:
         self._proxies = {} if is_direct else proxies_of(settings)
         self._socket: _WebSocket | None = None
         self._connecting: Deferred[Any] | None = None
-        self._checking: Deferred[Any] | None = None
+        self._health_checks: set[Deferred[Any]] = set()
         self._closed: Deferred[None] | None = None
         self.connection = Connection(settings, self)
         self.backend = self.connection
@@ -293,17 +286,18 @@ class _Driver:
         endpoint = self._endpoint(url)
         checking: Deferred[Any] = connectProtocol(endpoint, _HealthProtocol(check))
         checking.addCallback(lambda protocol: protocol.closed)
-        # Ignore a failed health check; the connect timeout then reports the node as unreachable.
-        self._checking = checking.addErrback(lambda _: None)
+        self._health_checks.add(checking)
+        checking.addTimeout(HEALTH_SECONDS, self._reactor)
+        # The connection treats a failed health check like one without a response.
+        checking.addBoth(lambda _: self._health_checks.discard(checking))
 
     def send(self, message: bytes) -> None:
         if self._socket is not None:
             self._socket.send(message)
 
     def close(self, is_final: bool) -> None:
-        if self._checking is not None:
-            self._checking.cancel()
-            self._checking = None
+        for checking in tuple(self._health_checks):
+            checking.cancel()
         socket, self._socket = self._socket, None
         if socket is None:
             return

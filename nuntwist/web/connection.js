@@ -1,6 +1,7 @@
 // The connection to a node: URL rotation, back-off, login, liveness checks and the status.
 
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
+import { probeStatus, Watchdog } from "./health.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
@@ -52,19 +53,10 @@ const MISSING_MS = 5_000;
 const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
 
-/** Check over HTTP whether a node is up. Returns the HTTP status, or 503 if there is no response. A
- * proxy returns 5xx for a node that is down. The probe requests the client's script, because CORS
- * lets any origin read that response.
+/** Check over HTTP whether a node is up, and return the status. The probe requests the client's
+ * script, because nodes of all versions let any origin read that response.
  * @param {string} address of the node's WebSocket */
-const probeStatus = async (address) => {
-  try {
-    const url = address.replace(/^ws/, "http").replace(/v1\/ws$/, "nuntwist.js");
-    const signal = AbortSignal.timeout(OPEN_MS);
-    return (await fetch(url, { method: "HEAD", cache: "no-store", signal })).status;
-  } catch {
-    return 503;
-  }
-};
+const probeScript = (address) => probeStatus(address, "nuntwist.js", OPEN_MS);
 
 /** One session with a database, which continues across reconnects. */
 export class Connection {
@@ -113,6 +105,8 @@ export class Connection {
   #silence;
   /** @type {any} */
   #slowOpen;
+  /** @type {Watchdog | undefined} */
+  #watchdog;
   /** The requests of `ask`, by id. @type {Map<string, any>} */
   #asked = new Map();
   #lastId = 0;
@@ -197,6 +191,7 @@ export class Connection {
     if (text.length * 3 > limit && new TextEncoder().encode(text).length > limit) {
       throw failure("too_large", `the limit is ${limit} bytes`);
     }
+    if ("id" in message) this.#watchdog?.sent();
     this.socket?.send(text);
   }
 
@@ -264,7 +259,7 @@ export class Connection {
     const isFirefox = globalThis.navigator?.userAgent?.includes("Firefox/");
     const needsProbe = isFirefox && period && performance.now() < period.since + period.duration;
     if (!needsProbe) return this.#dial(address);
-    const probing = probeStatus(address);
+    const probing = probeScript(address);
     this.#probing = probing;
     probing.then((status) => {
       if (probing !== this.#probing) return;
@@ -278,13 +273,17 @@ export class Connection {
     const last = this.#unreachable.get(address);
     const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
-    const { database } = this.#settings;
+    const { database, url } = this.#settings;
     // The node ignores the query string; a proxy can use it to route to a replica set.
     const query = `?database=${encodeURIComponent(database)}`;
     const Socket = this.#settings.WebSocket ?? WebSocket;
     /** @type {WebSocket} */
     const socket = new Socket(address + query);
     this.socket = socket;
+    this.#watchdog = new Watchdog(url, address, (other) => {
+      this.#attempts = url.indexOf(other);
+      this.reconnect();
+    });
     socket.onopen = () => {
       clearTimeout(this.#slowOpen);
       this.#unreachable.delete(address);
@@ -311,7 +310,7 @@ export class Connection {
     const round = 1 + Math.floor(this.#failures / url.length);
     this.#resetIdleTimer(Math.min(SILENCE_MS, OPEN_MS * round));
     this.#slowOpen = setTimeout(async () => {
-      const isAlive = (await probeStatus(address)) === 200;
+      const isAlive = (await probeScript(address)) === 200;
       const isOpening = socket === this.socket && this.#unreachable.has(address);
       if (isAlive && isOpening) this.#resetIdleTimer(SILENCE_MS - SLOW_OPEN_MS);
     }, SLOW_OPEN_MS);
@@ -436,6 +435,7 @@ export class Connection {
       return this.reconnect();
     }
     const { id, method, params, result, error } = message;
+    this.#watchdog?.received(id != null);
     this.#resetIdleTimer();
     if (error?.data.retry && error.data.kind === "rate_limited") {
       return this.#events.onNotDone(id, error.data.retry_after_ms);
@@ -463,6 +463,7 @@ export class Connection {
 
   /** @param {number} [code] With close code 1000, the node removes the ephemeral keys at once. */
   #disconnect(code) {
+    this.#watchdog?.stop();
     clearTimeout(this.#slowOpen);
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);

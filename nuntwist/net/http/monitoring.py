@@ -107,6 +107,9 @@ class Monitoring(Resource):
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
             return answer(request, 405, GET_ONLY)
+        if request.method == b"HEAD" and request.path != b"/metrics":
+            # The JavaScript client reads the status, in a page of any origin.
+            request.setHeader(b"access-control-allow-origin", b"*")
         if request.path == b"/healthz" and self.is_main_silent:
             return answer(request, 503, MAIN_SILENT)
         if request.path == b"/healthz":

@@ -45,9 +45,9 @@ from nuntwist.sessions.session import Session
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """Matches a WebSocket upgrade request for the JSON dialect, which the HTTP port also accepts."""
 _PROBE: Final = re.compile(
-    rb"(?:GET|HEAD) /(?:healthz|readyz) HTTP/1\.[01]\r\n(?:[^\r\n]{1,200}\r\n){0,10}\r\n"
+    rb"(?:GET|HEAD) /(?:healthz|readyz) HTTP/1\.[01]\r\n(?:[^\r\n]{1,200}\r\n){0,30}\r\n"
 )
-"""Matches a complete health check request."""
+"""Matches a complete health check request, with room for the headers of a browser and a proxy."""
 PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""

@@ -391,7 +391,7 @@ async def test_the_client_connects_through_the_proxy_of_the_environment(
         with pytest.raises(client.Unavailable, match="its certificate is not trusted"):
             await use(f"https://node.invalid:{port}", ca_file=trusted)
         # The certificate is for 127.0.0.1, so send even that address through the proxy.
-        monkeypatch.setattr("nuntwist.client.proxy._is_local", lambda _: False)
+        monkeypatch.setattr("nuntwist.client.network.proxy._is_local", lambda _: False)
         await use(f"https://127.0.0.1:{port}", ca_file=trusted)
         assert proxy.targets[-1] == f"127.0.0.1:{port}"
         for value, reason in ((proxy.port, "status 407"), (1, "the connection was refused")):
@@ -424,7 +424,7 @@ def test_the_command_line_uses_a_proxy(
     assert main([*far, *words]) == 0
     assert main([*tls, f"https://node.invalid:{port}", *words]) == 1
     assert "certificate" in capfd.readouterr().err
-    monkeypatch.setattr("nuntwist.client.proxy._is_local", lambda _: False)
+    monkeypatch.setattr("nuntwist.client.network.proxy._is_local", lambda _: False)
     assert main([*tls, f"https://127.0.0.1:{port}", *words]) == 0
     assert len(proxy.targets) == 3
     monkeypatch.setenv("http_proxy", f"127.0.0.1:{proxy.port}")

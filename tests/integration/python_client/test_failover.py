@@ -1,12 +1,16 @@
-"""The three adapters of the Python client count and watch while primaries are killed."""
+"""Clients count and watch while primaries are killed or frozen."""
 
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
 from pathlib import Path
+
+import pytest
 
 from nuntwist.client import Database, connect
 from tests.support.cases import CAMPAIGN
@@ -16,14 +20,22 @@ from tests.support.processes.harness import LIMIT, wait_until
 from tests.support.processes.replica_set import Nodes
 
 KILLS = 20 if CAMPAIGN else 3
+JAVASCRIPT_COUNTER = """
+import { connect } from "./nuntwist/web/nuntwist.js";
+const [database, token, ...url] = process.argv.slice(1);
+const db = connect({ database, token, url });
+for (let count = 1; (await db.increment("count/javascript")) === count; count++) {
+  await new Promise((resolve) => setTimeout(resolve, 10));
+}
+"""
 
 
-def wait_until_all_count(db: Database) -> None:
+def wait_until_all_count(db: Database, names: tuple[str, ...] = ADAPTERS) -> None:
     before = db.query("count/*")
 
     def all_have_counted() -> bool:
         now = db.query("count/*")
-        keys = [f"count/{name}" for name in ADAPTERS]
+        keys = [f"count/{name}" for name in names]
         return all(now.get(key, 0) > before.get(key, 0) + 2 * IN_FLIGHT for key in keys)
 
     wait_until(all_have_counted, "each adapter to count")
@@ -61,3 +73,30 @@ def test_no_increment_is_lost_or_repeated_and_each_watch_ends_with_the_final_sta
             assert report["sums"] == list(range(1, state[f"count/{name}"] + 1)), name
             assert report["picture"] == state, name
         print(f"{KILLS} kills: {state}")
+
+
+@pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
+def test_all_clients_leave_a_primary_whose_machine_is_lost(tmp_path: Path) -> None:
+    with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes, ExitStack() as end:
+        urls = nodes.keep_http_ports()
+        primary = nodes.form()
+        nodes.admin(primary, f"create-db {DATABASE} {TOKEN}").close()
+        nodes.wait_until_equal()
+        urls.insert(0, urls.pop(primary))
+        module = "tests.support.processes.counting_client"
+        commands = {name: [sys.executable, "-m", module, name] for name in ADAPTERS}
+        node = ["node", "--experimental-websocket", "--input-type=module"]
+        commands["javascript"] = [*node, "-e", JAVASCRIPT_COUNTER, DATABASE, TOKEN]
+        for command in commands.values():
+            program = end.enter_context(subprocess.Popen([*command, *urls], cwd=ROOT))
+            end.callback(program.kill)
+        db = end.enter_context(connect(urls[1:], DATABASE, token=TOKEN, timeout=LIMIT))
+        wait_until_all_count(db, tuple(commands))
+        nodes.pause(primary)
+        end.callback(nodes.go_on, primary)
+        start = time.monotonic()
+        wait_until_all_count(db, tuple(commands))
+        seconds = time.monotonic() - start
+        print(f"writes resumed after {seconds:.1f} s")
+        # The idle timeout alone takes at least 40 s. conversations.txt has the exact times.
+        assert seconds < 39

@@ -11,7 +11,8 @@ from urllib.parse import urlsplit
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import Connection, HealthCheck, Settings, Timer
+from nuntwist.client.connection import Connection, Settings
+from nuntwist.client.network.health import HealthCheck, Timer
 from nuntwist.client.requests import Reply
 from nuntwist.testing import UPGRADE, client_frame, split_frames
 from nuntwist.testing.clock import Process

@@ -8,7 +8,8 @@ from typing import Any
 
 from nuntwist.client import Admin, Database, admin, database
 from nuntwist.client.blocking import _run
-from nuntwist.client.connection import Connection, HealthCheck, Settings, Start
+from nuntwist.client.connection import Connection, Settings, Start
+from nuntwist.client.network.health import HealthCheck
 from nuntwist.client.requests import Reply
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, FrameConnection, MemoryNode, client_frame
 

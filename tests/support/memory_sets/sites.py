@@ -13,7 +13,8 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import Connection, HealthCheck, Settings, Timer
+from nuntwist.client.connection import Connection, Settings
+from nuntwist.client.network.health import HealthCheck, Timer
 from nuntwist.client.requests import Reply
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog

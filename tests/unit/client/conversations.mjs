@@ -6,6 +6,8 @@ import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 let events = [];
 let db, socket, now, slept, answerProbe;
+/** The HTTP probes so far, each with the function that responds to it. */
+let probes = [];
 const timers = new Set();
 /** For each name, the function that aborts its call or ends its watch. */
 const stops = new Map();
@@ -25,7 +27,11 @@ globalThis.setTimeout = (call, delay) => {
   return timer;
 };
 globalThis.clearTimeout = (timer) => timers.delete(timer);
-globalThis.fetch = () => new Promise((resolve) => (answerProbe = resolve));
+globalThis.fetch = (url) =>
+  new Promise((resolve) => {
+    answerProbe = resolve;
+    probes.push([url.replace("http://", ""), resolve]);
+  });
 globalThis.WebSocket = class {
   constructor(url) {
     socket = this;
@@ -43,6 +49,7 @@ globalThis.WebSocket = class {
 const actions = {
   connect(url, tokens) {
     timers.clear();
+    probes = [];
     now = slept = 0;
     const login = tokens ? { getToken: () => tokens.shift() } : { token: "T1" };
     db = connect({ url, database: "board", ...login });
@@ -81,6 +88,8 @@ const actions = {
   },
   receive: (message) => socket.onmessage({ data: JSON.stringify(message) }),
   healthy: () => answerProbe({ status: 200 }),
+  http: (target, status) => new Map(probes).get(target)({ status }),
+  probed: () => report("probes", "are", probes.map(([target]) => target)),
   garbage: () => socket.onmessage({ data: "<html>" }),
   sleep: (seconds) => (slept += seconds * 1000),
   async wait(seconds) {

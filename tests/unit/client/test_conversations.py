@@ -24,9 +24,10 @@ import yaml
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from nuntwist.client.connection import Connection, HealthCheck, Settings, Start, Timer
+from nuntwist.client.connection import Connection, Settings, Start
 from nuntwist.client.database import Database
 from nuntwist.client.errors import NuntwistError
+from nuntwist.client.network.health import HealthCheck, Timer
 from nuntwist.client.requests import Reply
 
 HERE = Path(__file__).parent
@@ -101,6 +102,13 @@ class Play:
         match text.split(" ", 2):
             case ["connect", "alone"]:
                 self._act("connect", URLS[:1], None)
+            case ["connect", "three"]:
+                self._act("connect", [*URLS, "http://three"], None)
+            case ["http", target, status]:
+                self._act("http", target, int(status))
+            case ["probed", *rest]:
+                self._act("probed")
+                self._expect("probes", "are", values(" ".join(rest)))
             case ["connect", *rest]:
                 self._act("connect", URLS, values(" ".join(rest))[0]["tokens"] if rest else None)
             case [name, "=", rest]:
@@ -203,6 +211,7 @@ class FakeHost:
         self._report = report
         self.clock = Clock()
         self.slept = 0.0
+        self.probes: list[tuple[str, HealthCheck]] = []
         self.has_socket = self.is_open = False
 
     def seconds(self) -> float:
@@ -226,6 +235,8 @@ class FakeHost:
 
     def check_health(self, url: str, check: HealthCheck) -> None:
         self.health_check = check
+        _, path, _, _, host = check.request.decode().split()
+        self.probes.append((host + path, check))
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         self.call_later(0, lambda: reply(get_token()))
@@ -333,6 +344,12 @@ class PythonClient:
 
     def healthy(self) -> None:
         self._host.health_check.receive(b"HTTP/1.1 200 OK\r\n")
+
+    def http(self, target: str, status: int) -> None:
+        dict(self._host.probes)[target].receive(b"HTTP/1.1 %d\r\n" % status)
+
+    def probed(self) -> None:
+        self._report("probes", "are", [target for target, _ in self._host.probes])
 
     def accept(self) -> None:
         self._host.is_open = True

@@ -219,3 +219,11 @@ def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
     disk.room = None
     set_.run(3.0)
     assert not_ready(set_.nodes[secondary]) is None
+
+
+def test_a_page_of_any_origin_may_read_only_the_status_of_health_checks() -> None:
+    for request in ("HEAD /healthz", "HEAD /readyz", "GET /readyz", "HEAD /metrics"):
+        method, path = request.split()
+        headers = ask(MemoryNode(), path, method=method)[1]
+        is_readable = "access-control-allow-origin" in str(headers).lower()
+        assert is_readable == (method == "HEAD" and path != "/metrics")
