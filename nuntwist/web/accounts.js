@@ -9,7 +9,6 @@ import { connect, NuntwistError } from "./nuntwist.js";
 /** A token is renewed this long before it expires, so that a new one is ready when the node needs
  * it. */
 const RENEW_MS = 75_000;
-const POLL_MS = 200;
 const TIMEOUT_MS = 20_000;
 /** The `localStorage` key that stores the id of the account whose data may be in the offline
  * cache. */
@@ -17,6 +16,8 @@ const ACCOUNT_ITEM = "account";
 /** The `localStorage` key that stores the account's email address, so that the page can show it
  * offline. */
 const EMAIL_ITEM = "account email";
+/** The `localStorage` key that stores the id of a former guest who has no stored writes left. */
+const FLUSHED_ITEM = "account flushed guest";
 
 /** Send a request to the accounts server, and return its response as JSON.
  * @param {string} path @param {Record<string, string>} [fields] @returns {Promise<any>} */
@@ -60,13 +61,14 @@ export class Accounts {
   #listeners = new Set();
   /** The latest response of `/accounts/token`. `previous` is the guest that this browser used
    * before it signed in.
-   * @type {{token: string, user: string, guest: boolean,
+   * @type {{token: string, user: string, guest: boolean, email?: string | null,
    *   previous?: {token: string, user: string}} | undefined} */
   #grant;
   #expires = 0;
-  #hasLeftGuest = false;
-  /** @type {ReturnType<typeof setInterval> | undefined} */
-  #leaving;
+  #settings;
+  /** The user of the last visit, whom the database assumes until its first login. */
+  #initialUser;
+  #hasBegunFlush = false;
   #otherTabs = new BroadcastChannel("accounts");
 
   /** Start connecting. It throws `invalid` as `connect` does, and for a credential in the settings.
@@ -79,9 +81,13 @@ export class Accounts {
     }
     this.#db = connect({ ...settings, getToken: this.getToken });
     this.db = /** @type {any} */ (this.#db);
+    this.#settings = settings;
+    this.#initialUser = this.#db.user;
     this.#otherTabs.onmessage = ({ data }) => {
       const grant = this.#grant;
-      if (grant && (data.user !== grant.user || data.guest !== grant.guest)) location.reload();
+      if (!grant || (data.user === grant.user && data.guest === grant.guest)) return;
+      if (grant.guest) storeItem(FLUSHED_ITEM, null);
+      location.reload();
     };
     // Reload a page that the browser restores from its back/forward cache, because the user may
     // have signed out meanwhile.
@@ -89,7 +95,8 @@ export class Accounts {
   }
 
   /** The verified email address of the account, in lower case; null for a guest. Until the accounts
-   * server has responded, as when the page is offline, it is the address of the last visit.
+   * server has responded, as when the page is offline, it is the address of the last visit. After a
+   * sign-in, it is set only when `db.user` is the account.
    * @returns {string | null} */
   get email() {
     return this.#email;
@@ -121,10 +128,13 @@ export class Accounts {
       }
     }
     if (!this.#grant || Date.now() > this.#expires) throw new Error("There is no valid token.");
-    const { token, previous } = this.#grant;
-    if (!previous || previous.user !== this.#db.user || this.#hasLeftGuest) return token;
-    this.#leaving ??= setInterval(() => this.#leaveGuest(), POLL_MS);
-    return previous.token;
+    // If the token has another user, the database starts a new session, with a new `ready`, and
+    // calls this function again.
+    this.#db.ready.then(
+      () => this.#onReady(),
+      () => {},
+    );
+    return this.#grant.token;
   };
 
   /** Delete the account or the guest, and reload the page as a new guest. The accounts server first
@@ -150,7 +160,15 @@ export class Accounts {
     }
     storeItem(ACCOUNT_ITEM, grant.guest ? null : grant.user);
     this.#otherTabs.postMessage({ user: grant.user, guest: grant.guest });
+    if (account !== grant.user) this.#setEmail(null);
+  }
+
+  /** Announce the account, but only when new writes belong to it. */
+  #onReady() {
+    const grant = this.#grant;
+    if (!grant || grant.user !== this.#db.user) return;
     this.#setEmail(grant.email ?? null);
+    if (grant.previous) this.#flushGuest(grant.previous);
   }
 
   /** @param {string | null} email */
@@ -164,11 +182,25 @@ export class Accounts {
     }
   }
 
-  /** Switch to an existing account as soon as the guest's pending writes have been sent. */
-  #leaveGuest() {
-    if (this.#db.status !== "online" || this.#db.pending) return;
-    clearInterval(this.#leaving);
-    this.#hasLeftGuest = true;
-    void this.#db.signIn(this.getToken);
+  /** Send the stored writes of the guest that this browser was before the sign-in. They use a
+   * connection of their own, so that the application's database never logs in as that guest.
+   * @param {{token: string, user: string}} guest */
+  #flushGuest({ token, user }) {
+    if (this.#hasBegunFlush || !this.#db.durable) return;
+    if (localStorage.getItem(FLUSHED_ITEM) === user) return;
+    this.#hasBegunFlush = true;
+    const guest = connect({ ...this.#settings, token, persist: false });
+    guest.onerror = (error, write) => this.#db.onerror(error, write);
+    const closeIfDone = () => {
+      // The token has expired, so try again with the next one.
+      if (guest.status === "refused") this.#hasBegunFlush = false;
+      if (guest.status !== "online" || guest.pending) return;
+      // A page that began as the guest may still have held the lock on some writes, so the next
+      // page checks once more.
+      if (guest.durable && this.#initialUser !== user) storeItem(FLUSHED_ITEM, user);
+      guest.close();
+    };
+    guest.onstatus = closeIfDone;
+    guest.onpending = closeIfDone;
   }
 }

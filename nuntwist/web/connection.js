@@ -84,6 +84,9 @@ export class Connection {
   #status = "connecting";
   /** Whether a login is in flight. Writes wait for it, because it may return another user. */
   #isLoggingIn = false;
+  /** Whether the application has supplied the token. Even if that token is an anonymous one, it is
+   * independent of the anonymous user that the browser stores. */
+  #isTokenGiven = false;
   /** Whether the browser has stopped the page, as in the back/forward cache. */
   #isFrozen = false;
   /** Aborting this controller removes the listeners for browser events. */
@@ -125,7 +128,7 @@ export class Connection {
     this.#events = events;
     // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
     this.on("storage", () => {
-      const isAnonymous = this.isReady && this.user?.startsWith("anon:");
+      const isAnonymous = this.isReady && !this.#isTokenGiven && this.user?.startsWith("anon:");
       if (isAnonymous && users.readToken() !== users.ownToken) this.reconnect();
     });
     // When the network comes back, restart a connection attempt that is in progress. It began on
@@ -357,13 +360,16 @@ export class Connection {
     const given = getToken ? await getToken() : this.#settings.token;
     await (given ? this.#users.loading : this.#users.refresh());
     if (socket !== this.socket) throw new Error("the connection was lost meanwhile");
-    const token = given || this.#users.readToken();
+    this.#isTokenGiven = !!given;
+    // Prefer the latest anonymous token: the node reissues it when the database token changes.
+    const reissued = given && !getToken && this.login?.token;
+    const token = reissued || given || this.#users.readToken();
     this.#isLoggingIn = true;
     try {
       const response = await this.ask("login", { database, token, user, session: this.secret });
       if (socket !== this.socket) return;
       const ahead = [response.time - performance.now(), response.time - Date.now()];
-      if (response.token) {
+      if (response.token && !given) {
         const isKept = await this.#users.keepToken(response.token, token);
         if (socket !== this.socket) return;
         // If another tab has stored a different anonymous user meanwhile, reconnect as that user.

@@ -11,7 +11,8 @@ export declare class Accounts<Schema = unknown> {
      * @param {Omit<Settings, "token" | "getToken" | "user">} settings those of `connect` */
     constructor(settings: Omit<Settings, "token" | "getToken" | "user">);
     /** The verified email address of the account, in lower case; null for a guest. Until the accounts
-     * server has responded, as when the page is offline, it is the address of the last visit.
+     * server has responded, as when the page is offline, it is the address of the last visit. After a
+     * sign-in, it is set only when `db.user` is the account.
      * @returns {string | null} */
     get email(): string | null;
     /** Call a function with `email`, now and after each change. Returns a function that unsubscribes.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.client import connect
 from nuntwist.net.http.nuntwist_js import module_response
 from tests.support.browsers.network import Network
 from tests.support.browsers.webdriver import Browser, Tab
@@ -215,3 +216,18 @@ def test_writes_are_not_durable_if_their_user_cannot_be_stored(tab: Tab, network
         db.close();
         return [db.durable, await write.catch((error) => !!error.data.stored)];"""
     assert tab.run(script, network.url) == [False, False]
+
+
+def test_the_token_of_another_anonymous_visitor_logs_in_and_is_not_stored(
+    tab: Tab, network: Network
+) -> None:
+    own_user, _ = visit(tab, "read", [network.url])
+    script = """
+        const { connect } = await import("/new/nuntwist.js");
+        const db = connect({ database: "site", url: args[0], token: args[1] });
+        await new Promise((resolve) => (db.onstatus = resolve));
+        dispatchEvent(new Event("storage"));
+        return [db.status, db.user];"""
+    with connect(network.url, "site") as other:
+        assert tab.run(script, network.url, other.anonymous_token) == ["online", other.user]
+    assert visit(tab, "read", [network.url]) == (own_user, 0)

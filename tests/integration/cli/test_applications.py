@@ -228,4 +228,4 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
         assert script in (tmp_path / "public/app.js").read_text()
     command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis"]
     tested = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert "3 passed" in tested.stdout, tested.stdout
+    assert "4 passed" in tested.stdout, tested.stdout

@@ -349,7 +349,8 @@ CUTTABLE = """
     window.WebSocket = class extends WebSocket {
         constructor(url) {
             super(window.isCut ? "wss://localhost:2" : url);
-            window.cut = () => { window.isCut = true; this.close(); };
+            const cutOthers = window.cut;
+            window.cut = () => { window.isCut = true; this.close(); cutOthers?.(); };
         }
     };
 """
@@ -419,6 +420,7 @@ def test_a_guest_keeps_offline_writes_on_sign_up_and_can_delete_the_account(
     phone.get_by_role("link", name="Plans").click()
     expect(phone.locator("article .body")).to_have_text(["from the train"])
     ada = authors(site)["from the train"]
+    wait_until(lambda: "by another guest" in authors(site), "the guest's message")
     assert authors(site)["by another guest"] != ada
 
     asked: list[str] = []
@@ -433,6 +435,37 @@ def test_a_guest_keeps_offline_writes_on_sign_up_and_can_delete_the_account(
     expect(laptop.get_by_text("You are a guest.")).to_be_visible()
     wait_until(lambda: ada not in authors(site).values(), "the removal of the messages")
     assert site.db.get(f"users/{ada}") is None
+
+
+def test_the_first_writes_of_a_returning_user_belong_to_the_account(
+    open_page: Pages, device: Devices, site: Site
+) -> None:
+    account = device().sign_in("back@a.test")["user"]
+    page = open_page()
+    create_room(page, "Guest", "Lobby")
+    write_offline(page, "before the sign-in")
+    page.goto(f"{LOGIN}?next=/healthz")
+    submit(page, "Email:", "back@a.test")
+    expect(page.get_by_label("Code:")).to_be_visible()
+    submit(page, "Code:", code_for("back@a.test"))
+    page.wait_for_url(re.compile(r"\d/healthz"))
+    # This document has the origin of the chat, but runs none of its scripts.
+    page.goto("/nuntwist.d.ts")
+    page.on("console", lambda message: print(message.text))
+    page.evaluate("""async () => {
+        const { Accounts } = await import("/nuntwist-accounts.js");
+        const { db, subscribe } = new Accounts({ database: "chat" });
+        const write = (user) => db.set(`users/${user}`, { name: "Back" }).then(() => user);
+        const announced = new Promise((done) => {
+            subscribe((email) => email && done(write(db.user)));
+        });
+        Promise.all([db.user, announced, db.ready.then(() => write(db.user))])
+            .then((users) => (window.users = users), console.error);
+    }""")
+    guest, *writers = page.wait_for_function("window.users").json_value()
+    assert writers == [account, account]
+    wait_until(lambda: "before the sign-in" in authors(site), "the guest's message")
+    assert authors(site)["before the sign-in"] == guest != account
 
 
 def signed_in_with_cache(page: Page, email: str) -> Page:
