@@ -100,6 +100,8 @@ class _Encoder:
         elif isinstance(value, list | tuple | deque) and not self._is_patch:
             children = enumerate(value)
         nested = {name: inner for name, child in children if (inner := self._excluded(child))}
+        if "__all__" in nested:
+            raise ValueError("Pydantic takes the key `__all__` for a wildcard; use another key")
         return nested | dict.fromkeys(omitted, True)
 
     def _may_omit(self, model: Any, name: str) -> bool:
@@ -110,7 +112,10 @@ class _Encoder:
             # Pydantic does not notice a change in place, such as ``patch.tags.append(...)``.
             takes_data = getattr(field, "default_factory_takes_validated_data", False)
             options = {"validated_data": vars(model)} if takes_data else {}
-            return bool(value == field.get_default(call_default_factory=True, **options))
+            default = field.get_default(call_default_factory=True, **options)
+            # Such a change keeps the type. Another type is the result of ``validate_default``.
+            is_converted = is_container and type(value) is not type(default)
+            return is_converted or bool(value == default)
         is_tag = get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1
         is_generated = field.default_factory is not None and value is not None
         return self._is_patch or not (is_tag or is_generated)

@@ -186,11 +186,14 @@ def _bounded_float(text: str) -> float:
     return float(text)
 
 
-def _check_exponent(value: object) -> None:
-    if not isinstance(value, str | int):
+def _check_exponent(value: Any) -> None:
+    # Pydantic also accepts a ``Decimal`` as an array of its sign, digits and exponent.
+    if type(value) not in (str, int, list):
         return
     try:
         number = Decimal(value)
+    except (ValueError, OverflowError):
+        return
     except InvalidOperation:
         # ``Fraction`` accepts exponents that are too large even for ``Decimal``.
         mantissa, _, digits = str(value).lower().replace("_", "").strip().rpartition("e")

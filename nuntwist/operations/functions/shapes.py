@@ -118,6 +118,10 @@ class ShapeBuilder:
         is_scalar = issubclass(origin, str | bytes | bytearray | int | float | Enum | UnsetType)
         if is_scalar or origin is NoneType or origin.__module__ in _SCALAR_MODULES:
             return [Scalar(origin)]
+        for base in () if parts else getattr(origin, "__orig_bases__", ()):
+            # A class such as ``Users(list[User])`` has the type of its items in its base.
+            if issubclass(get_origin(base) or object, Iterable):
+                return self.build(base, {})
         if issubclass(origin, Mapping):
             is_counter = origin.__name__ == "Counter"
             return [Map(parts[-1] if parts and not is_counter else [ANYTHING])]

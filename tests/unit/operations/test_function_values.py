@@ -16,6 +16,7 @@ from twisted.logger import capturedLogs, formatEvent
 from typing_extensions import TypeAliasType, TypedDict
 
 from nuntwist.app import App, Context, Response
+from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_arguments, encode_patch
 from nuntwist.errors import CommandError
@@ -94,6 +95,17 @@ def test_a_nested_patch_keeps_its_defaults_only_in_an_array() -> None:
     assert b'"bio":null' in bytes(encode(patch))
 
 
+def test_a_default_that_validation_has_converted_is_still_unset() -> None:
+    patch = model(set[str], Field([], validate_default=True))()
+    assert bytes(encode_patch(patch)) == b"{}"
+
+
+def test_the_wildcard_key_of_pydantic_drops_no_fields_of_other_patches() -> None:
+    patches = model(dict[str, Patch])(item={"__all__": Patch(), "ann": Patch(bio="b")})
+    with pytest.raises(NotJSON, match="__all__"):
+        encode_patch(patches)
+
+
 def test_an_argument_keeps_the_defaults_that_cannot_be_restored() -> None:
     generated = model(UUID, Field(default_factory=uuid4))()
     for arguments in ({"x": generated}, {"x": model(Literal["a"], "a")()}, Patch()):
@@ -158,6 +170,18 @@ class PublicBox(Box[Public]):
     pass
 
 
+class Rows(list[T]):
+    pass
+
+
+class PublicRows(Rows[Public]):
+    pass
+
+
+class PublicById(dict[str, Public]):
+    pass
+
+
 class Masked(BaseModel):
     card_number: str = Field(alias="card")
     pin: int = Field(default=0, exclude=True)
@@ -217,6 +241,8 @@ def test_a_field_that_pydantic_has_not_validated_is_filtered(hint: Any, value: A
         (PublicDict, ROW | {"friend": ROW}, NAME | {"friend": NAME}),
         (PublicBox, {"item": ROW}, {"item": NAME}),
         (RootModel[list[Public]], [ROW], [NAME]),
+        (PublicRows, [ROW], [NAME]),
+        (PublicById, {"a": ROW}, {"a": NAME}),
         (Nested, [[ROW]], [[NAME]]),
         (Page[Public], Page(item=[Open(**ROW)]), {"item": [NAME]}),
         (Page[Public], Page[Public](item=[Stored(**ROW)]), {"item": [NAME]}),
@@ -321,3 +347,10 @@ def test_excessive_arguments_are_refused(hint: Any, value: Any, reason: str) -> 
 def test_ordinary_arguments_are_within_the_limits(hint: Any, value: Any) -> None:
     text = bytes(encode({"x": value}))
     assert taking(hint).decode(text, is_limited=True) == taking(hint).decode(text)
+
+
+def test_a_decimal_as_sign_digits_and_exponent_is_bounded() -> None:
+    arguments = taking(model(Decimal | list[int]))
+    with pytest.raises(CommandError, match="exponent from"):
+        arguments.decode(b'{"x":{"item":[0,[1],999990]}}', is_limited=True)
+    assert arguments.decode(b'{"x":{"item":[0,1,999990]}}', is_limited=True)
