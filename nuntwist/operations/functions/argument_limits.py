@@ -288,6 +288,9 @@ def _pydantic_parts(schema: Any, value: Any) -> Iterator[tuple[Any, Any]]:
             yield _ANY, value
         if name in value and not any(item is value[name] for item in found):
             found.append(value[name])
+            if "extras_schema" in schema:
+                # The name of a field that has an alias may be taken for an extra field.
+                yield schema["extras_schema"], value[name]
         yield from zip(repeat(field["schema"]), found)
     others = schema.get("values_schema") or schema.get("extras_schema")
     if others or fields:

@@ -354,3 +354,12 @@ def test_a_decimal_as_sign_digits_and_exponent_is_bounded() -> None:
     with pytest.raises(CommandError, match="exponent from"):
         arguments.decode(b'{"x":{"item":[0,[1],999990]}}', is_limited=True)
     assert arguments.decode(b'{"x":{"item":[0,1,999990]}}', is_limited=True)
+
+
+def test_an_extra_field_with_the_name_of_an_aliased_field_is_bounded() -> None:
+    class Prices(BaseModel, extra="allow"):
+        __pydantic_extra__: dict[str, Decimal]
+        label: str = Field(default="", alias="title")
+
+    with pytest.raises(CommandError, match="exponent from"):
+        taking(Prices).decode(b'{"x":{"label":"1e999990"}}', is_limited=True)
