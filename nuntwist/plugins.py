@@ -11,11 +11,11 @@ docs/extend.md has examples.
 """
 
 from nuntwist.access.policy import Principal
+from nuntwist.app.plugins.commands import Command
+from nuntwist.app.transactions.context import Context
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.bully.election.voter import Voter
-from nuntwist.operations.functions.context import Context
-from nuntwist.operations.in_process.plugin_commands import Command
 from nuntwist.operations.plugin_types import (
     Changes,
     ProposedWrite,

@@ -50,9 +50,9 @@ library, and it tolerates Ctrl-C."""
 _TYPE_CHECKS: Final = (
     "nuntwist.client.values:decode",
     "nuntwist.client.values.models:",
-    "nuntwist.operations.functions.argument_limits:",
-    "nuntwist.operations.functions.arguments:",
-    "nuntwist.operations.functions.results:",
+    "nuntwist.app.signatures.argument_limits:",
+    "nuntwist.app.signatures.arguments:",
+    "nuntwist.app.signatures.results:",
 )
 """The code that checks values against an application's type hints, as prefixes of
 ``module:function``. A hint can have a regular expression that never ends, and that runs without a

@@ -1,7 +1,7 @@
 """A fair task queue: the address, and then the user, that has used the least CPU time runs first.
 
 The tasks of one account keep their order. An account stands for one user at one IP address. The
-heaps are keyed by *level*, a measure of recent CPU use (see :mod:`nuntwist.sessions.accounts`). A
+heaps are keyed by *level*, a measure of recent CPU use (see :mod:`nuntwist.sessions.cpu_usage`). A
 level only rises, so a heap is corrected lazily: an item at the top whose level has risen is moved
 down before it is used.
 """
@@ -14,7 +14,7 @@ from heapq import heappop, heappush, heapreplace
 from itertools import count
 from typing import TypeVar
 
-from nuntwist.sessions.accounts import Account, Task, Usage
+from nuntwist.sessions.cpu_usage import Account, Task, Usage
 
 U = TypeVar("U", bound=Usage)
 

@@ -41,7 +41,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.fair_queue import FairQueue
-from nuntwist.sessions.accounts import (
+from nuntwist.sessions.cpu_usage import (
     HALF_LIFE,
     HANDSHAKES,
     NOT_LOGGED_IN,

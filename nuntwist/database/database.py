@@ -66,7 +66,7 @@ RECOUNT_KEY = b"$$recount"
 """This key exists while the fields that count other keys (``counts`` in the rules) are being
 recomputed, so that a new primary knows to restart that job."""
 JOB_PREFIX = b"$$job_"
-"""Prefix of the stored jobs of an application (:mod:`nuntwist.operations.jobs.records`)."""
+"""Prefix of the stored jobs of an application (:mod:`nuntwist.app.jobs.records`)."""
 JOBS_HELD_KEY = b"$$jobs_held"
 """A restore sets this key. Jobs that were stored before it (at a lower log index) do not run until
 the admin releases them, because they may already have run since the backup was made."""
@@ -290,6 +290,18 @@ class Database:
             for entry in self.shards[shard_number].values()
             if entry[VALUE] is not None and entry[INDEX] > 0
         ]
+
+    def count_held_jobs(self) -> int:
+        """Return the number of restored jobs that wait for the admin; see ``JOBS_HELD_KEY``."""
+        marker = self.find(JOBS_HELD_KEY)
+        if marker is None:
+            return 0
+        return sum(
+            log_index < marker[INDEX]
+            for group, jobs in self.jobs.groups.items()
+            if not (group.has_failed or group.repeats)
+            for _, log_index, _ in jobs
+        )
 
     def key_count(self) -> int:
         """How many entries there are, tombstones included."""

@@ -23,7 +23,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import Rank, slot_of
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import HTTP_REQUESTS, TLS_NEEDED
-from nuntwist.sessions.accounts import HANDSHAKES, NOT_LOGGED_IN, Account
+from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN, Account
 
 PIECE: Final = 4096
 """The number of encrypted bytes passed to OpenSSL at a time. In the worst case they hold 150 TLS

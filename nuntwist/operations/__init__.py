@@ -15,9 +15,6 @@ operation declares ``sets_index`` or ``reads=False``.
 - ``connection``          write and read concerns, ``ping`` and ``help``
 - ``presence``            named sessions, and the removal of their ephemeral keys
 - ``admin/``              databases, users, rules, backups, links, the status, the replica set
-- ``functions/``          the transactions of applications
-- ``jobs/``               the background jobs of applications
-- ``routes/``             the HTTP routes of applications
 - ``plugin_types``        the types of validators and listeners
 - ``in_process/``         database access for plugins and for the program that embeds a node
 - ``recent_errors``       the latest exceptions of an application's code, for the console

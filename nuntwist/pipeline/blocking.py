@@ -18,7 +18,7 @@ from nuntwist.database.queries.listing import Listing
 from nuntwist.errors import NO_DATABASE
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.dispatch import Dispatcher, error_of, unmet_need
-from nuntwist.pipeline.long_answers import SENT, LongAnswers
+from nuntwist.pipeline.long_responses import SENT, LongAnswers
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import Session

@@ -16,7 +16,7 @@ change. If a failover loses that response, no later write of the session has run
 safely be run again.
 
 The responses of a session expire an hour after its last write
-(:mod:`nuntwist.pipeline.answer_expiry`). A retry of those writes then gets ``outcome_unknown``.
+(:mod:`nuntwist.pipeline.response_expiry`). A retry of those writes then gets ``outcome_unknown``.
 A write that has not run is applied however late it is retried, unless it was first sent before a
 *horizon*, up to which records may be missing (:mod:`nuntwist.database.expired_sessions`).
 

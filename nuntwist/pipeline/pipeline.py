@@ -24,7 +24,7 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.blocking import BlockingCalls
 from nuntwist.pipeline.dispatch import Dispatcher
 from nuntwist.pipeline.idempotency import IdempotencyTable
-from nuntwist.pipeline.long_answers import LongAnswers
+from nuntwist.pipeline.long_responses import LongAnswers
 from nuntwist.pipeline.registry import Registry
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Call

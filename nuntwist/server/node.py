@@ -17,6 +17,12 @@ from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
 from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.app.execution.threads import Threads, no_threads
+from nuntwist.app.jobs.operations import Jobs
+from nuntwist.app.plugins.commands import PluginCommands
+from nuntwist.app.plugins.listeners import Listening
+from nuntwist.app.routes.runner import Routes
+from nuntwist.app.transactions.calls import Functions
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import Epoch, StampClock
@@ -52,19 +58,13 @@ from nuntwist.operations.admin.status import Status
 from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
 from nuntwist.operations.connection import Connection
-from nuntwist.operations.functions.calls import Functions
-from nuntwist.operations.in_process.listeners import Listening
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.in_process.local_driver import CallFromThread
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
-from nuntwist.operations.in_process.plugin_commands import PluginCommands
-from nuntwist.operations.jobs.operations import Jobs
-from nuntwist.operations.jobs.threads import Threads, no_threads
 from nuntwist.operations.logins import Logins
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.reads import Reads
-from nuntwist.operations.routes.runner import Routes
 from nuntwist.operations.visitors import Visitors
 from nuntwist.operations.watches import Watches
 from nuntwist.operations.writes.conflicts import Conflicts
@@ -74,10 +74,10 @@ from nuntwist.operations.writes.validators import PluginCalls, Validators
 from nuntwist.operations.writes.write_calls import Writes
 from nuntwist.operations.writes.write_kinds import KINDS, add_methods
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.pipeline.answer_expiry import AnswerExpiry
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
+from nuntwist.pipeline.response_expiry import AnswerExpiry
 from nuntwist.pipeline.revocation import Access
 from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.plugins import check_plugins

@@ -30,7 +30,7 @@ In reading order:
 - ``topics``         records changes for watchers of the JSON dialect, to be sent later
 - ``guards``         detects when a rule condition that allowed a visitor's watch may have changed
 - ``eviction``       chooses the connections to close when a shared memory limit is exceeded
-- ``accounts``       the CPU time that IP addresses and visitors have used recently
+- ``cpu_usage``      the CPU time that IP addresses and visitors have used recently
 - ``audit``          the audit log of logins and admin commands
 
 :class:`nuntwist.pipeline.pipeline.Pipeline` runs the commands of a session, which append their

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.sessions.accounts import Account
+from nuntwist.sessions.cpu_usage import Account
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from nuntwist.pipeline import answer_expiry
+from nuntwist.pipeline import response_expiry as answer_expiry
 from tests.simulation.plan import PLANS
 from tests.simulation.run import Run
 

@@ -37,7 +37,7 @@ MAY_IMPORT = {
     "storage": PIPELINE,
     "links": PIPELINE | {"storage", "client"},
     "operations": OPERATIONS,
-    "net": PIPELINE | {"operations"},
+    "net": PIPELINE | {"operations", "app"},
     "cluster": PIPELINE | {"storage", "net"},
     "web": set(),
     "accounts": {"errors"},
@@ -147,6 +147,17 @@ def test_there_is_no_import_cycle_between_modules() -> None:
         # Importing a name from a module counts as importing that module.
         names = {name if name in paths else name.rpartition(".")[0] for name in names}
         below[module] = {name for name in names if name in paths} - {module}
+    TopologicalSorter(below).prepare()
+
+
+@pytest.mark.parametrize("part", ["app", "operations"])
+def test_no_subfolders_of_a_part_import_each_other(part: str) -> None:
+    below: dict[str, set[str]] = {}
+    for path in (PACKAGE / part).glob("*/*.py"):
+        folder = path.parent.name
+        names = imported(ast.parse(path.read_text()), f"nuntwist.{part}.{folder}")
+        siblings = {name.split(".")[2] for name in names if name.startswith(f"nuntwist.{part}.")}
+        below.setdefault(folder, set()).update(siblings - {folder})
     TopologicalSorter(below).prepare()
 
 

@@ -13,11 +13,11 @@ from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.app.routes.messages import WITHOUT_BODY, Request, Response
+from nuntwist.app.routes.runner import Endpoint, Overloaded, Routes
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import PLAIN_TEXT, answer
 from nuntwist.net.http.server import HttpRequest
-from nuntwist.operations.routes.messages import WITHOUT_BODY, Request, Response
-from nuntwist.operations.routes.runner import Endpoint, Overloaded, Routes
 
 
 def find_endpoint(routes: Routes | None, target: bytes) -> Endpoint | None:

@@ -37,6 +37,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
 from nuntwist import __version__
+from nuntwist.app.jobs.inspection import JobSummary
 from nuntwist.base.addresses import in_short, is_loopback
 from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import BOUNDS, EVENTS
@@ -46,7 +47,6 @@ from nuntwist.net.http.responses import PLAIN_TEXT, answer
 from nuntwist.net.proxy import FORWARDING, TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.operations.jobs.inspection import JobSummary
 from nuntwist.protocol.calls.results import LinksReport, SetView
 
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"

@@ -13,6 +13,7 @@ from typing import Any, Final
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
+from nuntwist.app.routes.runner import Routes
 from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
@@ -28,7 +29,6 @@ from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.http.server import HttpRequest, count_client
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
-from nuntwist.operations.routes.runner import Routes
 from nuntwist.pipeline.pipeline import Pipeline
 
 REST_HEADERS: Final = (

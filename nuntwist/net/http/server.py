@@ -39,7 +39,7 @@ from nuntwist.net.http.responses import SERVER, plain_response
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.sessions.accounts import Account
+from nuntwist.sessions.cpu_usage import Account
 from nuntwist.sessions.session import Session
 
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")

@@ -15,7 +15,6 @@ from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, StorageUnavailable, shorten, storage_unavailable
 from nuntwist.operations.common import all_named, names_in
-from nuntwist.operations.jobs.inspection import count_held
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.classic.fixed_texts import UNKNOWN_RESTORE_MODE
 from nuntwist.sessions.session import Session
@@ -110,7 +109,7 @@ class Archives:
         def done(counts: tuple[int, int]) -> tuple[int, int, bytes]:
             self.restores.drop(number)
             for database in restore.created:
-                if held := count_held(database):
+                if held := database.count_held_jobs():
                     restore.left_out.held_jobs[database.name.decode()] = held
             return *counts, b"" if restore.left_out == LeftOut() else json.encode(restore.left_out)
 

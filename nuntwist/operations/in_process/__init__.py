@@ -2,13 +2,10 @@
 
 There are two APIs. Code that may wait uses the Python client's ``Database``, whose requests then
 run inside the process instead of over a socket. Code that runs as part of a request uses the
-``Context`` of :mod:`nuntwist.operations.functions`.
+``Context`` of :mod:`nuntwist.app.transactions`.
 
 - ``local_session``    a session without a socket, which gets its results as Python values
 - ``local_requests``   runs requests in order on such sessions
 - ``local_driver``     turns the client's calls into such requests, awaited or from a thread
 - ``local_database``   the client's database for plugins and for an embedding program
-- ``listeners``        delivers changes to the change listeners of plugins
-- ``staged_writes``    the writes of a context that are not applied yet
-- ``plugin_commands``  registers the commands of plugins as operations
 """

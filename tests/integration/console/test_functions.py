@@ -19,7 +19,7 @@ from tests.support.processes.harness import Process
 
 FUNCTIONS = """
 from nuntwist.app import App
-from nuntwist.operations.jobs import outcomes
+from nuntwist.app.jobs import outcomes
 
 outcomes.MAX_ATTEMPTS = 1
 app = App()

@@ -264,7 +264,7 @@ def test_free_memory(start: Start) -> None:
 FUNCTIONS = """
 import os
 from nuntwist.app import App
-from nuntwist.operations.jobs import outcomes
+from nuntwist.app.jobs import outcomes
 
 outcomes.MAX_INTERRUPTIONS = 1
 app = App()

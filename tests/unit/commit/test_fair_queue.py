@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.commit.fair_queue import FairQueue
-from nuntwist.sessions.accounts import HALF_LIFE, Account, Accounts, Usage
+from nuntwist.sessions.cpu_usage import HALF_LIFE, Account, Accounts, Usage
 
 
 def used(accounts: Accounts, address: str, user: str, seconds: float) -> Account:

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from nuntwist.net.timeouts import has_unread_input
 from nuntwist.net.tls import ReloadableContext
 from nuntwist.net.tls_transport import PIECE, READ_SECONDS, TlsTransport
-from nuntwist.sessions.accounts import HANDSHAKES, NOT_LOGGED_IN
+from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN
 from nuntwist.testing import MemoryNode, MemoryTransport
 from tests.support.inputs.certificates import Authority
 from tests.support.inputs.tls_records import RecordWriter

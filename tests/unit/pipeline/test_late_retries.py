@@ -9,7 +9,8 @@ from msgspec import msgpack
 
 from nuntwist.cluster.forwarding.requests import decode_call, encode_call
 from nuntwist.database import expired_sessions
-from nuntwist.pipeline import answer_expiry, idempotency
+from nuntwist.pipeline import idempotency
+from nuntwist.pipeline import response_expiry as answer_expiry
 from nuntwist.protocol.calls.requests import Numbering, Write
 from nuntwist.protocol.jsonrpc.methods import write_call
 from nuntwist.storage.files import MemoryFiles

@@ -10,7 +10,7 @@ import pytest
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.queries import window
 from nuntwist.database.queries.window import Window
-from nuntwist.sessions.accounts import level_above_now
+from nuntwist.sessions.cpu_usage import level_above_now
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, send_changes

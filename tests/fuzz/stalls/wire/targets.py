@@ -11,9 +11,9 @@ import zlib
 from collections.abc import Callable
 from typing import Final
 
+from nuntwist.app.routes.definitions import DEFAULT_MAX_BYTES
 from nuntwist.base.limits import Limits
 from nuntwist.net.connection_limits import MAX_HEAD
-from nuntwist.operations.routes.definitions import DEFAULT_MAX_BYTES
 from nuntwist.protocol.framing import frame_head
 from nuntwist.testing import MemoryNode
 from tests.fuzz.stalls.wire.grammar import Grammar, Message

@@ -18,7 +18,8 @@ from nuntwist.cluster.forwarding.executor import NOT_KNOWN
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
-from nuntwist.pipeline import answer_expiry, idempotency
+from nuntwist.pipeline import idempotency
+from nuntwist.pipeline import response_expiry as answer_expiry
 from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.server.logger import AuditFile

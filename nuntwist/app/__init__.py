@@ -1,0 +1,23 @@
+"""The application runtime, and the names that an application's ``functions.py`` imports.
+
+An *application* is the server code of one database. docs/guide/functions.md has examples.
+
+- ``application``    ``App``, whose decorators declare the functions
+- ``signatures/``    checks arguments and filters results by a function's type hints
+- ``transactions/``  functions that clients call, and their ``Context``
+- ``jobs/``          background jobs: scheduling, retries and cron
+- ``routes/``        HTTP routes, such as webhooks
+- ``execution/``     what jobs and routes share: the fair queue, the threads and their ``db``
+- ``plugins/``       the commands and the change listeners of plugins
+
+Read ``application`` first, then ``transactions/``.
+"""
+
+from nuntwist.app.application import App
+from nuntwist.app.execution.database import Database, JobDatabase
+from nuntwist.app.routes.messages import Request, Response
+from nuntwist.app.signatures.arguments import Id
+from nuntwist.app.transactions.context import Context
+from nuntwist.operations.plugin_types import Refused
+
+__all__ = ["App", "Context", "Database", "Id", "JobDatabase", "Refused", "Request", "Response"]

@@ -1,0 +1,117 @@
+"""An application, and the functions that it declares."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any, Final, TypeVar, Unpack, overload
+
+from twisted.plugin import IPlugin
+from zope.interface import implementer
+
+from nuntwist.app.jobs.definitions import Job, JobOptions
+from nuntwist.app.routes.definitions import Route, RouteOptions
+from nuntwist.app.routes.messages import Response
+from nuntwist.app.signatures.function import Function
+from nuntwist.client.calls.arguments import check_fields
+from nuntwist.interfaces import IApplication
+
+DEFAULT_DATABASE: Final = "app"
+_Transaction = TypeVar("_Transaction", bound=Callable[..., Any])
+_Job = TypeVar("_Job", bound=Callable[..., Any])
+
+_Route = TypeVar("_Route", bound=Callable[..., Response])
+
+
+@implementer(IPlugin, IApplication)
+class App:
+    """The functions of one database. A node loads it as a plugin.
+
+    :param database: the name of the database. By default, it is the one that the node's settings
+        give for the application's folder, or else ``app``.
+    :ivar transactions: the functions that clients can call, by name.
+    :ivar jobs: the jobs, by name.
+    :ivar routes: the HTTP routes, by path.
+    """
+
+    def __init__(self, database: str | None = None) -> None:
+        self.database = database
+        self.transactions: dict[str, Function] = {}
+        self.jobs: dict[str, Job] = {}
+        self.routes: dict[str, Route] = {}
+
+    @property
+    def name(self) -> str:
+        """The name of the plugin, which is the name of its database."""
+        return DEFAULT_DATABASE if self.database is None else self.database
+
+    def transaction(self, function: _Transaction) -> _Transaction:
+        """Declare a function that clients call by its name, and return it unchanged.
+
+        :param function: takes a ``Context``, and arguments with type hints. It must not wait, and
+            must have no effects outside the context.
+        :raise TypeError: if it is ``async`` or a generator, or its parameters are not suitable.
+        :raise ValueError: if the application has a function of this name already.
+        """
+        kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+        if any(is_kind(function) for is_kind in kinds):
+            raise TypeError(f"the transaction {function.__name__} must not wait: use @app.job")
+        self.transactions[self._unused_name(function)] = Function(function)
+        return function
+
+    @overload
+    def job(self, function: _Job) -> _Job: ...
+
+    @overload
+    def job(self, **options: Unpack[JobOptions]) -> Callable[[_Job], _Job]: ...
+
+    def job(
+        self, function: _Job | None = None, **options: Unpack[JobOptions]
+    ) -> _Job | Callable[[_Job], _Job]:
+        """Declare a function for slow work or calls to external services, and return it unchanged.
+
+        :param function: takes the database, and arguments with type hints. A plain function runs in
+            a thread, and gets a ``Database``. An ``async`` one runs in Twisted's reactor, and gets
+            a ``JobDatabase``.
+        :param options: ``timeout``, ``concurrency``, ``every``, ``cron`` and ``timezone``; see
+            :class:`JobOptions`.
+        :raise TypeError: if its parameters are not suitable, or an option is unknown.
+        :raise ValueError: if its name is taken, or an option is out of range.
+        """
+        check_fields(JobOptions, options, "@app.job")
+
+        def declare(function: _Job) -> _Job:
+            self.jobs[self._unused_name(function)] = Job(function, options)
+            return function
+
+        return declare if function is None else declare(function)
+
+    def route(self, path: str, **options: Unpack[RouteOptions]) -> Callable[[_Route], _Route]:
+        """Declare a function that handles HTTP requests, such as a webhook.
+
+        The function takes a ``Database`` and a ``Request``, and returns a ``Response``. It runs in
+        a thread. Anybody can reach it, so it must check who has sent the request.
+
+        :param path: such as ``/hooks/stripe``, or ``/files/*`` for all paths with that prefix.
+        :param options: ``methods``, ``timeout``, ``max_bytes`` and ``rate``; see
+            :class:`RouteOptions`.
+        :raise TypeError: if the function is not suitable, or an option is unknown.
+        :raise ValueError: if the path is invalid or taken, or an option is out of range.
+        """
+        if not isinstance(path, str):
+            raise TypeError('a route needs its path, as in @app.route("/hooks/stripe")')
+        check_fields(RouteOptions, options, "@app.route")
+
+        def declare(function: _Route) -> _Route:
+            if path in self.routes:
+                raise ValueError(f"the application has two routes with the path {path}")
+            self.routes[path] = Route(function, path, options)
+            return function
+
+        return declare
+
+    def _unused_name(self, function: Callable[..., Any]) -> str:
+        name = function.__name__
+        if name in self.transactions or name in self.jobs:
+            raise ValueError(f"the application has two functions called {name}")
+        return name

@@ -1,0 +1,72 @@
+"""A declared job: its timeout, its concurrency and its schedule."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable
+from typing import Any, Final, TypedDict
+
+from msgspec import structs
+
+from nuntwist.app.execution.queue import MAX_RUNNING
+from nuntwist.app.jobs.cron import Cron
+from nuntwist.app.signatures.function import Function
+
+DEFAULT_TIMEOUT: Final = 60.0
+"""The seconds after which a running job is cancelled, unless it declares its own ``timeout``."""
+
+
+class JobOptions(TypedDict, total=False):
+    """The options of :meth:`App.job`.
+
+    :ivar timeout: the seconds after which a run is cancelled; 60 by default.
+    :ivar concurrency: the maximum number of simultaneous runs of this function.
+    :ivar every: the job repeats this many seconds after each run has ended.
+    :ivar cron: the job repeats at the times of this cron expression, such as ``0 9 * * 1-5``.
+    :ivar timezone: the time zone of ``cron``, such as ``Europe/Berlin``; UTC by default.
+    """
+
+    timeout: float
+    concurrency: int | None
+    every: float | None
+    cron: str | None
+    timezone: str | None
+
+
+class Job(Function):
+    """A declared job; :class:`JobOptions` explains its attributes.
+
+    :ivar is_async: whether it runs as a coroutine in the reactor, and not in a thread.
+    :ivar repeats: whether it has ``every`` or ``cron``.
+    """
+
+    def __init__(self, function: Callable[..., Any], options: JobOptions) -> None:
+        super().__init__(function, by_name=True)
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"the job {self.name} must not be a generator")
+        self.is_async = inspect.iscoroutinefunction(function)
+        self.timeout = options.get("timeout", DEFAULT_TIMEOUT)
+        self.concurrency = options.get("concurrency")
+        self.every = options.get("every")
+        self.cron = _cron_of(self.name, options)
+        self.repeats = self.every is not None or self.cron is not None
+        if not 0 < self.timeout < math.inf or not (self.every is None or 0 < self.every < math.inf):
+            raise ValueError(f"`every` and `timeout` of {self.name} must be seconds above 0")
+        if self.concurrency is not None and not 1 <= self.concurrency <= MAX_RUNNING:
+            raise ValueError(f"`concurrency` of {self.name} must be from 1 to {MAX_RUNNING}")
+        fields = structs.fields(self.arguments.struct)
+        if self.repeats and any(field.required for field in fields):
+            raise TypeError(f"the job {self.name} repeats, so it cannot require arguments")
+
+
+def _cron_of(name: str, options: JobOptions) -> Cron | None:
+    expression = options.get("cron")
+    timezone = options.get("timezone")
+    if expression is None:
+        if timezone is not None:
+            raise ValueError(f"`timezone` of {name} needs `cron`")
+        return None
+    if options.get("every") is not None:
+        raise ValueError(f"the job {name} can have `every` or `cron`, but not both")
+    return Cron(expression, timezone)

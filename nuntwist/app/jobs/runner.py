@@ -1,0 +1,381 @@
+"""Starts the due jobs of one application on the primary, and ends their runs.
+
+The start of a run is committed before its code runs. So the next primary, or this node after a
+crash, knows which runs were interrupted, and a job that kills its node cannot do so for ever.
+
+Every event only sets a timer for :meth:`Runner._review`, which compares the runs with the stored
+jobs. So the code of a job never runs in the middle of a request or of a change of role.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from heapq import merge
+from itertools import islice
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from nuntwist.app.execution.queue import SLICE_JOBS, JobQueue, QueuedJob
+from nuntwist.app.execution.threads import Threads
+from nuntwist.app.jobs import records
+from nuntwist.app.jobs.definitions import Job
+from nuntwist.app.jobs.outcomes import Outcomes, runs_alone
+from nuntwist.app.jobs.runs import Run, Stage, thread_name
+from nuntwist.base.clock import cancel_timer
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
+from nuntwist.base.time_limit import TimeLimit
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.database import JOB_PREFIX, Database
+from nuntwist.database.jobs import DueJob, Header, header_of
+from nuntwist.operations.in_process.local_driver import LocalDriver
+from nuntwist.operations.in_process.local_requests import LocalRequests
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.sessions.identity import JobRun
+
+REVIEW_SECONDS: Final = 1.0
+"""The maximum seconds between two calls of ``Runner._review``, which starts due jobs. The periodic
+call detects a new database, a log that has room again, and a jump of the clock."""
+SET_BACK_SECONDS: Final = 0.5
+"""The wall clock is considered to have been set back if it has fallen behind the monotonic clock by
+this many seconds."""
+CORRECTION_MS: Final = 3 * 3_600_000
+"""If the clock is set back by less than this, a cron job does not run again at the repeated times.
+A larger step is treated as the correction of a wrong clock, as in Debian's cron."""
+
+
+@dataclass(eq=False)
+class Isolation:
+    """State that all job runners of a node share, so that a job that is suspected of crashing the
+    node can run while no other job does.
+
+    :ivar runners: all runners of the node.
+    :ivar owner: the runner that has such a job due or running; None if there is none.
+    """
+
+    runners: list[Runner] = field(default_factory=list)
+    owner: Runner | None = None
+
+
+class Runner:
+    """Runs the jobs of one database while this node is primary.
+
+    :param name: the name of the database, which need not exist yet.
+    :param jobs: the functions that this node has, by name.
+    :ivar running: the runs whose outcome is not stored yet, by the key of their job. A job that
+        replaces a running one has the same key, and so waits for the end of that run.
+    """
+
+    def __init__(
+        self,
+        *,
+        name: bytes,
+        jobs: Mapping[str, Job],
+        writer: Writer,
+        requests: LocalRequests,
+        outcomes: Outcomes,
+        threads: Threads,
+        time_limit: TimeLimit,
+        isolation: Isolation,
+        scheduler: Scheduler,
+    ) -> None:
+        self._name = name
+        self._jobs = jobs
+        self._writer = writer
+        self._journal = writer.journal
+        self._clock = writer.clock
+        self._requests = requests
+        self._outcomes = outcomes
+        self._threads = threads
+        self._time_limit = time_limit
+        self._isolation = isolation
+        self._scheduler = scheduler
+        self.running: dict[bytes, Run] = {}
+        # The database whose jobs are queued; None if the queue must be rebuilt.
+        self._database: Database | None = None
+        self._queue = JobQueue()
+        # The stored jobs that are not queued yet, earliest first. They are queued in slices, so
+        # that a new primary with many jobs serves its clients and peers meanwhile.
+        self._unqueued: Iterator[DueJob] = iter(())
+        # The wall time minus the monotonic time at the last call of `_review`. A decrease shows
+        # that the wall clock was set back.
+        self._clock_offset = 0.0
+        self._timer: IDelayedCall | None = None
+        self._review_at = 0.0
+        self._progress: Deferred[None] | None = None
+        self._may_start = True
+        self._has_stopped = False
+        isolation.runners.append(self)
+        writer.state.feed.of_keys.append((JOB_PREFIX, self._on_change))
+
+    def lead(self) -> None:
+        """Begin to run jobs; called when this node becomes the primary."""
+        self._database = None
+        self._wake()
+
+    def stop_starting(self) -> None:
+        """Let the runs that have begun finish, and start no others."""
+        self._may_start = False
+
+    def release(self) -> None:
+        """Store the outcomes of the runs that have ended. Cancel the other runs, without counting
+        them as failed attempts. Call this just before the node steps down as primary or stops."""
+        for run in tuple(self.running.values()):
+            if run.stage is Stage.ENDED:
+                self._review_run(run)
+                continue
+            if self._is_stored(run) and self._database and self._journal.refusal is None:
+                self._outcomes.released(self._database, run.entry)
+            self._drop(run)
+
+    def cancel(self, entry: LogEntry) -> None:
+        """Cancel the run of a job, if it has one."""
+        run = self.running.get(entry[KEY])
+        if run is not None and run.entry is entry:
+            # Cancelling can resume the job's coroutine, which must not run in the middle of the
+            # current request, so defer it.
+            self._clock.callLater(0.0, self._drop, run)
+
+    def stop(self) -> None:
+        """Cancel all runs, and start no more. Their jobs stay stored."""
+        self._has_stopped = True
+        self._review()
+
+    # -- the queue -----------------------------------------------------------------------------
+
+    def _on_change(self, database: Database, entry: LogEntry) -> None:
+        if database is self._database:
+            self._note_successor(entry)
+            self._enqueue(database, entry)
+            self._wake()
+        elif database.name == self._name and self._leads():
+            # The database was created or replaced after the last call of `_review`, so its jobs are
+            # not queued yet. Schedule another call.
+            self._wake()
+
+    def _note_successor(self, entry: LogEntry) -> None:
+        predecessor = "" if entry[VALUE] is None else header_of(entry).predecessor
+        if predecessor:
+            for run in self.running.values():
+                if run.id == predecessor:
+                    run.successors.add(entry[KEY])
+
+    def _enqueue(self, database: Database, entry: LogEntry) -> None:
+        key = entry[KEY]
+        self._queue.remove(key)
+        if entry[VALUE] is None or key in self.running:
+            return
+        header = header_of(entry)
+        job = self._jobs.get(header.name)
+        if job is None or header.has_failed or header.is_started:
+            return
+        if not records.is_held(database, entry, header):
+            due = self._due(header, job)
+            alone = runs_alone(header)
+            self._queue.add(QueuedJob(due, entry[INDEX], key, job.name, header.payer, alone))
+
+    def _due(self, header: Header, job: Job) -> int:
+        """Return when a job is due. Its stored time may be too late, because the clock was set back
+        or the interval of its function was shortened."""
+        now = self._outcomes.now()
+        due = header.due
+        if header.wait is not None:
+            due = min(due, now + header.wait)
+        if header.repeats and job.every is not None:
+            due = min(due, now + int(job.every * 1000))
+        if header.repeats and job.cron and due > job.cron.next_after(now + CORRECTION_MS):
+            due = job.cron.next_after(now)
+        return due
+
+    def _fill_queue(self, database: Database) -> None:
+        self._queue = JobQueue()
+        self._unqueued = merge(*(list(jobs) for jobs in database.jobs.groups.values()))
+
+    def _load(self, database: Database) -> None:
+        """Record the runs that an earlier primary has left unfinished, keep exactly one job for
+        each repeating function, and queue the jobs."""
+        self._database = None
+        unscheduled = {name for name, job in self._jobs.items() if job.repeats}
+        keys = [
+            key
+            for group, jobs in database.jobs.groups.items()
+            if group.repeats or group.is_started or group.has_predecessor
+            for _, _, key in jobs
+        ]
+        for key in keys:
+            entry = database.jobs[key]
+            header = header_of(entry)
+            job = self._jobs.get(header.name)
+            if job is None or records.is_held(database, entry, header):
+                continue
+            if header.repeats:
+                cron = job.cron.text if job.cron else ""
+                if job.name not in unscheduled or header.cron != cron:
+                    self._writer.decide(database, key, None)
+                    continue
+                unscheduled.remove(job.name)
+            if header.is_started:
+                self._outcomes.interrupted(database, entry)
+            elif header.predecessor:
+                self._outcomes.predecessor_interrupted(database, entry)
+        for name in sorted(unscheduled):
+            self._outcomes.schedule_first(database, self._jobs[name])
+        self._database = database
+        self._fill_queue(database)
+
+    # -- the review ----------------------------------------------------------------------------
+
+    def _wake(self, delay: float = 0.0) -> None:
+        """Ensure that :meth:`_review` is called within ``delay`` seconds."""
+        if self._timer is not None and self._timer.active():
+            if self._review_at <= self._clock.seconds() + delay:
+                return
+            self._timer.cancel()
+        if not self._has_stopped:
+            self._review_at = self._clock.seconds() + delay
+            self._timer = self._clock.callLater(delay, self._review)
+
+    def _leads(self) -> bool:
+        return self._journal.not_primary is None and not self._has_stopped
+
+    def _is_current(self) -> bool:
+        """Whether the runs are still valid: there has been no step-down or restore since they
+        began."""
+        database = self._writer.catalogue.by_name.get(self._name)
+        return self._leads() and database is not None and database is self._database
+
+    def _is_stored(self, run: Run) -> bool:
+        """Whether the job of a run is still stored unchanged: it has not been replaced, cancelled
+        or discarded since the run began."""
+        database = self._database if self._is_current() else None
+        return database is not None and database.jobs.get(run.entry[KEY]) is run.entry
+
+    def _review(self) -> None:
+        if self._progress is not None:
+            self._progress.cancel()
+        cancel_timer(self._timer)
+        if self._isolation.owner is self:
+            self._isolation.owner = None
+        for run in tuple(self.running.values()):
+            self._review_run(run)
+        database = self._writer.catalogue.by_name.get(self._name)
+        if self._leads():
+            self._wake(REVIEW_SECONDS)
+        if database is None or not self._leads():
+            self._database = None
+            return
+        # While writes are refused, neither the start nor the end of a run could be stored.
+        if self._journal.refusal is None and self._may_start:
+            self._update_queue(database)
+            self._store_starts(database)
+        self._launch_next()
+
+    def _review_run(self, run: Run) -> None:
+        is_obsolete = run.stage is Stage.STORED and not self._is_stored(run)
+        if is_obsolete or not self._is_current():
+            self._drop(run)
+            return
+        remaining = run.deadline - self._clock.seconds()
+        if run.stage is Stage.RUNNING and remaining > 0:
+            self._wake(max(remaining, 0.001))
+        elif run.stage is Stage.RUNNING:
+            run.cancel(Failure(TimeoutError(f"the job ran for over {run.job.timeout:g} s")))
+        if run.stage is Stage.ENDED and self._database and self._journal.refusal is None:
+            self._outcomes.ended(self._database, run.entry, run.job, run.failure)
+            self._drop(run)
+
+    def _drop(self, run: Run) -> None:
+        """Cancel a run and stop tracking it. If a job is still stored under the same key, such as a
+        retry or a replacement, queue that job."""
+        key = run.entry[KEY]
+        if self.running.get(key) is not run:
+            return
+        del self.running[key]
+        run.cancel()
+        self._release_successors(run)
+        if self._database is not None and (entry := self._database.jobs.get(key)) is not None:
+            self._enqueue(self._database, entry)
+        self._wake()
+
+    def _release_successors(self, run: Run) -> None:
+        database = self._database if self._is_current() else None
+        for key in run.successors:
+            if database is None or self._journal.refusal is not None:
+                return
+            entry = database.jobs.get(key)
+            if entry is not None and header_of(entry).predecessor == run.id:
+                self._outcomes.predecessor_ended(database, entry)
+
+    def _update_queue(self, database: Database) -> None:
+        offset = self._clock.wall() - self._clock.seconds()
+        if database is not self._database:
+            self._load(database)
+        elif offset < self._clock_offset - SET_BACK_SECONDS:
+            self._fill_queue(database)
+        self._clock_offset = offset
+        for _, _, key in islice(self._unqueued, SLICE_JOBS):
+            if (entry := database.jobs.get(key)) is not None:
+                self._enqueue(database, entry)
+            self._wake()
+        self._outcomes.expire_failed(database)
+        now = self._outcomes.now()
+        if (next_due := self._queue.advance(now)) is not None:
+            self._wake(max(0, next_due - now) / 1000.0)
+
+    def _store_starts(self, database: Database) -> None:
+        """Record the start of as many due jobs as the concurrency limits allow. These log entries
+        are committed together, before any of the jobs is called."""
+        isolation = self._isolation
+        if isolation.owner is not None:
+            return
+        if self._queue.isolated or any(runs_alone(run.header) for run in self.running.values()):
+            isolation.owner = self
+            if not any(runner.running for runner in isolation.runners):
+                self._store_start(database, next(iter(self._queue.isolated.values())))
+            return
+        while self._journal.refusal is None and (queued := self._choose()):
+            self._store_start(database, queued)
+
+    def _choose(self) -> QueuedJob | None:
+        runs_by_name = Counter(run.job.name for run in self.running.values())
+
+        def may_start(name: str) -> bool:
+            job = self._jobs[name]
+            has_room = job.concurrency is None or runs_by_name[name] < job.concurrency
+            return has_room and self._threads.may_start(thread_name(job))
+
+        return self._queue.choose([run.header.payer for run in self.running.values()], may_start)
+
+    def _store_start(self, database: Database, queued: QueuedJob) -> None:
+        entry = self._outcomes.started(database, database.jobs[queued.key])
+        self.running[queued.key] = Run(entry, self._jobs[queued.name], self._threads, self._wake)
+
+    def _is_committed(self, run: Run) -> bool:
+        return run.entry[INDEX] <= min(self._journal.committed, self._journal.visible)
+
+    def _launch_next(self) -> None:
+        """Call the function of one job whose start is committed to the log. Only one is launched at
+        a time, so that requests are served in between. If none is ready, wait for the commit, or
+        until this node is no longer primary."""
+        waiting = next((run for run in self.running.values() if run.stage is Stage.STORED), None)
+        if waiting is not None and self._is_committed(waiting):
+            driver = LocalDriver(
+                requests=self._requests,
+                name=self._name,
+                clock=self._clock,
+                payer=waiting.header.payer,
+                job_run=JobRun(waiting.id, waiting.job.name, waiting.header.interruptions),
+                is_open=self._is_current,
+                scheduler=self._scheduler,
+            )
+            waiting.launch(driver, self._clock.seconds(), self._time_limit)
+            self._wake()
+        elif self.running:
+            self._progress = self._journal.when(
+                lambda: not self._leads() or (waiting is not None and self._is_committed(waiting))
+            )
+            self._progress.addBoth(lambda _: self._wake())

@@ -1,0 +1,151 @@
+"""One attempt at a job: calls its function in a thread, or as a coroutine in the reactor."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable
+from enum import Enum, auto
+from functools import partial
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from nuntwist.app.execution.database import Database, JobDatabase
+from nuntwist.app.execution.threads import ApplicationThread, Threads
+from nuntwist.app.jobs import records
+from nuntwist.app.jobs.definitions import Job
+from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.time_limit import TimeLimit
+from nuntwist.database.jobs import header_of
+from nuntwist.operations.in_process.local_driver import LocalDriver
+
+NEEDS_THREAD: Final = (
+    "an `async def` job runs on Twisted, where libraries for asyncio do not work: declare the job"
+    " with `def`, and use the library's blocking client or asyncio.run(...) in it"
+)
+_ASYNCIO_ERRORS: Final = (
+    "no running event loop",
+    "no current event loop",
+    "await wasn't used with future",
+    "unknown async library",
+    "asynchronous event loop",
+)
+"""Parts of the messages with which asyncio, sniffio and AnyIO report that they have no event loop.
+They all raise ``RuntimeError``, so only the text identifies the cause."""
+_MAX_CAUSES: Final = 10
+
+
+class Stage(Enum):
+    """The stage that a run has reached."""
+
+    STORED = auto()
+    """The start of the run is in the log, and the function is called once that entry is
+    committed."""
+    RUNNING = auto()
+    ENDED = auto()
+    """The function can no longer use the database. The outcome of the run may not be stored yet."""
+
+
+class Run:
+    """One attempt at a job.
+
+    :param entry: the job, as it was stored at the start of this run.
+    :param on_end: is called when the function has returned or raised an exception.
+    :ivar successors: the keys of the jobs that this run has scheduled for the same function.
+    :ivar deadline: the monotonic time at which the run times out.
+    :ivar failure: why an ended run has failed; None if it has succeeded or was cancelled.
+    """
+
+    def __init__(
+        self, entry: LogEntry, job: Job, threads: Threads, on_end: Callable[[], None]
+    ) -> None:
+        self.entry = entry
+        self.job = job
+        self.header = header_of(entry)
+        self.id = records.id_of(entry[KEY], self.header)
+        self.successors: set[bytes] = set()
+        self.stage = Stage.STORED
+        self.deadline = math.inf
+        self.failure: Failure | None = None
+        self._threads = threads
+        self._on_end = on_end
+        self._driver: LocalDriver | None = None
+        self._thread: ApplicationThread | None = None
+        self._task: Deferred[Any] | None = None
+
+    def launch(self, driver: LocalDriver, now: float, time_limit: TimeLimit) -> None:
+        """Call the function of the job.
+
+        :param time_limit: interrupts an ``async`` function that blocks the reactor.
+        """
+        self.stage = Stage.RUNNING
+        self.deadline = now + self.job.timeout
+        self._driver = driver
+        if self.job.is_async:
+            steps = time_limit.run_steps(self.job.name, self._await_function(driver))
+            self._task = Deferred.fromCoroutine(steps)
+            self._task.addBoth(self._returned)
+            return
+        db = Database(driver, self._threads.call_from_thread, self.id, self.header.runs)
+        work = partial(self._call_function, db)
+        try:
+            self._thread = self._threads.start(thread_name(self.job), work, self._returned)
+        except RuntimeError:
+            self._returned(Failure())
+
+    def cancel(self, failure: Failure | None = None) -> None:
+        """End the run without waiting for its function, which may ignore the cancellation."""
+        if self.stage is Stage.ENDED:
+            return
+        self._end(failure)
+        if self._task is not None:
+            self._task.cancel()
+        if self._thread is not None:
+            self._threads.abandon(self._thread)
+
+    def _call_function(self, db: Database) -> None:
+        arguments = self.job.decode(records.arguments_of(self.entry))
+        returned = self.job.function(db, **arguments)
+        if inspect.iscoroutine(returned):
+            returned.close()
+            raise TypeError("the job has returned a coroutine: run it with asyncio.run(...)")
+
+    async def _await_function(self, driver: LocalDriver) -> None:
+        arguments = self.job.decode(records.arguments_of(self.entry))
+        try:
+            await self.job.function(JobDatabase(driver, self.id, self.header.runs), **arguments)
+        except Exception as error:
+            if _lacks_event_loop(error):
+                raise RuntimeError(NEEDS_THREAD) from error
+            raise
+        await driver.drain()
+
+    def _returned(self, failure: Failure | None) -> None:
+        if self.stage is not Stage.ENDED:
+            self._end(failure)
+            self._on_end()
+
+    def _end(self, failure: Failure | None) -> None:
+        self.stage = Stage.ENDED
+        self.failure = failure
+        driver, self._driver = self._driver, None
+        if driver is not None:
+            driver.close("this run of the job has ended")
+
+
+def thread_name(job: Job) -> str:
+    """Return the name of the threads of a job's function."""
+    return f"job {job.name}"
+
+
+def _lacks_event_loop(error: BaseException | None) -> bool:
+    """Whether an exception, or one that has caused it, comes from a library for asyncio."""
+    for _ in range(_MAX_CAUSES):
+        if error is None:
+            break
+        if isinstance(error, RuntimeError) and any(part in str(error) for part in _ASYNCIO_ERRORS):
+            return True
+        error = error.__cause__ or error.__context__
+    return False

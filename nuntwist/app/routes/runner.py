@@ -1,0 +1,341 @@
+"""Runs the routes of a node's applications in threads, shared fairly among client IP addresses.
+
+::
+
+    admitted ──▶ waiting ──its turn──▶ running ──returns──▶ responded
+                    │ 503 after WAIT_SECONDS  │ 504 after the route's timeout
+
+Waiting requests are scheduled in the same fair order as jobs
+(:mod:`nuntwist.app.execution.queue`), but routes have their own slots.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from difflib import get_close_matches
+from functools import partial
+from itertools import count
+from typing import Final, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from nuntwist.access.rules.rate_limits import TokenBuckets
+from nuntwist.app.application import App
+from nuntwist.app.execution.database import Database
+from nuntwist.app.execution.queue import JobQueue, QueuedJob
+from nuntwist.app.execution.threads import ApplicationThread, Threads
+from nuntwist.app.routes.definitions import Route
+from nuntwist.app.routes.messages import Request, Response
+from nuntwist.base.clock import cancel_timer
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.errors import StartError
+from nuntwist.operations.in_process.local_driver import LocalDriver
+from nuntwist.operations.in_process.local_requests import LocalRequests
+from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.writes.validators import PluginCalls
+
+MAX_WAITING: Final = 2_000
+"""The maximum number of requests that may wait for a thread, in one process."""
+MAX_WAITING_OF_ADDRESS: Final = 100
+WAIT_SECONDS: Final = 10.0
+"""How long a request may wait for a thread."""
+MAX_LATE_OF_ADDRESS: Final = 4
+"""A route refuses the requests of an IP address while this many of its earlier requests have timed
+out but are still running. Such threads are limited per route, and one address must not use up that
+limit."""
+GRACE_SECONDS: Final = 2.0
+"""How long a graceful shutdown waits for the requests that are already queued or running."""
+CHECK_SECONDS: Final = 0.02
+MAX_COMPARED: Final = 64
+"""The number of characters of a mistyped path that are compared with the paths of the routes."""
+_STATUSES: Final = {"forbidden": 403, "not_found": 404, "conflict": 409, "rate_limited": 429}
+"""The HTTP status for each kind of ``Refused``, except for ``invalid``."""
+_Key = TypeVar("_Key")
+
+
+class Overloaded(Exception):
+    """A request was not run because a limit was reached.
+
+    :ivar status: the HTTP status for the client.
+    :ivar retry_seconds: when the client may try again.
+    """
+
+    def __init__(self, reason: str, status: int = 503, retry_seconds: int = 1) -> None:
+        super().__init__(reason)
+        self.status = status
+        self.retry_seconds = retry_seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """A route, with the name of its application's database."""
+
+    route: Route
+    database: bytes
+
+
+@dataclass(eq=False)
+class _Call:
+    """One admitted request.
+
+    :ivar done: fires with the response for the client; None once that is decided.
+    :ivar timer: ends the wait for a thread, or the run.
+    :ivar cpu_seconds: the CPU time of its thread, once the thread has returned.
+    """
+
+    key: bytes
+    endpoint: Endpoint
+    request: Request
+    address: str
+    done: Deferred[Response] | None = None
+    timer: IDelayedCall | None = None
+    driver: LocalDriver | None = None
+    thread: ApplicationThread | None = None
+    response: Response | None = None
+    cpu_seconds: float = 0.0
+
+    @property
+    def name(self) -> str:
+        return f"route {self.endpoint.route.path}"
+
+    def respond(self, outcome: Response | Overloaded) -> None:
+        cancel_timer(self.timer)
+        self.timer = None
+        done, self.done = self.done, None
+        if done is None or done.called:
+            return
+        if isinstance(outcome, Response):
+            done.callback(outcome)
+        else:
+            done.errback(outcome)
+
+
+class Routes:
+    """The routes of all applications of a node.
+
+    :param apps: the applications, by the name of their database.
+    :raise StartError: if two applications have a route with the same path.
+    :ivar has_application: whether the node has an application, with or without routes.
+    """
+
+    def __init__(
+        self,
+        *,
+        apps: Mapping[bytes, App],
+        requests: LocalRequests,
+        scheduler: Scheduler,
+        threads: Threads,
+        calls: PluginCalls,
+    ) -> None:
+        self.has_application = bool(apps)
+        self._endpoints: dict[str, Endpoint] = {}
+        for database, app in apps.items():
+            for path, route in app.routes.items():
+                if path in self._endpoints:
+                    raise StartError(f"Two applications have a route with the path {path}.")
+                self._endpoints[path] = Endpoint(route, database)
+        prefixes = (path for path in self._endpoints if path.endswith("*"))
+        self._prefixes = sorted((path[:-1] for path in prefixes), key=len, reverse=True)
+        self._requests = requests
+        self._scheduler = scheduler
+        self._clock = scheduler.clock
+        self._threads = threads
+        self._calls = calls
+        self._buckets = TokenBuckets(self._clock)
+        self._numbers = count(1)
+        self._queue = JobQueue()
+        self._waiting: dict[bytes, _Call] = {}
+        self._waiting_by_address = Counter[str]()
+        self._running: dict[bytes, _Call] = {}
+        self._late = Counter[tuple[str, str]]()
+        self._is_stopping = False
+
+    def __bool__(self) -> bool:
+        return bool(self._endpoints)
+
+    @property
+    def unfinished(self) -> int:
+        """The number of requests that are waiting or running."""
+        return len(self._waiting) + len(self._running)
+
+    def find(self, path: str) -> Endpoint | None:
+        """Return the route with exactly this path, or else the ``/*`` route with the longest
+        matching prefix; None if no route matches."""
+        if (endpoint := self._endpoints.get(path)) is not None:
+            return endpoint
+        prefix = next(filter(path.startswith, self._prefixes), None)
+        return None if prefix is None else self._endpoints[prefix + "*"]
+
+    def most_similar(self, path: str) -> str | None:
+        """Return the path of the route that a sender most likely meant; None without routes."""
+        matches = get_close_matches(path[:MAX_COMPARED], self._endpoints, n=1, cutoff=0.0)
+        return matches[0] if matches else None
+
+    def run(self, endpoint: Endpoint, request: Request, address: str) -> Deferred[Response]:
+        """Run a route for a request.
+
+        :param address: the client's address, in the form that per-address limits use.
+        :return: fires with the response, which is 500 after an exception and 504 after the timeout;
+            fails with :class:`Overloaded`. Cancelling it withdraws a request that still waits.
+        """
+        key = b"%d" % (number := next(self._numbers))
+        call = _Call(key, endpoint, request, address)
+        done = call.done = Deferred[Response](lambda _: self._withdraw(key))
+        if (refusal := self._refusal(call)) is not None:
+            call.respond(refusal)
+            return done
+        self._waiting[key] = call
+        self._waiting_by_address[address] += 1
+        call.timer = self._clock.callLater(WAIT_SECONDS, self._give_up, key)
+        self._queue.add(QueuedJob(0, number, key, call.name, address, runs_alone=False))
+        self._queue.advance(0)
+        self._start_next()
+        return done
+
+    def _refusal(self, call: _Call) -> Overloaded | None:
+        route = call.endpoint.route
+        if self._is_stopping:
+            return Overloaded("this node is stopping")
+        if self._waiting_by_address[call.address] >= MAX_WAITING_OF_ADDRESS:
+            return Overloaded("too many requests from your address are waiting", 429)
+        if len(self._waiting) >= MAX_WAITING:
+            return Overloaded("too many requests are waiting")
+        if (lack := self._buckets.spend({(route.path, call.address): (route.rate, 1)})) is not None:
+            reason = f"the rate of {route.path} for one address is {route.rate.text}"
+            return Overloaded(reason, 429, retry_seconds=math.ceil(lack[1] / 1000))
+        return None
+
+    # -- waiting -------------------------------------------------------------------------------
+
+    def _take(self, key: bytes) -> _Call:
+        call = self._waiting.pop(key)
+        self._queue.remove(key)
+        _decrement(self._waiting_by_address, call.address)
+        cancel_timer(call.timer)
+        return call
+
+    def _withdraw(self, key: bytes) -> None:
+        if key in self._waiting:
+            self._take(key).done = None
+
+    def _give_up(self, key: bytes) -> None:
+        self._take(key).respond(Overloaded("no thread has become free in time"))
+
+    def _start_next(self) -> None:
+        while True:
+            addresses = [call.address for call in self._running.values()]
+            queued = self._queue.choose(addresses, self._threads.may_start)
+            if queued is None:
+                return
+            call = self._take(queued.key)
+            if self._late[call.name, call.address] >= MAX_LATE_OF_ADDRESS:
+                call.respond(Overloaded("earlier requests from your address still run", 429))
+            else:
+                self._start(call)
+
+    # -- running -------------------------------------------------------------------------------
+
+    def _start(self, call: _Call) -> None:
+        call.driver = LocalDriver(
+            requests=self._requests,
+            name=call.endpoint.database,
+            clock=self._clock,
+            payer=call.address,
+        )
+        db = Database(call.driver, self._threads.call_from_thread, job_id="", attempt=1)
+        work = partial(_call_function, call, db)
+        try:
+            call.thread = self._threads.start(call.name, work, partial(self._returned, call))
+        except RuntimeError:
+            call.respond(Overloaded("the system has no room for another thread"))
+            return
+        self._running[call.key] = call
+        call.timer = self._clock.callLater(call.endpoint.route.timeout, self._timed_out, call.key)
+
+    def _returned(self, call: _Call, failure: Failure | None) -> None:
+        # The thread has competed with the reactor for the GIL, so charge its CPU time to the
+        # client's address, like work that the node does for that client.
+        self._scheduler.charge_forwarded(
+            self._scheduler.accounts.of(call.address), call.cpu_seconds
+        )
+        if call.key not in self._running:
+            _decrement(self._late, (call.name, call.address))
+            self._start_next()
+        elif failure is None and call.response is not None:
+            self._end(call, call.response)
+        elif failure is not None and isinstance(failure.value, Refused):
+            error = failure.value.error
+            self._end(
+                call, Response(error.text + "\n", status=_STATUSES.get(error.kind.value, 400))
+            )
+        elif failure is not None:
+            self._report(call.endpoint, failure, "its client got 500")
+            self._end(call, Response("internal server error\n", status=500))
+
+    def _timed_out(self, key: bytes) -> None:
+        call = self._running[key]
+        route = call.endpoint.route
+        failure = Failure(TimeoutError(f"the route ran for over {route.timeout:g} s"))
+        self._report(call.endpoint, failure, "its client got 504")
+        self._abandon(call, Response("the request took too long\n", status=504))
+
+    def _report(self, endpoint: Endpoint, failure: Failure, effect: str) -> None:
+        self._calls.failed(endpoint.route.name, failure, effect, "route")
+        self._calls.recent_errors.add(endpoint.database, "route", endpoint.route.name, failure)
+
+    def _abandon(self, call: _Call, response: Response) -> None:
+        if call.thread is not None:
+            self._threads.abandon(call.thread)
+        self._late[call.name, call.address] += 1
+        self._end(call, response)
+
+    def _end(self, call: _Call, response: Response) -> None:
+        del self._running[call.key]
+        if call.driver is not None:
+            call.driver.close("this request has ended")
+        call.respond(response)
+        self._start_next()
+
+    # -- stopping ------------------------------------------------------------------------------
+
+    async def finish(self) -> None:
+        """Refuse new requests, wait up to ``GRACE_SECONDS`` for the queued and running ones, and
+        then respond with 503 to those that remain."""
+        self._is_stopping = True
+        deadline = self._clock.seconds() + GRACE_SECONDS
+        while self.unfinished and self._clock.seconds() < deadline:
+            await deferLater(self._clock, CHECK_SECONDS)
+        self.stop()
+
+    def stop(self) -> None:
+        """Respond with 503 to all unfinished requests, and to all later ones."""
+        self._is_stopping = True
+        for key in tuple(self._waiting):
+            self._take(key).respond(Overloaded("this node is stopping"))
+        for call in tuple(self._running.values()):
+            self._abandon(call, Response("this node has stopped during the request\n", status=503))
+
+
+def _call_function(call: _Call, db: Database) -> None:
+    """Call the function of a route. This runs in the route's thread."""
+    try:
+        response = call.endpoint.route.function(db, call.request)
+    finally:
+        call.cpu_seconds = time.thread_time()
+    if not isinstance(response, Response):
+        kind = type(response).__name__
+        raise TypeError(f"a route must return a Response, such as Response(status=204), not {kind}")
+    call.response = response
+
+
+def _decrement(counter: Counter[_Key], key: _Key) -> None:
+    counter[key] -= 1
+    if not counter[key]:
+        del counter[key]

@@ -1,0 +1,8 @@
+"""Applies the type hints of a function to its arguments and to its result.
+
+- ``argument_limits``  bounds the size of a visitor's arguments
+- ``arguments``        checks arguments by their type hints
+- ``function``         a declared function; read this first
+- ``results``          drops the fields that the type of a result lacks
+- ``shapes``           reduces a type hint to the JSON that it describes
+"""

@@ -1,0 +1,37 @@
+"""A declared function, with the types of its arguments and of its result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, get_type_hints
+
+from nuntwist.access.rules.definitions import FUNCTION_NAME
+from nuntwist.app.signatures.arguments import Arguments
+from nuntwist.app.signatures.results import ResultFilter
+
+
+class Function:
+    """A function that an application has declared as a transaction or a job.
+
+    :param by_name: whether the fields of Pydantic models are accepted by name as well as by alias.
+    :ivar arguments: the parameters after the first.
+    :ivar returns: the type hint of the result; ``Any`` if there is none.
+    :raise TypeError: if the name or the parameters are not suitable.
+    """
+
+    def __init__(self, function: Callable[..., Any], by_name: bool = False) -> None:
+        self.function = function
+        self.name = function.__name__
+        if not FUNCTION_NAME.fullmatch(self.name):
+            raise TypeError(f"{self.name} needs a name of up to 64 ASCII letters, digits and _")
+        hints = get_type_hints(function, include_extras=True)
+        self.arguments = Arguments(function, hints, by_name)
+        self.returns: Any = hints.get("return", Any)
+        self.result_filter = ResultFilter(self.returns, f"the result of {self.name}")
+
+    def decode(self, text: bytes) -> dict[str, Any]:
+        """Validate a JSON object of arguments, and return them by name.
+
+        :raise CommandError: if an argument is missing, unknown or of the wrong type.
+        """
+        return self.arguments.decode(text)

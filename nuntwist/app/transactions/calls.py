@@ -1,0 +1,156 @@
+"""The operation ``call``, which runs a transaction of an application."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import structs
+from twisted.logger import Logger
+
+from nuntwist.access.policy import UNRESTRICTED
+from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.rules.value_checks import Meter
+from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.app.application import App
+from nuntwist.app.signatures.function import Function
+from nuntwist.app.transactions.context import Context
+from nuntwist.app.transactions.staged_writes import StagedWrites
+from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.client.values import encode
+from nuntwist.database.json_values import to_text
+from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+from nuntwist.operations.common import selected
+from nuntwist.operations.reads import Reads
+from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.validators import PluginCalls
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Written
+from nuntwist.sessions.session import Session
+
+SLOW_SECONDS: Final = 0.1
+"""A function call that takes longer than this many seconds is logged as slow."""
+_logger = Logger()
+
+
+class Functions:
+    """Runs the transactions of a node's applications.
+
+    :ivar apps: the applications, by the name of their database.
+    """
+
+    def __init__(
+        self, apps: Iterable[App], reads: Reads, writer: Writer, calls: PluginCalls
+    ) -> None:
+        self.apps = {app.name.encode(): app for app in apps}
+        self._reads = reads
+        self._writer = writer
+        self._calls = calls
+        self._slow_log = LogThrottle()
+
+    @operation(Needs.DATABASE, writes=True)
+    def call(self, session: Session, name: bytes, value: bytes) -> Written | Error:
+        """Run a transaction.
+
+        :param value: its arguments, as a JSON object.
+        :return: a result whose value, if it has one, is what the function has returned.
+        """
+        policy = session.identity.policy
+        if isinstance(policy, VisitorPolicy):
+            return self._call_for_visitor(session, policy, policy.check_call(name), value)
+        # A function may read and write all keys, so a client could use it to bypass its permission
+        # list.
+        if policy.text is not None:
+            text = b"a client with a permission list cannot call functions"
+            raise CommandError(text, ErrorKind.FORBIDDEN)
+        return self._run(session, self._find(session, name.decode()), value)
+
+    def _call_for_visitor(
+        self, session: Session, policy: VisitorPolicy, rule: KeyRule, arguments: bytes
+    ) -> Written | Error:
+        buckets = self._writer.buckets
+        is_too_long = len(arguments) > (most := min(rule.max_bytes, policy.rules.upload.amount))
+        size = most if is_too_long else len(arguments)
+        costs = buckets.spend_call(policy, rule, size)
+        if is_too_long:
+            why = f'the rules for "{rule.template.text}" allow {most} bytes of arguments'
+            return rule_error(rule, "call", why, ErrorKind.TOO_LARGE)
+        result = self._run(session, self._find(session, rule.template.text), arguments)
+        if isinstance(result, Error) and result.retry:
+            # The client will retry this call, so refund its rate limits to charge it only once.
+            for bucket, (rate, amount) in costs.items():
+                buckets.adjust(bucket, rate, -amount)
+        return result
+
+    def _find(self, session: Session, name: str) -> Function:
+        app = self.apps.get(selected(session).name)
+        if app is None:
+            text = b"the primary has no functions for this database: start it with --app"
+        elif name in app.transactions:
+            return app.transactions[name]
+        elif name in app.jobs:
+            text = b"%b is a job: call a transaction that schedules it" % name.encode()
+        else:
+            text = b"there is no such function: " + shorten(name.encode())
+        raise CommandError(text, ErrorKind.NOT_FOUND)
+
+    def _run(self, session: Session, function: Function, arguments: bytes) -> Written | Error:
+        began = self._reads.clock.seconds()
+        author = structs.replace(
+            Author.of(session),
+            policy=UNRESTRICTED,
+            # For a call by an end user, discard the fields that the node maintains (such as the
+            # owner) from written values. The function may store an object that the user has sent,
+            # with a forged owner in it.
+            sets_node_fields=not session.identity.principal.is_visitor,
+        )
+        staged = StagedWrites(self._reads, session, author)
+        database = selected(session).name
+        jobs = self.apps[database].jobs
+        context = Context(self._reads, session, staged, jobs=jobs)
+        try:
+            returned = self._calls.call(
+                function.name,
+                _invoke,
+                function,
+                context,
+                arguments,
+                kind="function",
+                database=database,
+            )
+            if isinstance(policy := session.identity.policy, VisitorPolicy):
+                _check_schema_cost(policy.rules, staged)
+            return staged.apply(self._writer, returned, is_counted=True)
+        except CommandError as error:
+            return staged.failure or error.error
+        finally:
+            self._log_if_slow(function, began)
+
+    def _log_if_slow(self, function: Function, began: float) -> None:
+        now = self._reads.clock.seconds()
+        if now - began > SLOW_SECONDS and self._slow_log.add(now, function):
+            _logger.warn(
+                "the function {name} took {milliseconds} ms, while all clients waited; read fewer"
+                " keys in it, or move its slow work to a job",
+                name=function.name,
+                milliseconds=round((now - began) * 1000),
+            )
+
+
+def _check_schema_cost(rules: Rules, staged: StagedWrites) -> None:
+    """Raise CommandError if validating the values that a call writes against their schemas would
+    take too long. The values may come straight from the arguments of an untrusted end user."""
+    meter = Meter()
+    for key, write in staged.writes.items():
+        if write.value is not None and (rule := rules.of_key(key)) and rule.schema is not None:
+            meter.add_work(rule, write.value, "write")
+
+
+def _invoke(function: Function, context: Context, arguments: bytes) -> bytes | None:
+    """Call an application's function, and return its result in the form in which values are stored.
+    Decoding and encoding are done here, so that they get the same time limit and error handling:
+    they can run the application's code too, such as a ``__post_init__``."""
+    decoded = function.arguments.decode(arguments, is_limited=context.principal.is_visitor)
+    returned = function.result_filter.apply(function.function(context, **decoded))
+    return None if returned is None else to_text(bytes(encode(returned)))

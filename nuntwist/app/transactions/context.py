@@ -1,0 +1,430 @@
+"""The ``Context`` through which a transaction or a plugin's command reads and writes keys."""
+
+from __future__ import annotations
+
+import builtins
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from secrets import token_hex
+from typing import Any, Final, NoReturn, TypedDict, Unpack, overload
+
+from msgspec import Raw, json
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import Action
+from nuntwist.app.jobs import records
+from nuntwist.app.jobs.definitions import Job
+from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+from nuntwist.base.log_entry import VALUE
+from nuntwist.client.calls.arguments import check_fields
+from nuntwist.client.calls.options import Query, Range, params_of, require_object
+from nuntwist.client.database import Entries
+from nuntwist.client.values import decode, encode
+from nuntwist.client.values.unset import encode_patch
+from nuntwist.client.watches import T
+from nuntwist.database.jobs import Header, header_of
+from nuntwist.database.json_values import key_of, parsed, to_json, version_of
+from nuntwist.database.queries.query import Selection
+from nuntwist.errors import CommandError, Error, ErrorKind, UsageError
+from nuntwist.operations.common import selected
+from nuntwist.operations.reads import Reads, check_length
+from nuntwist.operations.writes.conditions import NOT_MET
+from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, Write
+from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
+from nuntwist.sessions.session import Session
+
+MAX_READS: Final = 10_000
+"""The maximum number of keys that one call may read. If a query needs an index that does not exist
+yet and covers at most this many keys, the index is built during the call."""
+MAX_READ_LINES: Final = 4
+"""Limits the total size of the values that one call may read, as a multiple of the maximum size of
+a request."""
+REPEAT_MS: Final = 100
+"""The milliseconds after which a client should retry a call that failed because an index was still
+being built."""
+# The kind is RATE_LIMITED because clients retry such an error without reconnecting.
+_BUILDING: Final = Error(
+    ErrorKind.RATE_LIMITED,
+    b"the node is building an index for a query of this function: try again soon",
+    retry=True,
+    details={"retry_after_ms": REPEAT_MS},
+)
+
+
+class Conditions(TypedDict, total=False):
+    """The conditions of a write, as in the Python client."""
+
+    if_version: str
+    if_exists: bool | None
+
+
+class SetOptions(Conditions, total=False):
+    """The options of ``Context.set`` that can be passed only as keyword arguments."""
+
+    ephemeral: bool | None
+
+
+class WriteOptions(SetOptions, total=False):
+    """The conditions and the lifetime of a write, as in the Python client."""
+
+    ttl_ms: int | None
+    keep_ttl: bool | None
+
+
+class Context:
+    """The database and the caller, for one call of a transaction or of a plugin's command.
+
+    The methods have the options of the Python client. They may use all keys, except in a plugin's
+    command that is declared without ``trusted=True``, which has only its caller's rights. Their
+    writes are applied atomically when the function returns. They raise ``TypeError`` for an unknown
+    option, and ``nuntwist.errors.CommandError`` for a refusal, which the function should not catch.
+
+    :ivar database: the name of the database.
+    :ivar principal: the caller; see its ``name`` and ``admin``.
+    :ivar user: the id of the calling visitor (an end user, anonymous or signed in); None for the
+        admin, the database's token and jobs.
+    :ivar roles: the roles of the calling visitor.
+    :ivar now: the time of the call on the primary, in milliseconds since 1970.
+    """
+
+    def __init__(
+        self,
+        reads: Reads,
+        session: Session,
+        staged: StagedWrites,
+        jobs: Mapping[str, Job],
+        is_command: bool = False,
+    ) -> None:
+        principal = session.identity.principal
+        self.database = selected(session).name.decode()
+        self.principal = principal
+        self.user = principal.name if principal.is_visitor else None
+        self.roles = tuple(map(bytes.decode, principal.roles))
+        self.now = int(reads.clock.wall() * 1000)
+        self._reads = reads
+        self._session = session
+        self._database = selected(session)
+        self._staged = staged
+        self._policy = staged.author.policy
+        # For compatibility with release 1.2.0, `get`, `set` and `remove` are less strict in a
+        # plugin's command. They accept any amount of data, a key that ends in `/*`, and any truthy
+        # value as `keep_ttl`.
+        self._is_command = is_command
+        self._jobs = jobs
+        # How many stored jobs this call adds for each address; negative if it removes them.
+        self._added_jobs = Counter[str]()
+        self._read_keys = 0
+        self._read_bytes = 0
+        self._written_bytes = 0
+
+    @cached_property
+    def claims(self) -> Mapping[str, Any]:
+        """The claims of the calling end user's token, limited to those that ``[auth] claims`` in
+        the rules lists. This is empty for anonymous users, and for callers that are not end users,
+        such as the admin."""
+        claims: dict[str, Any] = parsed(self.principal.claims or b"{}")
+        return claims
+
+    @overload
+    def get(self, key: str, default: object = None) -> Any: ...
+
+    @overload
+    def get(self, key: str, *, type: builtins.type[T]) -> T | None: ...
+
+    @overload
+    def get(self, key: str, default: T, *, type: builtins.type[T]) -> T: ...
+
+    def get(self, key: str, default: object = None, *, type: Any = None) -> Any:
+        """Return the value of a key. The result reflects the earlier writes of this call.
+
+        :param default: what is returned if the key does not exist.
+        :param type: a dataclass, a struct or another type to decode the value into.
+        """
+        text = self._read(self._single_key(key, instead="query"))
+        return default if text is None else decode(key, Raw(text), type)
+
+    def query(
+        self, pattern: str, *, type: builtins.type[T] | None = None, **options: Unpack[Query]
+    ) -> Entries[T]:
+        """Return the keys of a pattern with their values: all, or up to ``limit``.
+
+        :raise ValueError: if this call has written to a key of the pattern.
+        """
+        self._refuse_written(pattern)
+        selection = self._select(pattern, params_of(check_fields(Query, options, "query()")))
+        limit = min(options.get("limit") or MAX_READS + 1, MAX_READS + 1)
+        names = selection.names(limit + 1)
+        entries: Entries[T] = Entries()
+        if len(names) > limit:
+            names.pop()
+            entries.next = cursor_of(selection.query, names[-1])
+        self._charge_read(keys=len(names) or 1)
+        for name in names:
+            stored_key = selection.sorted_index.key_of(name)
+            key = stored_key.decode("utf-8", "replace")
+            if selection.is_level(name):
+                entries.prefixes[key] = selection.count(name)
+            elif (entry := self._reads.get(self._session, stored_key)) is not None:
+                text = entry[VALUE] or b""
+                self._charge_read(size=len(text))
+                entries[key] = (
+                    parsed(text) if type is None else decode(key, Raw(to_json(text)), type)
+                )
+        return entries
+
+    def count(self, pattern: str, **options: Unpack[Range]) -> int:
+        """Return the number of keys of a pattern, or of a range of them. This counts as one read.
+
+        :raise ValueError: if this call has written to a key of the pattern.
+        """
+        self._refuse_written(pattern)
+        self._charge_read(keys=1)
+        params = params_of(check_fields(Range, options, "count()"))
+        return self._select(pattern, params | {"count": True}).count()
+
+    def set(
+        self,
+        key: str,
+        value: object,
+        ttl_ms: int | None = None,
+        keep_ttl: bool | None = None,
+        **others: Unpack[SetOptions],
+    ) -> None:
+        """Set a key.
+
+        :param ttl_ms: after how many milliseconds the key is removed.
+        :param keep_ttl: whether the key keeps its current lifetime; otherwise it becomes permanent.
+        """
+        name = key_of(key)
+        options: Any = others
+        if ttl_ms is not None:
+            options["ttl_ms"] = ttl_ms
+        if keep_ttl is not None:
+            options["keep_ttl"] = bool(keep_ttl) if self._is_command else keep_ttl
+        if options:
+            self._check_options(name, WriteOptions, options)
+        self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))
+
+    def merge(self, key: str, members: object, **options: Unpack[WriteOptions]) -> None:
+        """Merge fields into an existing object; a field set to None is removed."""
+        name = key_of(key)
+        self._check_options(name, WriteOptions, options)
+        patch = encode_patch(members)
+        require_object("members", members, patch)
+        compute = KINDS["merge"].compute
+        assert compute is not None
+        merged = compute(self._read(name), Write("json", "merge", name, bytes(patch)))
+        self._set(name, merged, options, keep_ttl=True)
+
+    def remove(self, key: str, **options: Unpack[Conditions]) -> None:
+        """Remove a key, if it exists."""
+        name = self._single_key(key, instead="remove_matching")
+        self._check_options(name, Conditions, options)
+        self._stage(Write("json", "remove", name))
+
+    def remove_matching(self, pattern: str) -> int:
+        """Remove all keys that match a pattern, including those that this call has set, and return
+        how many were removed."""
+        stored = self._select(pattern, {}).names(MAX_WRITES + 1)
+        keys = dict.fromkeys(stored + self._written_keys(pattern))
+        self._charge_read(keys=len(keys) or 1)
+        removed = sum(map(self._exists, keys))
+        for key in keys:
+            self._stage(Write("json", "remove", key))
+        return removed
+
+    def require(self, action: RequiredAction, key: str) -> None:
+        """Refuse the call unless the calling client could perform an action on a key directly.
+
+        The check uses the caller's permission list or the conditions in the access rules, and sees
+        the data as it was before the call. The expressions in the rules' ``require`` are not
+        evaluated.
+
+        :param action: ``create`` also requires that the key is missing, and ``update`` that it
+            exists. ``set`` is whichever of the two applies.
+        :raise ValueError: if the action is unknown.
+        """
+        if not self._is_command:
+            self._charge_read(keys=1)
+        self._staged.require(action, key)
+
+    def schedule(
+        self,
+        job: Callable[..., object] | str,
+        args: Mapping[str, object] | None = None,
+        *,
+        after: float = 0,
+        key: str | None = None,
+    ) -> str:
+        """Store a job with the writes of this call, and return its id. This counts as one write.
+
+        :param job: a function that is declared with ``@app.job``, or its name.
+        :param args: its arguments, which are checked against its type hints now.
+        :param after: the seconds until it is due.
+        :param key: a name for the job. An earlier job with the same key is removed, as by
+            :meth:`cancel`. If that job is running, the new job waits for the run to end.
+        :raise ValueError: if the application has no such job, an option is out of range, or a
+            Pydantic model would be changed by being stored as JSON.
+        """
+        name = job if isinstance(job, str) else getattr(job, "__name__", "")
+        if name not in self._jobs:
+            raise UsageError("the job is not declared with @app.job", name or job)
+        if not 0 <= after <= records.MAX_DELAY:
+            raise UsageError("`after` takes seconds, from 0 to a hundred years")
+        arguments = self._jobs[name].arguments.encode(
+            {} if args is None else args, is_limited=self.principal.is_visitor
+        )
+        if len(arguments) > records.MAX_ARGUMENT_BYTES:
+            self._staged.abort(records.ARGUMENTS_TOO_LONG)
+        stored_key = records.new_key() if key is None else records.storage_key(key)
+        nonce = "" if key is None else token_hex(8)
+        payer = self._staged.author.payer
+        header = Header(name=name, due=0, payer=payer, key=key, nonce=nonce)
+        run = self._staged.job_run
+        if run is not None and run.name == name:
+            header = header.scheduled_by(run.job_id, run.interruptions)
+        value = header.due_in(after, self.now).encode(arguments)
+        self._reserve_job(stored_key)
+        self._stage(JobWrite(source="classic", kind="set", key=stored_key, value=value))
+        return records.id_of(stored_key, header)
+
+    def cancel(self, key: str) -> bool:
+        """Remove the job that was scheduled with a key, and return whether there was one.
+
+        If the job is running, that run continues, but the job is not attempted again.
+
+        :raise ValueError: if the key is not a suitable string.
+        """
+        stored_key = records.storage_key(key)
+        self._charge_read(keys=1)
+        address = self._address_of_job(stored_key)
+        if address is None:
+            return False
+        self._stage(JobWrite(source="classic", kind="remove", key=stored_key))
+        self._added_jobs[address] -= 1
+        return True
+
+    def _reserve_job(self, stored_key: bytes) -> None:
+        """Count a job towards the limits of the database and of the caller's address."""
+        address = self._staged.author.payer
+        replaced_address = self._address_of_job(stored_key)
+        if replaced_address == address:
+            return
+        if replaced_address is not None:
+            self._added_jobs[replaced_address] -= 1
+        self._added_jobs[address] += 1
+        jobs = self._database.jobs
+        refusal = records.check_room(
+            limit=self._reads.limits.jobs,
+            stored=len(jobs) + self._added_jobs.total(),
+            of_address=jobs.by_address[address] + self._added_jobs[address] if address else None,
+        )
+        if refusal is not None:
+            self._staged.abort(refusal)
+
+    def _address_of_job(self, stored_key: bytes) -> str | None:
+        """Return the address that has scheduled a job: empty for a back end, None without a job."""
+        if (write := self._staged.writes.get(stored_key)) is not None:
+            return None if write.value is None else self._staged.author.payer
+        entry = self._database.jobs.get(stored_key)
+        return None if entry is None else header_of(entry).payer
+
+    def _single_key(self, key: str, instead: str) -> bytes:
+        if key.endswith("/*") and not self._is_command:
+            raise UsageError(f"the key is a pattern: use {instead}()", key)
+        return key_of(key)
+
+    def _read(self, key: bytes) -> bytes | None:
+        text = self._staged.text_of(key)
+        if not self._is_command:
+            self._charge_read(keys=1, size=len(text or b""))
+        return text
+
+    def _exists(self, key: bytes) -> bool:
+        if (write := self._staged.writes.get(key)) is not None:
+            return write.value is not None
+        self._policy.check(Action.READ, key)
+        return self._reads.get(self._session, key) is not None
+
+    def _written_keys(self, pattern: str) -> list[bytes]:
+        prefix = pattern.removesuffix("*").encode()
+        if not pattern.endswith("*"):
+            return [prefix] if prefix in self._staged.writes else []
+        writes = self._staged.writes.items()
+        return [
+            key for key, write in writes if key.startswith(prefix) and type(write) is not JobWrite
+        ]
+
+    def _refuse_written(self, pattern: str) -> None:
+        if self._written_keys(pattern):
+            reason = "this call has written to the pattern that it queries: query before writing"
+            raise UsageError(reason, pattern)
+
+    def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
+        query = query_with(pattern, json.encode(params))
+        check_length(self._reads.limits, query.pattern)
+        self._policy.check(Action.LIST, query.pattern)
+        selection = self._reads.indexes.select(
+            self._session, self._database, query, policy=self._policy, keys_at_once=MAX_READS
+        )
+        if isinstance(selection, Deferred):
+            # The index is built in the background. Ignore the failure of a build that exceeds a
+            # limit, because the retry of this call gets the same error.
+            selection.addErrback(lambda failure: failure.trap(CommandError))
+            self._staged.abort(_BUILDING)
+        # Hold back the response until clients may see all writes so far. Otherwise a read-only
+        # command could reveal a write that may still be lost.
+        self._session.output.depend_on(self._reads.journal.index)
+        return selection
+
+    def _check_options(self, key: bytes, described: type, options: Mapping[str, object]) -> None:
+        """Validate the types of a write's options, and check its ``if_exists`` and ``if_version``.
+        The ``Writer`` cannot check these conditions later, because it receives only the last write
+        of each key."""
+        check_fields(described, options, "this write")
+        if (must_exist := options.get("if_exists")) is not None and must_exist != self._exists(key):
+            raise CommandError(NOT_MET)
+        if "if_version" in options:
+            is_stored = key not in self._staged.writes and self._exists(key)
+            entry = self._database.find(key) if is_stored else None
+            if entry is None or version_of(entry).decode() != options["if_version"]:
+                raise CommandError(NOT_MET)
+
+    def _set(self, key: bytes, text: bytes, options: WriteOptions, keep_ttl: bool) -> None:
+        if keep_ttl and self._policy.allows(Action.READ, key):
+            keep_ttl = self._exists(key)
+        write = Write(
+            source="json",
+            kind="set",
+            key=key,
+            value=text,
+            ttl_ms=options.get("ttl_ms"),
+            ephemeral=bool(options.get("ephemeral")),
+            keep_ttl=keep_ttl,
+        )
+        self._stage(write)
+
+    def _stage(self, write: Write) -> None:
+        earlier = self._staged.writes.get(write.key)
+        self._written_bytes += len(write.value or b"")
+        if earlier is not None:
+            self._written_bytes -= len(earlier.value or b"")
+        self._staged.add(write)
+        if len(self._staged.writes) > MAX_WRITES:
+            self._exceed(f"write {MAX_WRITES:,} keys")
+        if self._written_bytes > self._reads.limits.line and not self._is_command:
+            self._exceed(f"write {self._reads.limits.line:,} bytes")
+
+    def _charge_read(self, keys: int = 0, size: int = 0) -> None:
+        self._read_keys += keys
+        self._read_bytes += size
+        if self._read_keys > MAX_READS:
+            self._exceed(f"read {MAX_READS:,} keys")
+        if self._read_bytes > (most := MAX_READ_LINES * self._reads.limits.line):
+            self._exceed(f"read {most:,} bytes")
+
+    def _exceed(self, limit: str) -> NoReturn:
+        text = f"a function may {limit} in one call: use a limit, or leave the work to a job"
+        self._staged.abort(Error(ErrorKind.TOO_LARGE, text.encode()))
