@@ -65,10 +65,10 @@ def rows(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         turns: list[list[Turn]] = [[] for _ in nodes]
         for number in range(bench.settings.rounds):
             bench.say(f"k6, round {number + 1} of {bench.settings.rounds}")
-            for node, kept in zip(nodes, turns, strict=True):
-                kept.append(_turn(node, max(MIN_SECONDS, bench.settings.seconds)))
+            for node, series in zip(nodes, turns, strict=True):
+                series.append(_turn(node, max(MIN_SECONDS, bench.settings.seconds)))
     for field, title, unit in ROWS:
-        sides = [Side([getattr(turn, field) for turn in kept]) for kept in turns]
+        sides = [Side([getattr(turn, field) for turn in series]) for series in turns]
         yield Row(f"k6-{field}", title, unit, *sides)
 
 

@@ -45,8 +45,8 @@ def command_row(command: Command) -> str:
     right = KINDS[command.kind].right if command.kind else operation.right
     if right is not None and not operation.needs & Needs.ADMIN:
         text += f" Needs `{right.decode()}`."
-    if command.answer:
-        text += f" Response: {code(command.answer.split('|'), ' or ')}."
+    if command.response:
+        text += f" Response: {code(command.response.split('|'), ' or ')}."
     return row(code([command.synopsis, *command.aliases]), text)
 
 

@@ -189,7 +189,7 @@ class IOplog(Interface):
             the error is logged.
         """
 
-    def cut(index: int, kept_as: str) -> int:
+    def cut(index: int, saved_as: str) -> int:
         """Truncate the log after a log index. The change is on disk when this returns.
 
         The removed entries are first copied into a file with the format of a segment. After a crash
@@ -197,7 +197,7 @@ class IOplog(Interface):
         later ones; repeating the call completes the truncation. No ``read`` may be running.
 
         :param index: the last log index of a record, or the log index before the first entry.
-        :param kept_as: the name of the file; no file is created if there is nothing to remove.
+        :param saved_as: the name of the file; no file is created if there is nothing to remove.
         :return: how many entries were removed.
         :raise ValueError: if no record ends there, or the file exists and was not created by an
             earlier attempt of the same cut. Nothing was removed.
@@ -205,7 +205,7 @@ class IOplog(Interface):
         :raise StorageUnavailable: if the entries could not be copied. Nothing was removed.
         """
 
-    def keep(index: int, kept_as: str) -> Deferred[int]:
+    def keep(index: int, saved_as: str) -> Deferred[int]:
         """Copy all entries after a log index into a file with the format of a segment. Unlike
         ``cut``, this leaves them in the log.
 

@@ -27,24 +27,24 @@ class Votes(Resource):
         self.db = db
 
     def render(self, request):
-        answering = Deferred.fromCoroutine(self.answer(request))
+        answering = Deferred.fromCoroutine(self.response(request))
         # Cancel the work if the client disconnects, because the request can no longer be written.
         request.notifyFinish().addErrback(lambda _: answering.cancel())
         answering.addErrback(lambda failure: failure.trap(CancelledError))
         return NOT_DONE_YET
 
-    async def answer(self, request):
+    async def response(self, request):
         key = "votes" + request.path.decode(errors="replace")
         try:
             if request.method == b"POST":
-                answer = await self.db.increment(key)
+                response = await self.db.increment(key)
             else:
-                answer = await self.db.get(key, 0)
+                response = await self.db.get(key, 0)
         except RequestFailed as error:
             request.setResponseCode(400 if error.kind == "invalid" else 503)
-            answer = error
+            response = error
         request.setHeader("content-type", "text/plain; charset=utf-8")
-        request.write(f"{answer}\n".encode())
+        request.write(f"{response}\n".encode())
         request.finish()
 
 

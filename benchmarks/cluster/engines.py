@@ -84,12 +84,12 @@ def nodes_on(bench: Bench, url: str, name: str, readers: int) -> Iterator[list[N
     """
     with ExitStack() as running:
         variables = {"NUN_OPLOG": url, "NUN_SET_NAME": name}
-        made = [running.enter_context(bench.made_node(variables)) for _ in range(readers + 1)]
-        for node in made:
-            role = "member" if node is made[0] else "reader"
+        created = [running.enter_context(bench.made_node(variables)) for _ in range(readers + 1)]
+        for node in created:
+            role = "member" if node is created[0] else "reader"
             node.set_variables({"NUN_EXTERNAL_ADDR": node.address, "NUN_ROLE": role})
             node.start()
-        yield made
+        yield created
 
 
 def _turn(

@@ -150,8 +150,8 @@ class Pair(NamedTuple):
 
 
 def _is_current(admin: socket.socket) -> bool:
-    answer = ask(admin, b"link-state %b\n" % DATABASE, 2)
-    links = json.loads(answer.partition(b"\n")[0].partition(b" ")[2])["links"]
+    response = ask(admin, b"link-state %b\n" % DATABASE, 2)
+    links = json.loads(response.partition(b"\n")[0].partition(b" ")[2])["links"]
     return bool(links) and all(link["connected"] and not link["lag"] for link in links)
 
 
@@ -276,17 +276,19 @@ def _ping(node: Node, pipe: Connection) -> None:
     # Run on the node's core. On another core, this process could be descheduled while the node
     # keeps working, and that CPU time would be counted as the latency of a ping.
     pin(0, node.cores or own_cores())
-    most = Waits(0.0, 0.0, 0)
+    maximum = Waits(0.0, 0.0, 0)
     with closing_all(node.connect(1)) as (probe,):
         pipe.send(None)
         while not pipe.poll(0.001):
             begin = time.monotonic()
             work = cost([node], partial(ask, probe, b"ping\n", 2), 1_000)
             clock = (time.monotonic() - begin) * 1e3
-            most = Waits(
-                max(most.work, work), max(most.clock, clock), max(most.memory, node.memory())
+            maximum = Waits(
+                max(maximum.work, work),
+                max(maximum.clock, clock),
+                max(maximum.memory, node.memory()),
             )
-    pipe.send(most)
+    pipe.send(maximum)
 
 
 def waits_during(work: Callable[[], object], nodes: Sequence[Node]) -> list[Waits]:
@@ -341,11 +343,11 @@ def _catch_up(bench: Bench, sites: Pair, keys: int, costs: list[float]) -> Turn:
         milliseconds.
     """
     nodes = (sites.source, sites.receiver)
-    chance = random.Random(keys)
+    rng = random.Random(keys)
 
     def turn() -> float:
         sites.line.cut()
-        changed = [key_of(key_number) for key_number in chance.sample(range(keys), CHANGES)]
+        changed = [key_of(key_number) for key_number in rng.sample(range(keys), CHANGES)]
         with closing_all([connection for node in nodes for connection in node.connect(1)]) as (
             writer,
             watcher,

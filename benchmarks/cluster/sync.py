@@ -165,9 +165,9 @@ class Probe:
     def _ask(self) -> None:
         while not self._over:
             begin = time.monotonic()
-            answer = ask(self._connection, self._request, self._newlines)
-            if not answer.endswith(b"ok \n"):
-                raise ServerError(f"a probe got the response {answer!r}")
+            response = ask(self._connection, self._request, self._newlines)
+            if not response.endswith(b"ok \n"):
+                raise ServerError(f"a probe got the response {response!r}")
             self.longest = max(self.longest, time.monotonic() - begin)
             self.count += 1
             time.sleep(0.001)

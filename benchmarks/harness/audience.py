@@ -31,7 +31,7 @@ that the tutorial's rules allow for an address."""
 
 # These timeouts, in seconds, are those of nuntwist/web/connection.js for a client with one URL.
 SILENCE = 35.0
-ANSWER = 10.0
+RESPONSE = 10.0
 FIRST_RETRY = 0.25
 LAST_RETRY = 15.0
 RESTART_RETRY = 5.0
@@ -51,7 +51,7 @@ _NO_PORT_YET = 24
 """``IP_BIND_ADDRESS_NO_PORT`` of Linux, without which each ``bind`` searches for a free port."""
 
 Params = Mapping[str, object]
-Answered = Callable[[Any], None]
+Responded = Callable[[Any], None]
 """A callback that receives the decoded JSON-RPC response, which has a ``result`` or an
 ``error``."""
 
@@ -85,7 +85,7 @@ class Page:
         self._failures = 0
         self._last_id = self._last_write = 0
         self._is_present = False
-        self._writes: dict[int, tuple[str, Params, Answered]] = {}
+        self._writes: dict[int, tuple[str, Params, Responded]] = {}
         """The writes that have no response yet, by their sequence numbers."""
         self._last_sent = 0
         self._socket: socket.socket | None = None
@@ -94,7 +94,7 @@ class Page:
     def _forget_connection(self) -> None:
         self._input = self._output = b""
         self._is_open = self._is_ready = self._is_checked = False
-        self._asked: dict[int, Answered] = {}
+        self._asked: dict[int, Responded] = {}
         self._needs_tls = False
         self._missing = 0
         self._heard = 0.0
@@ -135,9 +135,9 @@ class Page:
         self.close()
         if found := _POSITION.search(self._last_changes):
             self._position = found[1].decode()
-        most = min(limit, FIRST_RETRY * 2**self._failures)
+        maximum = min(limit, FIRST_RETRY * 2**self._failures)
         self._failures += 1
-        self._audience.later(least + random.random() * most, self.open)
+        self._audience.later(least + random.random() * maximum, self.open)
 
     def check_silence(self) -> None:
         """Probe a silent node with a request, and reconnect if that gets no response."""
@@ -145,7 +145,7 @@ class Page:
         if not self._is_ready:
             if silence > SILENCE:
                 self._reconnect("gave up")
-        elif self._is_checked and silence > SILENCE + ANSWER:
+        elif self._is_checked and silence > SILENCE + RESPONSE:
             self._reconnect("gave up")
         elif silence > SILENCE and not self._is_checked:
             self._is_checked = True
@@ -273,24 +273,24 @@ class Page:
             self._audience.refusals[error["kind"]] += 1
         if error.get("retry") or message.get("method") == "ended":
             self._reconnect("sent away")
-        elif answered := self._asked.pop(message.get("id"), None):
-            answered(message)
+        elif on_response := self._asked.pop(message.get("id"), None):
+            on_response(message)
 
     # -- the session -------------------------------------------------------------------------
 
-    def _ask(self, method: str, params: Params, answered: Answered) -> None:
+    def _ask(self, method: str, params: Params, answered: Responded) -> None:
         self._last_id += 1
         self._asked[self._last_id] = answered
         request = {"jsonrpc": "2.0", "id": self._last_id, "method": method, "params": params}
         self._send(frame(json.dumps(request, separators=(",", ":")).encode(), _MASK))
 
-    def _logged_in(self, answer: Any) -> None:
-        if "error" in answer:
-            self._reconnect("sent away", answer["error"]["data"].get("retry_after_ms", 0) / 1000)
+    def _logged_in(self, response: Any) -> None:
+        if "error" in response:
+            self._reconnect("sent away", response["error"]["data"].get("retry_after_ms", 0) / 1000)
             return
         is_first = not self.user
-        self.user = answer["result"]["user"]
-        self._token = answer["result"].get("token", self._token)
+        self.user = response["result"]["user"]
+        self._token = response["result"].get("token", self._token)
         self._is_ready = True
         for once in tuple(self._writes):
             self._send_write(once)
@@ -322,22 +322,22 @@ class Page:
             if self._socket is connection:
                 self._renew()
 
-        def answered(answer: Any) -> None:
-            if "error" in answer:
+        def on_response(response: Any) -> None:
+            if "error" in response:
                 self._audience.later(RENEW, again)
             else:
                 self._count_down()
 
-        self._ask("set", {**self._name(), "renew": True}, answered)
+        self._ask("set", {**self._name(), "renew": True}, on_response)
 
-    def _named(self, answer: Any) -> None:
-        if "result" in answer:
+    def _named(self, response: Any) -> None:
+        if "result" in response:
             self._is_present = True
             self._count_down()
 
-    def _watched(self, answer: Any) -> None:
-        if "result" in answer:
-            self._position = answer["result"]["position"]
+    def _watched(self, response: Any) -> None:
+        if "result" in response:
+            self._position = response["result"]["position"]
             self._last_changes = b""
             self._count_down()
 
@@ -347,7 +347,7 @@ class Page:
             self._failures = 0
             self._audience.current.add(self)
 
-    def write(self, method: str, params: Params, answered: Answered) -> None:
+    def write(self, method: str, params: Params, answered: Responded) -> None:
         """Send a numbered write, and repeat it on each new connection until it has a response."""
         self._last_write += 1
         self._writes[self._last_write] = method, params, answered
@@ -363,7 +363,9 @@ class Page:
             "again": once <= self._last_sent,
         }
         self._last_sent = max(self._last_sent, once)
-        self._ask(method, {**params, **numbers}, lambda answer: self._writes.pop(once)[2](answer))
+        self._ask(
+            method, {**params, **numbers}, lambda response: self._writes.pop(once)[2](response)
+        )
 
 
 class Audience:

@@ -117,8 +117,8 @@ class Bench:
         variables: Mapping[str, str] | None = None,
     ) -> Iterator[Node]:
         """Start a fresh node, and remove it at the end of the block."""
-        made = Node(self.fresh_directory(), self._core, tree or self._tree, name, variables)
-        with self._running(made) as node:
+        created = Node(self.fresh_directory(), self._core, tree or self._tree, name, variables)
+        with self._running(created) as node:
             yield node
 
     @contextlib.contextmanager
@@ -188,9 +188,9 @@ class Bench:
         """Measure the servers alternately (A B A B), and return the results of each."""
         samples: list[list[Sample]] = [[] for _ in players]
         for _ in range(self.settings.rounds):
-            for kept, (server, turn) in zip(samples, players, strict=True):
-                kept.append(self.sample(server, turn))
-        return [side(kept) for kept in samples]
+            for series, (server, turn) in zip(samples, players, strict=True):
+                series.append(self.sample(server, turn))
+        return [side(series) for series in samples]
 
 
 def side(samples: Sequence[Sample]) -> Side:

@@ -71,7 +71,7 @@ class Process(Launcher):
         """Return the variables to add to the environment."""
         return {}
 
-    def answers(self) -> bool:
+    def responds(self) -> bool:
         """Return whether the server responds to commands; raise OSError if it does not listen
         yet."""
         raise NotImplementedError
@@ -89,7 +89,7 @@ class Process(Launcher):
 
         def is_ready() -> bool:
             try:
-                return (ready or self.answers)()
+                return (ready or self.responds)()
             except OSError:
                 return False
 
@@ -167,7 +167,7 @@ class Node(Process):
             **self._variables,
         }
 
-    def answers(self) -> bool:
+    def responds(self) -> bool:
         """Create the database if it is missing, and return whether a key can be read from it."""
         with socket.create_connection((HOST, self._tcp), PATIENCE) as connection:
             receive_lines(connection, 1)
@@ -175,11 +175,11 @@ class Node(Process):
             if b"valid auth" not in ask(connection, admin, 2):
                 raise ServerError(f"{self.name} refuses the user of the benchmark")
             use = b"use-db %b %b\n" % (DATABASE, TOKEN)
-            answer = ask(connection, use, 1)
-            if b"ok" not in answer:
-                answer = ask(connection, b"create-db %b %b\n" % (DATABASE, TOKEN), 2)
-                answer = ask(connection, use, 1)
-            if not answer.startswith(b"ok"):
+            response = ask(connection, use, 1)
+            if b"ok" not in response:
+                response = ask(connection, b"create-db %b %b\n" % (DATABASE, TOKEN), 2)
+                response = ask(connection, use, 1)
+            if not response.startswith(b"ok"):
                 # The node is not primary yet, so the caller tries again.
                 return False
             return b"value" in ask(connection, b"get key:000000000000\n", 2)
@@ -191,14 +191,14 @@ class Node(Process):
         ask(connection, f"auth {USER} {PASSWORD}\n".encode(), 2)
         return connection
 
-    def admin(self, command: bytes, answer: bytes = b"ok") -> None:
+    def admin(self, command: bytes, response: bytes = b"ok") -> None:
         """Run a command as the administrator.
 
-        :param answer: the expected prefix of the response.
+        :param response: the expected prefix of the response.
         :raise ServerError: the response begins with something else.
         """
         with self.connect_admin() as connection:
-            _expect(ask(connection, command + b"\n", 1), answer)
+            _expect(ask(connection, command + b"\n", 1), response)
 
     @contextlib.contextmanager
     def admin_session(self) -> Iterator[Callable[[bytes], None]]:
@@ -209,8 +209,8 @@ class Node(Process):
     def state(self) -> dict[str, Any]:
         """Return the node's view of its replica set (``cluster-state json``)."""
         with self.connect_admin() as connection:
-            answer = ask(connection, b"cluster-state json\n", 2)
-        state: dict[str, Any] = json.loads(answer.partition(b"\n")[0].partition(b" ")[2])
+            response = ask(connection, b"cluster-state json\n", 2)
+        state: dict[str, Any] = json.loads(response.partition(b"\n")[0].partition(b" ")[2])
         return state
 
     def listens(self) -> bool:
@@ -331,10 +331,10 @@ class RedisServer(Process):
         ]
         return ["redis-server", *options]
 
-    def answers(self) -> bool:
+    def responds(self) -> bool:
         with socket.create_connection((HOST, self.port), PATIENCE) as connection:
-            answer = ask(connection, resp(b"GET", b"key:000000000000"), 1)
-            return not answer.startswith(b"-")
+            response = ask(connection, resp(b"GET", b"key:000000000000"), 1)
+            return not response.startswith(b"-")
 
     def connect(self, count: int) -> list[socket.socket]:
         return [_connect(self.port) for _ in range(count)]
@@ -420,6 +420,6 @@ def _receive(connection: socket.socket, complete: Callable[[bytes], bool]) -> by
     return data
 
 
-def _expect(answer: bytes, start: bytes) -> None:
-    if not answer.startswith(start):
-        raise ServerError(f"{start!r} was expected, {answer[:100]!r} came")
+def _expect(response: bytes, start: bytes) -> None:
+    if not response.startswith(start):
+        raise ServerError(f"{start!r} was expected, {response[:100]!r} came")

@@ -66,14 +66,14 @@ def primary_of(nodes: list[Node]) -> Node:
     :raise ServerError: they do not agree in time.
     """
 
-    def told() -> set[str | None]:
+    def primaries() -> set[str | None]:
         try:
             return {node.state()["primary"] for node in nodes}
         except (OSError, ServerError):
             return {None}
 
-    wait_until(lambda: len(told()) == 1 and None not in told(), "a primary")
-    (address,) = told()
+    wait_until(lambda: len(primaries()) == 1 and None not in primaries(), "a primary")
+    (address,) = primaries()
     return next(node for node in nodes if node.address == address)
 
 
@@ -83,15 +83,17 @@ def nodes(
 ) -> Iterator[list[Node]]:
     """Start a replica set and yield its nodes, the primary first. One node runs standalone."""
     with ExitStack() as running:
-        made = [running.enter_context(bench.made_node(variables, tree=tree)) for _ in range(count)]
+        created = [
+            running.enter_context(bench.made_node(variables, tree=tree)) for _ in range(count)
+        ]
         if count > 1:
-            introduce(made)
-        made[0].start()
-        for node in made[1:]:
+            introduce(created)
+        created[0].start()
+        for node in created[1:]:
             node.start(node.listens)
-        for node in made[1:]:
-            wait_until(partial(follows, made[0], node), "a node to follow")
-        yield made
+        for node in created[1:]:
+            wait_until(partial(follows, created[0], node), "a node to follow")
+        yield created
 
 
 @contextmanager

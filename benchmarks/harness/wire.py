@@ -78,14 +78,14 @@ class NunTcp:
 class NunWebSocket:
     """The node over WebSocket: each command is a masked text frame, each response line a frame.
 
-    :param chance: the random generator for the masks.
+    :param rng: the random generator for the masks.
     """
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
 
     def _frame(self, text: bytes) -> bytes:
-        return frame(text, self._chance.getrandbits(32).to_bytes(4, "big"))
+        return frame(text, self._rng.getrandbits(32).to_bytes(4, "big"))
 
     def set(self, key: bytes, value: bytes) -> Request:
         return Request(self._frame(b"set %b %b" % (key, value)), 1, 2 + 4)
@@ -172,19 +172,15 @@ def ring(requests: Sequence[Request], depth: int) -> Ring:
     return Ring(batches, depth, newlines * depth, size * depth)
 
 
-def random_sets(
-    dialect: Dialect, depth: int, space: int, count: int, chance: random.Random
-) -> Ring:
+def random_sets(dialect: Dialect, depth: int, space: int, count: int, rng: random.Random) -> Ring:
     """Batches of ``set`` on random keys of a key space."""
-    numbers = [(chance.randrange(space), chance.getrandbits(32)) for _ in range(count)]
+    numbers = [(rng.randrange(space), rng.getrandbits(32)) for _ in range(count)]
     return ring([dialect.set(key_of(key), value_of(value)) for key, value in numbers], depth)
 
 
-def random_gets(
-    dialect: Dialect, depth: int, space: int, count: int, chance: random.Random
-) -> Ring:
+def random_gets(dialect: Dialect, depth: int, space: int, count: int, rng: random.Random) -> Ring:
     """Batches of ``get`` on random keys of a key space, all of which must exist."""
-    return ring([dialect.get(key_of(chance.randrange(space))) for _ in range(count)], depth)
+    return ring([dialect.get(key_of(rng.randrange(space))) for _ in range(count)], depth)
 
 
 def sets_in_order(dialect: Dialect, depth: int, first: int, count: int) -> Ring:

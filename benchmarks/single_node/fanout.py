@@ -49,7 +49,7 @@ def run(bench: Bench, node: Node, redis: RedisServer | None) -> Iterator[Row]:
             sides = bench.turns(players)
         title = f"Fan-out, {watchers:,} watchers"
         yield Row(f"fanout-{watchers}", title, "/s", sides[0], *sides[1:])
-        spans = [Side([statistics.median(kept) * 1000]) for kept in times if kept]
+        spans = [Side([statistics.median(series) * 1000]) for series in times if series]
         yield Row(f"fanout-{watchers}-time", "  write to last delivery", "ms", *spans)
 
 

@@ -45,14 +45,14 @@ def _key(room: int, place: int) -> bytes:
     return b"rooms/%07d/%02d" % (room, place)
 
 
-def _value(room: int, chance: random.Random) -> bytes:
+def _value(room: int, rng: random.Random) -> bytes:
     """Return a value of 20 bytes. The keys of the first room have the most votes."""
-    return b'{"votes":%d%09d}' % (1 if room else 2, chance.randrange(10**9))
+    return b'{"votes":%d%09d}' % (1 if room else 2, rng.randrange(10**9))
 
 
-def _sets(places: Sequence[tuple[int, int]], depth: int, chance: random.Random) -> Ring:
+def _sets(places: Sequence[tuple[int, int]], depth: int, rng: random.Random) -> Ring:
     write = NunTcp().set
-    return ring([write(_key(room, at), _value(room, chance)) for room, at in places], depth)
+    return ring([write(_key(room, at), _value(room, rng)) for room, at in places], depth)
 
 
 def _drive(bench: Bench, writers: Sequence[socket.socket], batches: Ring) -> None:
@@ -79,10 +79,10 @@ class _Filled(NamedTuple):
 def _fill(bench: Bench, nodes: Sequence[Node], keys: int) -> list[_Filled]:
     """Fill some nodes with the same keys."""
     bench.say(f"growth: filling {keys:,} keys")
-    chance = random.Random(1)
+    rng = random.Random(1)
     places = [divmod(number, ROOM) for number in range(keys)]
-    chance.shuffle(places)
-    batches = _sets(places, 100, chance)
+    rng.shuffle(places)
+    batches = _sets(places, 100, rng)
     filled = []
     for node in nodes:
         filled.append(_Filled(node, keys, node.memory()))
@@ -95,13 +95,13 @@ def _fill(bench: Bench, nodes: Sequence[Node], keys: int) -> list[_Filled]:
 # -- requests --------------------------------------------------------------------------------------
 
 
-def _check(answer: bytes, text: bytes, times: int) -> None:
+def _check(response: bytes, text: bytes, times: int) -> None:
     """Raise ServerError unless a response contains ``text`` that many times.
 
     Without this check, a wrong but cheap response would count as a good result.
     """
-    if answer.count(text) != times:
-        raise ServerError(f"{text!r} was expected {times} times in {answer[:200]!r}")
+    if response.count(text) != times:
+        raise ServerError(f"{text!r} was expected {times} times in {response[:200]!r}")
 
 
 def _receive(page: socket.socket) -> bytes:
@@ -122,9 +122,9 @@ def _call(page: socket.socket, method: str, **params: Any) -> bytes:
 
 def _open_room(page: socket.socket, room: int) -> bytes:
     patterns = [f"rooms/{room:07}/*"]
-    answer = _call(page, "watch", patterns=patterns)
+    response = _call(page, "watch", patterns=patterns)
     _call(page, "unwatch", patterns=patterns)
-    return answer
+    return response
 
 
 def _list_room(connection: socket.socket, room: int) -> bytes:
@@ -159,7 +159,7 @@ REQUESTS = {
 }
 
 
-def _ask_often(kind: _Kind, filled: _Filled, chance: random.Random) -> float:
+def _ask_often(kind: _Kind, filled: _Filled, rng: random.Random) -> float:
     """Repeat a request for ``TURN_SECONDS`` with random rooms; return its CPU time in µs."""
     node = filled.node
     with (
@@ -169,13 +169,13 @@ def _ask_often(kind: _Kind, filled: _Filled, chance: random.Random) -> float:
         end = time.monotonic() + TURN_SECONDS
         done = 0
         while not done or time.monotonic() < end:
-            answer = kind.send(connection, chance.randrange(filled.keys // ROOM))
+            response = kind.send(connection, rng.randrange(filled.keys // ROOM))
             done += 1
         spent = processor_seconds(node) - before
     if kind.names:
-        _check(answer.replace(b'"next":"rooms/', b""), b"rooms/", kind.names)
+        _check(response.replace(b'"next":"rooms/', b""), b"rooms/", kind.names)
     else:
-        _check(answer, b'"count":%d,' % filled.keys, 1)
+        _check(response, b'"count":%d,' % filled.keys, 1)
     return spent * 1e6 / done
 
 
@@ -276,16 +276,16 @@ def _set_turn(bench: Bench, filled: _Filled, are_new: bool, opens_rooms: bool) -
     of writes per second of CPU time."""
     node = filled.node
     rooms = filled.keys // ROOM
-    chance = random.Random(3)
+    rng = random.Random(3)
 
     def key() -> tuple[int, int]:
         # To create a key, use a number that the initial fill did not use. Only a few percent of
         # these keys are chosen twice.
-        place = chance.randrange(ROOM, 100) if are_new else chance.randrange(ROOM)
-        return chance.randrange(rooms), place
+        place = rng.randrange(ROOM, 100) if are_new else rng.randrange(ROOM)
+        return rng.randrange(rooms), place
 
     def turn() -> float:
-        parts = [_sets([key() for _ in range(SETS_A_PAGE)], 16, chance) for _ in range(3)]
+        parts = [_sets([key() for _ in range(SETS_A_PAGE)], 16, rng) for _ in range(3)]
         with closing_all([json_dialect.connect(node), *node.connect(WRITERS)]) as (page, *writers):
 
             def work() -> None:
@@ -313,20 +313,20 @@ def _writes(bench: Bench, ours: _Filled, theirs: _Filled, suffix: str = "") -> I
         yield Row(f"growth-set-{name}{suffix}", title, "/s", *sides)
 
 
-def _vote_turn(bench: Bench, node: Node, depth: int, is_json: bool, chance: random.Random) -> float:
+def _vote_turn(bench: Bench, node: Node, depth: int, is_json: bool, rng: random.Random) -> float:
     """Write keys that stay outside the top 20 by votes, and return the CPU time per write in µs."""
-    places = [divmod(chance.randrange(ROOM, MIDDLE), ROOM) for _ in range(WRITERS * 48)]
+    places = [divmod(rng.randrange(ROOM, MIDDLE), ROOM) for _ in range(WRITERS * 48)]
     if is_json:
         requests = []
         for at, (room, place) in enumerate(places):
             key = _key(room, place).decode()
-            value = json.loads(_value(room, chance))
+            value = json.loads(_value(room, rng))
             data = json_dialect.framed("set", key=key, value=value, once=at + 1, answered=at)
             requests.append(Request(data, 1, 0))
         batches = replace(ring(requests, depth), mark=json_dialect.HYPHEN)
         writers = [json_dialect.connect(node) for _ in range(WRITERS)]
     else:
-        batches = _sets(places, depth, chance)
+        batches = _sets(places, depth, rng)
         writers = node.connect(WRITERS)
     with closing_all(writers):
         return cost([node], partial(_drive, bench, writers, batches), len(places))
@@ -336,7 +336,7 @@ def _window(bench: Bench, watched: Node, plain: Node) -> Iterator[Row]:
     """Measure writes that do not affect a watched query's result, compared with having no
     watchers."""
     bench.say(f"growth: {json_dialect.WATCHERS:,} pages on one window")
-    chance = random.Random(4)
+    rng = random.Random(4)
     with closing_all(
         [json_dialect.connect(watched) for _ in range(json_dialect.WATCHERS)]
     ) as watchers:
@@ -348,8 +348,7 @@ def _window(bench: Bench, watched: Node, plain: Node) -> Iterator[Row]:
             ("16", "  classic set, depth 16", 16, False),
         ):
             turns = [
-                partial(_vote_turn, bench, node, depth, is_json, chance)
-                for node in (watched, plain)
+                partial(_vote_turn, bench, node, depth, is_json, rng) for node in (watched, plain)
             ]
             sides = take_turns(turns, bench.settings.rounds)
             yield Row(f"growth-window-{name}", title, "µs", *sides)

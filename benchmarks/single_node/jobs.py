@@ -136,11 +136,12 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
             players.append((*_start(bench, running, earlier), "awaited"))
         rates: list[list[float]] = [[] for _ in players]
         turns = [
-            partial(_empty_runs, *player, kept) for player, kept in zip(players, rates, strict=True)
+            partial(_empty_runs, *player, series)
+            for player, series in zip(players, rates, strict=True)
         ]
         costs = take_turns(turns, rounds)
         # Discard the first measurement, which only warms the node up.
-        speeds = [Side(kept[1:]) for kept in rates]
+        speeds = [Side(series[1:]) for series in rates]
         for place, form in enumerate(("async", "plain")):
             title = f"an empty {form} job"
             yield Row(f"jobs-{form}", f"runs of {title}", "/s", speeds[place], *speeds[2:])

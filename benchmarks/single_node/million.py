@@ -130,11 +130,9 @@ def _grow(bench: Bench, server: Server) -> Side:
 
 
 def under_load(bench: Bench, server: Server) -> Side:
-    chance = random.Random(7)
+    rng = random.Random(7)
     keys = bench.settings.keys
-    rings = [
-        make(server.dialect, DEPTH, keys, 50_000, chance) for make in (random_sets, random_gets)
-    ]
+    rings = [make(server.dialect, DEPTH, keys, 50_000, rng) for make in (random_sets, random_gets)]
     with closing_all(server.connect(WRITERS)) as connections:
         channels = [
             Channel(connection, rings[number % 2], start=number * 500, paced=True)

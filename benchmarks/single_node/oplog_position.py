@@ -46,8 +46,8 @@ def measure(directory: str, size: int, places: int, seed: int = 1) -> list[float
     log.open()
     try:
         _fill(log, size)
-        chance = random.Random(seed)
-        return [_first_from(log, chance.randrange(log.count)) for _ in range(places)]
+        rng = random.Random(seed)
+        return [_first_from(log, rng.randrange(log.count)) for _ in range(places)]
     finally:
         log.close()
 

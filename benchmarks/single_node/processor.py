@@ -158,10 +158,10 @@ def _commands(
 
     @contextmanager
     def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
-        chance = random.Random(1)
+        rng = random.Random(1)
         each = max(1, bench.settings.deliveries // share // clients // depth)
         requests = [
-            command(nodes[-1], key_of(chance.randrange(KEYS)), at, at - at % depth)
+            command(nodes[-1], key_of(rng.randrange(KEYS)), at, at - at % depth)
             for at in range(each * clients * depth)
         ]
         batches = replace(ring(requests, depth), mark=_MARKS[connect])
@@ -283,12 +283,12 @@ def take_turns(turns: Sequence[Turn], rounds: int) -> list[Side]:
     figures: list[list[float]] = [[] for _ in turns]
     order = list(zip(turns, figures, strict=True))
     for _ in range(rounds + 1):
-        for turn, kept in order:
-            kept.append(turn())
+        for turn, series in order:
+            series.append(turn())
         # Alternate the order, because the load that runs first may find colder caches.
         order.reverse()
     # Discard each function's first result, because that extra call only warms the node up.
-    return [Side(kept[1:]) for kept in figures]
+    return [Side(series[1:]) for series in figures]
 
 
 def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Node]]) -> Row:

@@ -67,8 +67,8 @@ def _waits(bench: Bench, client: Any, bucket: str) -> Iterator[Row]:
     ):
 
         def set_at(place: int) -> None:
-            if not (answer := ask(connections[place], write, 1)).startswith(b"ok"):
-                raise ServerError(f"a set got the response {answer!r}")
+            if not (response := ask(connections[place], write, 1)).startswith(b"ok"):
+                raise ServerError(f"a set got the response {response!r}")
 
         requests: dict[tuple[str, str], Callable[[], None]] = {
             ("os", "set, durability os"): partial(set_at, 0),
@@ -123,8 +123,8 @@ def _sizes(client: Any, bucket: str) -> dict[str, int]:
 
 
 def _log_bytes(node: Node) -> float:
-    with urlopen(node.http_url + "/metrics") as answer:
-        lines = answer.read().splitlines()
+    with urlopen(node.http_url + "/metrics") as response:
+        lines = response.read().splitlines()
     (line,) = (metric for metric in lines if metric.startswith(b"nuntwist_log_size_bytes "))
     return float(line.split()[1])
 

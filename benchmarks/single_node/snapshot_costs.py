@@ -84,11 +84,11 @@ def _after_changes(bench: Bench, nodes: Sequence[Node], place: str) -> Iterator[
     bench.say(f"snapshots after {CHANGED} changed keys: {place}")
     seconds = []
     sizes = []
-    chance = random.Random(place)
+    rng = random.Random(place)
     for node in nodes:
         _snapshot(node)
         until_idle(node)
-        rounds = [_change_and_save(bench, node, chance) for _ in range(ROUNDS)]
+        rounds = [_change_and_save(bench, node, rng) for _ in range(ROUNDS)]
         seconds.append(Side([round_seconds for round_seconds, _ in rounds]))
         sizes.append(Side([round_size for _, round_size in rounds]))
     title = f"A snapshot after {CHANGED} changed keys, {place}"
@@ -96,9 +96,9 @@ def _after_changes(bench: Bench, nodes: Sequence[Node], place: str) -> Iterator[
     yield Row(f"snapshot-{place.lower()}-bytes", "  its new files", "kB", *sizes)
 
 
-def _change_and_save(bench: Bench, node: Node, chance: random.Random) -> tuple[float, float]:
+def _change_and_save(bench: Bench, node: Node, rng: random.Random) -> tuple[float, float]:
     with closing_all(node.connect(1)) as (writer,):
-        for number in chance.sample(range(bench.settings.keys), CHANGED):
+        for number in rng.sample(range(bench.settings.keys), CHANGED):
             ask(writer, b"set %b %b\n" % (key_of(number), value_of(7)), 1)
     before = _files(node)
     seconds = _snapshot(node)

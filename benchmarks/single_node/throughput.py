@@ -58,11 +58,11 @@ def fill(bench: Bench, server: Server, keys: int) -> None:
 
 def _turn(bench: Bench, server: Server, group: str, depth: int) -> Callable[[], float]:
     """Return a function that measures a server once, and returns its operations per second."""
-    chance = random.Random(depth)
+    rng = random.Random(depth)
     web = group == "ws" and isinstance(server, Node)
     dialect = server.web_dialect if web and isinstance(server, Node) else server.dialect
     make = random_gets if group == "get" else random_sets
-    ring = make(dialect, depth, KEY_SPACE, COMMANDS, chance)
+    ring = make(dialect, depth, KEY_SPACE, COMMANDS, rng)
     return partial(_drive, bench, server, web, ring)
 
 

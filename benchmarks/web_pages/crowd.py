@@ -276,9 +276,9 @@ class _Ballot:
             audience.later(number / rate, partial(self._vote, number, voters[place], card, due))
 
     def _vote(self, number: int, page: Page, card: int, due: float) -> None:
-        def answered(answer: Any) -> None:
+        def on_response(response: Any) -> None:
             del self._unanswered[number]
-            if "result" in answer:
+            if "result" in response:
                 self.waits.append(time.monotonic() - due)
             else:
                 self._times[card].remove(due)
@@ -286,7 +286,7 @@ class _Ballot:
         self._cast += 1
         self._unanswered[number] = due
         self._times[card].append(due)
-        _cast(page, card, answered)
+        _cast(page, card, on_response)
 
     def _see(self, seen: dict[int, int], message: bytes) -> None:
         now = time.monotonic()
@@ -368,8 +368,8 @@ def _probes(node: Node) -> Iterator[dict[str, _Probe]]:
         callers.append(caller)
 
     def health() -> None:
-        with opener.open(f"{node.http_url}/healthz", timeout=60) as answer:
-            answer.read()
+        with opener.open(f"{node.http_url}/healthz", timeout=60) as response:
+            response.read()
 
     probes = {"get": _Probe(get), "healthz": _Probe(health)}
     for probe in probes.values():

@@ -27,12 +27,12 @@ WINDOWS: dict[str, Callable[[int], dict[str, Any]]] = {
     "where": lambda owner: PLAIN | {"where": {"status": "open", "owner": f"user{owner}"}},
 }
 """Two ways to query the tasks of one owner: with ``equal`` and with ``where``."""
-_CHANCE = random.Random(1)
+_RNG = random.Random(1)
 _PONG = b"\x8a\x80\0\0\0\0"
 
 
 def _task(owner: int, number: int) -> dict[str, Any]:
-    value = {"owner": f"user{owner}", "status": "open", "due": _CHANCE.randrange(10**9)}
+    value = {"owner": f"user{owner}", "status": "open", "due": _RNG.randrange(10**9)}
     return {"key": f"tasks/{number}.{owner}", "value": value}
 
 
@@ -52,8 +52,8 @@ def _ask(node: Node, requests: Sequence[bytes], end: bytes = b'"result"') -> flo
 
 def _write(node: Node, owners: range, pages: Sequence[socket.socket]) -> float:
     """Change tasks of some owners, and check that the owners who watch are notified."""
-    chosen = _CHANCE.choices(owners, k=REQUESTS)
-    tasks = [_task(owner, _CHANCE.randrange(TASKS)) for owner in chosen]
+    chosen = _RNG.choices(owners, k=REQUESTS)
+    tasks = [_task(owner, _RNG.randrange(TASKS)) for owner in chosen]
     spent = _ask(node, [framed("set", **task) for task in tasks])
     for owner, task in dict(zip(chosen, tasks, strict=True)).items():
         if owner < len(pages):
@@ -113,7 +113,7 @@ def _windows(bench: Bench, name: str, owners: int) -> Iterator[Row]:
 
 
 def _queries(bench: Bench, owners: int) -> Row:
-    filtered = [WINDOWS["where"](owner) for owner in _CHANCE.choices(range(owners), k=REQUESTS)]
+    filtered = [WINDOWS["where"](owner) for owner in _RNG.choices(range(owners), k=REQUESTS)]
     with bench.node() as node:
         _fill(node, owners)
         turns = [

@@ -50,10 +50,10 @@ def run(bench: Bench) -> Iterator[Row]:
         before = _waits(good, bench.settings.seconds)
         hostile = _Hostile(node, count // 4)
         stack.callback(hostile.close)
-        waits, most = _measure(bench, node, good, hostile)
+        waits, maximum = _measure(bench, node, good, hostile)
         closed = hostile.gone()
     title = f"{count:,} hostile connections"
-    memory = Side([most / 1e6], notes={"count": float(len(waits)), "closed": float(closed)})
+    memory = Side([maximum / 1e6], notes={"count": float(len(waits)), "closed": float(closed)})
     yield Row("hostile-memory", f"{title}: memory of the node", "MB", memory)
     first = ARRIVAL * EXCHANGES
     for name, what, samples, share in (
@@ -166,7 +166,7 @@ def _measure(
     """Return the response times of the well-behaved client, and the node's peak memory."""
     client = _Client(good)
     (writer,) = node.connect(1)
-    most = node.memory()
+    maximum = node.memory()
     changes = 0
     sent = 0
     begin = looked = time.monotonic()
@@ -182,6 +182,6 @@ def _measure(
         sent += slow
         if now > looked + 0.2:
             looked = now
-            most = max(most, node.memory())
+            maximum = max(maximum, node.memory())
     writer.close()
-    return client.waits, most
+    return client.waits, maximum

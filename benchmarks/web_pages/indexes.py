@@ -35,15 +35,15 @@ _WAIT_SECONDS = 600.0
 
 def _fill(bench: Bench, node: Node, keys: int, padding: int = 0) -> None:
     """Write keys in random order. Each value has the fields, and a text of ``padding`` bytes."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     values = [
-        {name: chance.randrange(10**4) for name in FIELDS} | {"text": "x" * padding}
+        {name: rng.randrange(10**4) for name in FIELDS} | {"text": "x" * padding}
         for _ in range(min(keys, 10_000))
     ]
     texts = [json.dumps(value, separators=(",", ":")).encode() for value in values]
     sets = [
-        node.dialect.set(b"rooms/%07d/%02d" % divmod(number, ROOM), chance.choice(texts))
-        for number in chance.sample(range(keys), keys)
+        node.dialect.set(b"rooms/%07d/%02d" % divmod(number, ROOM), rng.choice(texts))
+        for number in rng.sample(range(keys), keys)
     ]
     batches = ring(sets, 100)
     with closing_all(node.connect(1)) as (writer,):

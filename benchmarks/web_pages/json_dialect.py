@@ -120,13 +120,13 @@ def run(bench: Bench, group: str) -> Iterator[Row]:
 
 def _sets(bench: Bench, node: Node) -> Iterator[Row]:
     throughput.fill(bench, node, KEY_SPACE)
-    chance = random.Random(1)
+    rng = random.Random(1)
     count = bench.settings.connections
 
     def sets(depth: int, is_numbered: bool) -> Ring:
         requests = []
         for at in range(throughput.COMMANDS):
-            key = key_of(chance.randrange(KEY_SPACE)).decode()
+            key = key_of(rng.randrange(KEY_SPACE)).decode()
             value = value_of(at).decode()
             numbers = {"once": at + 1, "answered": at - at % depth} if is_numbered else {}
             requests.append(Request(framed("set", key=key, value=value, **numbers), 1, 0))
@@ -141,7 +141,7 @@ def _sets(bench: Bench, node: Node) -> Iterator[Row]:
         return throughput.drive(bench, node.connect_web(count), batches)
 
     for depth in bench.settings.web_depths:
-        lines = random_sets(node.web_dialect, depth, KEY_SPACE, throughput.COMMANDS, chance)
+        lines = random_sets(node.web_dialect, depth, KEY_SPACE, throughput.COMMANDS, rng)
         turns = [partial(ours, sets(depth, is_numbered)) for is_numbered in (False, True)]
         plain, numbered, other = bench.turns([(node, t) for t in (*turns, partial(classic, lines))])
         yield Row(f"json-{depth}", f"JSON set beside classic, depth {depth}", "/s", plain, other)
@@ -268,14 +268,14 @@ def _beside(bench: Bench, node: Node, work: Callable[[], object]) -> tuple[float
     waits: list[float] = []
     with closing_all(node.connect(1)) as (other,), ThreadPoolExecutor(1) as thread:
         probe = Channel(other, once(node.dialect.set(b"probe", b"1")), record=True, paced=True)
-        most = before = node.memory()
+        maximum = before = node.memory()
         begin = time.monotonic()
         done = thread.submit(work)
         while not waits or not done.done():
             waits += [wait * 1000 for wait in bench.engine.drive([probe], 0.05, 0.002).times]
-            most = max(most, node.memory())
+            maximum = max(maximum, node.memory())
         done.result()
-    return time.monotonic() - begin, waits, most - before
+    return time.monotonic() - begin, waits, maximum - before
 
 
 def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
@@ -288,8 +288,8 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     with connect(node) as page, closing_all(node.connect(1)) as (writer,):
         ask(writer, b"".join(b"set cards/%d old\n" % at for at in range(1_000)), 1_000)
         for at in range(20):
-            answer = call(page, framed("watch", patterns=[]))
-            positions.append(json.loads(answer[2:])["result"]["position"])
+            response = call(page, framed("watch", patterns=[]))
+            positions.append(json.loads(response[2:])["result"]["position"])
             ask(writer, b"set other 1\n" * 100 + b"set cards/%d new\n" % at, 101)
     node.stop(signal.SIGKILL)
     node.start()
@@ -338,11 +338,11 @@ def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
 
 
 def _state_on_the_wire(bench: Bench, node: Node) -> Iterator[Row]:
-    chance = random.Random(1)
-    words = ["".join(chance.choices(string.ascii_lowercase, k=6)) for _ in range(500)]
+    rng = random.Random(1)
+    words = ["".join(rng.choices(string.ascii_lowercase, k=6)) for _ in range(500)]
     values = [
         {
-            "text": " ".join(chance.choices(words, k=7)),
+            "text": " ".join(rng.choices(words, k=7)),
             "owner": f"{at % 50:017x}",
             "votes": at + 1000,
         }

@@ -27,12 +27,12 @@ def _bytes_each(node: Node, user: int, requests: Sequence[bytes], burst: int) ->
         before = _log_size(node)
         for first in range(0, len(requests), burst):
             page.sendall(b"".join(requests[first : first + burst]))
-            answers = b""
-            while answers.count(b'"result"') < burst:
+            responses = b""
+            while responses.count(b'"result"') < burst:
                 received = page.recv(1 << 16)
-                answers += received
-                if not received or b'"error"' in answers:
-                    raise ServerError(f"a client got {answers[-200:]!r}")
+                responses += received
+                if not received or b'"error"' in responses:
+                    raise ServerError(f"a client got {responses[-200:]!r}")
         return Side([(_log_size(node) - before) / len(requests)])
 
 

@@ -90,9 +90,9 @@ def running(directory: Path) -> Iterator[TemporaryNode]:
 
 def feed(db: Database) -> None:
     """Move each figure of the dashboard a little, and sometimes report a visit."""
-    for name, usual in starting_data.FIGURES.items():
-        wave = starting_data.wave(time.time() + usual)
-        db.set(f"figures/{name}", round(usual * (1 + 0.2 * wave + random.gauss(0, 0.015))))
+    for name, original in starting_data.FIGURES.items():
+        wave = starting_data.wave(time.time() + original)
+        db.set(f"figures/{name}", round(original * (1 + 0.2 * wave + random.gauss(0, 0.015))))
     if starting_data.has_visit(time.time()):
         db.add("visits/", starting_data.visit(time.time()), ttl_ms=180_000)
 

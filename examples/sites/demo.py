@@ -84,25 +84,25 @@ class _Requests(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         if self.path == "/":
-            self._answer(200, "text/html", (HERE / "page.html").read_bytes())
+            self._respond(200, "text/html", (HERE / "page.html").read_bytes())
         elif self.path == "/style.css":
-            self._answer(200, "text/css", (HERE.parent / "pages/style.css").read_bytes())
+            self._respond(200, "text/css", (HERE.parent / "pages/style.css").read_bytes())
         elif self.path == "/state":
             try:
-                self._answer(200, "application/json", json.dumps(self.server.state()).encode())
+                self._respond(200, "application/json", json.dumps(self.server.state()).encode())
             except NuntwistError as error:
-                self._answer(503, "text/plain", str(error).encode())
+                self._respond(503, "text/plain", str(error).encode())
         else:
-            self._answer(404)
+            self._respond(404)
 
     def do_POST(self) -> None:
         if self.path in ("/cut", "/heal"):
             self.server.proxy.is_cut = self.path == "/cut"
-            self._answer(200)
+            self._respond(200)
         else:
-            self._answer(404)
+            self._respond(404)
 
-    def _answer(self, status: int, kind: str = "text/plain", body: bytes = b"") -> None:
+    def _respond(self, status: int, kind: str = "text/plain", body: bytes = b"") -> None:
         # The page may have been closed meanwhile.
         with suppress(ConnectionError):
             self.send_response(status)

@@ -244,13 +244,13 @@ class Uploads:
         """Delete objects in batches, because visitors can name thousands that do not exist."""
         objects = [{"Key": name} for name in names]
         for start in range(0, len(objects), MAX_DELETED):
-            answer = await self._ask(
+            response = await self._ask(
                 self.settings.s3.delete_objects,
                 Bucket=self.settings.bucket,
                 Delete={"Objects": objects[start : start + MAX_DELETED], "Quiet": True},
             )
             # S3 responds with the status 200 even if it has failed to delete an object.
-            if errors := answer.get("Errors"):
+            if errors := response.get("Errors"):
                 raise Refused(f"S3 has failed ({errors[0].get('Code')})")
 
     async def _ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:

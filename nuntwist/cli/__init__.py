@@ -228,12 +228,12 @@ def _run(arguments: list[str]) -> int:
     except click.exceptions.Exit as ended:
         return ended.exit_code
     except click.UsageError as error:
-        said = error.format_message().rstrip(".")
+        output = error.format_message().rstrip(".")
         own = {name for option in nun_db.params for name in option.opts}
         if isinstance(error, click.NoSuchOption) and error.option_name in own:
             return complain(f"{error.option_name} belongs before the subcommand.")
         path = error.ctx.command_path if error.ctx else "nun-db"
-        return complain(said if said.endswith("?") else f"{said}; see {path} --help.")
+        return complain(output if output.endswith("?") else f"{output}; see {path} --help.")
     except NuntwistError as error:
         return complain(f"{str(error).rstrip('.')}.")
     except UnicodeEncodeError:

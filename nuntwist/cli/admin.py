@@ -249,9 +249,9 @@ def status(node: RemoteNode, as_json: bool) -> int:
             return error
 
     with client_errors(), ThreadPoolExecutor() as threads:
-        answers = list(threads.map(ask, node.urls))
-    states = [answer for answer in answers if isinstance(answer, dict)]
-    errors = [sentence(answer) for answer in answers if not isinstance(answer, dict)]
+        responses = list(threads.map(ask, node.urls))
+    states = [response for response in responses if isinstance(response, dict)]
+    errors = [sentence(response) for response in responses if not isinstance(response, dict)]
     if not states:
         raise CliError(errors[0])
     rows = members(states)

@@ -210,8 +210,8 @@ def _fetch(
 
 def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
     while True:
-        answer = node.send(";".join([f"backup-read {number}"] * AT_ONCE))
-        for part in answer.split("\n;"):
+        response = node.send(";".join([f"backup-read {number}"] * AT_ONCE))
+        for part in response.split("\n;"):
             if part.rstrip("\n") == "backup-end":
                 return
             if not part.startswith("backup-data "):
@@ -425,8 +425,8 @@ def send(
             # A failed merge may be partly applied. The exception is a database that is linked to
             # another deployment: the node refuses that merge before it writes anything.
             if is_merge and isinstance(error, CliError) and not linked:
-                why = str(error).rstrip(".")
-                raise CliError(f"{why}; some entries may have been applied.") from None
+                reason = str(error).rstrip(".")
+                raise CliError(f"{reason}; some entries may have been applied.") from None
             raise
     amount = counted(int(done[2]), "entry", "entries") if keys is None else counted(keys, "key")
     sums = f"{counted(int(done[1]), 'database')}, {amount}"
@@ -441,17 +441,17 @@ def send(
 
 
 def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> str:
-    answer = node.send(" ".join(["restore-begin", mode, "|".join(names)]).strip())
-    if found := _RESTORE.match(answer):
+    response = node.send(" ".join(["restore-begin", mode, "|".join(names)]).strip())
+    if found := _RESTORE.match(response):
         return found[1]
-    if begins_with(answer, UNKNOWN_RESTORE_MODE):
+    if begins_with(response, UNKNOWN_RESTORE_MODE):
         hint = ", or add --with-credentials to replace them" if mode == "force-data" else ""
         what = "keep the current credentials" if mode.endswith("-data") else "use these options"
         raise CliError(
             f"{node.host} runs an older release, which cannot {what} in a restore. Nothing was"
             f" changed. Upgrade the node{hint}."
         )
-    raise node.refusal(answer)
+    raise node.refusal(response)
 
 
 def _print_left_out(report: str) -> None:
@@ -481,15 +481,15 @@ def _linked(node: RemoteNode, names: Iterable[str]) -> list[str]:
     site)."""
     # Skip invalid names, which could inject a command. The restore itself rejects them later.
     commands = (f"link-state {name}" for name in names if is_name(name.encode()))
-    answers = (node.send(";".join(batch)) for batch in batches(commands, PIECE))
-    return [name for answer in answers for name in _LINKED.findall(answer)]
+    responses = (node.send(";".join(batch)) for batch in batches(commands, PIECE))
+    return [name for response in responses for name in _LINKED.findall(response)]
 
 
 def _send_pieces(node: RemoteNode, number: str, data: bytes) -> None:
     pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
     texts = (base64.b64encode(piece).decode() for piece in pieces)
-    answer = node.send(";".join(f"restore-write {number} {text}" for text in texts))
-    parts = answer.split(";")
+    response = node.send(";".join(f"restore-write {number} {text}" for text in texts))
+    parts = response.split(";")
     if parts != ["empty"] * len(pieces):
         # Report the first error; the commands after it fail only because of it.
         refusal = next((part for part in parts if part != "empty"), "")
@@ -503,6 +503,6 @@ def _commit(node: RemoteNode, number: str) -> re.Match[str]:
     except (CliError, KeyboardInterrupt) as error:
         if isinstance(error, Refused) and error.code == 200:
             raise
-        why = str(error).rstrip(".") or "Interrupted"
+        reason = str(error).rstrip(".") or "Interrupted"
         unknown = "so whether the databases were restored is not known"
-        raise CliError(f"{why}, {unknown}.") from None
+        raise CliError(f"{reason}, {unknown}.") from None

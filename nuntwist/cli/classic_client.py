@@ -90,7 +90,7 @@ def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
     """Return a socket that a proxy has connected to the node; None if no proxy applies."""
     # Import late, because the client is slow to import, and few machines have a proxy.
     from nuntwist.client.errors import Invalid
-    from nuntwist.client.network.proxy import MAX_ANSWER, proxy_for
+    from nuntwist.client.network.proxy import MAX_RESPONSE, proxy_for
 
     try:
         proxy = proxy_for(url.geturl())
@@ -101,11 +101,11 @@ def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
     try:
         with socket.create_connection((proxy.host, proxy.port), timeout) as tunnel:
             tunnel.sendall(proxy.request)
-            answer = b""
-            while not proxy.is_open(answer):
-                if not (data := tunnel.recv(MAX_ANSWER)):
+            response = b""
+            while not proxy.is_open(response):
+                if not (data := tunnel.recv(MAX_RESPONSE)):
                     raise OSError("it has closed the connection")
-                answer += data
+                response += data
             return tunnel.dup()
     except OSError as error:
         raise OSError(f"{proxy}: {error.strerror or error}") from None
@@ -180,22 +180,22 @@ class RemoteNode:
         """Send commands as the admin; return the response without the reply to ``auth``."""
         login = self.login
         timeout = self.step_timeout
-        answer = self.post(f"{login};{commands}" if login else commands, timeout)
-        if login and begins_with(answer, INVALID_AUTH):
+        response = self.post(f"{login};{commands}" if login else commands, timeout)
+        if login and begins_with(response, INVALID_AUTH):
             raise Refused(f"{self.host} does not accept this user and password.")
-        return answer.removeprefix(LOGGED_IN) if login else answer
+        return response.removeprefix(LOGGED_IN) if login else response
 
     def expect(self, command: str, form: re.Pattern[str]) -> re.Match[str]:
         """Send a command, and match its response against ``form``."""
-        answer = self.send(command)
-        found = form.match(answer)
+        response = self.send(command)
+        found = form.match(response)
         if found is None:
-            raise self.refusal(answer)
+            raise self.refusal(response)
         return found
 
-    def refusal(self, answer: str) -> Refused:
+    def refusal(self, response: str) -> Refused:
         """Create the exception for an error response."""
-        reason = first_line(answer.removeprefix("error ")) or "an empty response"
+        reason = first_line(response.removeprefix("error ")) or "an empty response"
         return Refused(f"{self.host} refused: {reason}.")
 
     def drop(self, command: str) -> None:
@@ -205,10 +205,10 @@ class RemoteNode:
 
     def databases(self) -> dict[str, str]:
         """Return the conflict strategy of each database, by name."""
-        answer = self.send("debug list-dbs")
-        if not answer.startswith("dbs-list"):
-            raise self.refusal(answer)
-        return dict(_LISTED.findall(answer.partition("\n")[2]))
+        response = self.send("debug list-dbs")
+        if not response.startswith("dbs-list"):
+            raise self.refusal(response)
+        return dict(_LISTED.findall(response.partition("\n")[2]))
 
     def _url(self) -> SplitResult:
         try:

@@ -59,9 +59,9 @@ def create_db(
     command = " ".join(["create-db", db_name, db_token, *filter(None, [strategy])])
     is_script = sys.stdout is None or not sys.stdout.isatty()
     if rules is not None:
-        answer = _create_with_rules(node, command, db_name, rules)
+        response = _create_with_rules(node, command, db_name, rules)
         if is_script:
-            say(f"Response {quoted(answer)}")
+            say(f"Response {quoted(response)}")
             if is_random:
                 say(f"Token {db_token}")
             return 0
@@ -95,14 +95,14 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
         parser.parse(text)
     except CommandError as error:
         raise CliError(sentence(error)) from None
-    answer = node.expect(command, _CREATED).string
+    response = node.expect(command, _CREATED).string
     try:
         with client_errors():
             admin(node, node.urls).set_rules(name, text)
     except CliError as error:
         raise CliError(f"{name} was created, but may have no rules; drop it: {error}") from None
     warn_of_rules(text)
-    return LOGGED_IN + answer
+    return LOGGED_IN + response
 
 
 @click.command()
@@ -126,12 +126,12 @@ def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
     """
     bodies = (f"{node.login}; {as_admin}", *as_users)
     with interruptible("Interrupted before there was a response."):
-        answer = ";".join([node.post(body, node.timeout) for body in bodies])
-    say(f"Response {quoted(answer)}")
-    if begins_with(answer, INVALID_AUTH):
+        response = ";".join([node.post(body, node.timeout) for body in bodies])
+    say(f"Response {quoted(response)}")
+    if begins_with(response, INVALID_AUTH):
         return complain(f"{node.host} does not accept this user and password.")
     strict = click.get_current_context().find_root().params["strict"]
-    return int(strict and any(map(is_error, parts_of(answer))))
+    return int(strict and any(map(is_error, parts_of(response))))
 
 
 def split_sessions(commands: str, password: str) -> list[str]:
@@ -167,9 +167,9 @@ def _names_user(text: bytes, password: bytes) -> bool:
 # -- the response ------------------------------------------------------------------------------
 
 
-def parts_of(answer: str) -> Iterator[str]:
+def parts_of(response: str) -> Iterator[str]:
     """Split a response into one part for each command."""
-    for piece in re.split(r"(?<=\n);", answer):
+    for piece in re.split(r"(?<=\n);", response):
         data = _DATA.search(piece) if piece.endswith("\n") else None
         end = len(piece) if data is None else data.start()
         yield from filter(None, piece[:end].split(";"))

@@ -218,8 +218,8 @@ def _restore(
         )
         return found if mode == "merge" else sources.with_token(name, found)
 
-    made = datetime.now(UTC).isoformat(timespec="seconds")
-    head = Head(made, 0, f"nun-db {__version__}", tuple(database for database, _ in databases))
+    created = datetime.now(UTC).isoformat(timespec="seconds")
+    head = Head(created, 0, f"nun-db {__version__}", tuple(database for database, _ in databases))
     pieces = archive_of(head, [prepared(database.name, entries) for database, entries in databases])
     with tempfile.TemporaryFile() as file:
         with file_errors("a temporary file"):
@@ -403,17 +403,17 @@ class _Copy:
         return int(self.missing > 0)
 
     def _send(self, commands: str) -> str:
-        answer = self.source.send(f"use-db {self.name} {self.token};{commands}")
-        if not answer.startswith("empty;"):
-            raise self.source.refusal(answer.partition(";")[0])
-        return answer.removeprefix("empty;")
+        response = self.source.send(f"use-db {self.name} {self.token};{commands}")
+        if not response.startswith("empty;"):
+            raise self.source.refusal(response.partition(";")[0])
+        return response.removeprefix("empty;")
 
     def _keys(self) -> list[str]:
-        answer = self._send("keys")
-        if not answer.startswith("keys ") or not answer.endswith("\n"):
-            raise self.source.refusal(answer)
+        response = self._send("keys")
+        if not response.startswith("keys ") or not response.endswith("\n"):
+            raise self.source.refusal(response)
         skipped = CONNECTIONS_KEY.decode()
-        keys = [key for key in answer[5:-1].split(",") if key and key != skipped]
+        keys = [key for key in response[5:-1].split(",") if key and key != skipped]
         odd = next((key for key in keys if ";" in key or key != key.strip()), None)
         if odd is not None:
             raise CliError(f"The key {odd!r} cannot be requested over HTTP; nothing was copied.")
@@ -422,17 +422,17 @@ class _Copy:
     def _values(self, keys: Sequence[str]) -> Iterator[tuple[str, int, str]]:
         """Yield the key, version and value of each key; halve the batch if it cannot be read."""
         try:
-            answer = self._send(";".join(f"get-safe {key}" for key in keys))
+            response = self._send(";".join(f"get-safe {key}" for key in keys))
         except Refused as error:
             if error.code != TOO_LARGE or len(keys) == 1:
                 raise
-            answer = ""
-        found = [_VALUE.match(part) for part in answer.removesuffix("\n").split("\n;")]
-        if answer.endswith("\n") and len(found) == len(keys) and None not in found:
+            response = ""
+        found = [_VALUE.match(part) for part in response.removesuffix("\n").split("\n;")]
+        if response.endswith("\n") and len(found) == len(keys) and None not in found:
             for key, match in zip(keys, found, strict=True):
                 yield key, int(match[1]) if match else 0, match[2] if match else ""
         elif len(keys) == 1:
-            reason = first_line(answer)
+            reason = first_line(response)
             raise CliError(f"{self.source.host} did not return the key {keys[0]!r}: {reason}.")
         else:
             middle = len(keys) // 2

@@ -75,18 +75,18 @@ class Admin:
         last command, without its first word, which names the kind of response."""
         driver = self._new_driver(replace(self._settings, database=database))
         async with await Database.start(driver, wait=True) as db:
-            answers = [await db.command(command) for command in commands]
-        return "\n".join(answers[-1]).partition(" ")[2]
+            responses = [await db.command(command) for command in commands]
+        return "\n".join(responses[-1]).partition(" ")[2]
 
     async def _call(self, database: str, method: str, kind: Kind, **params: object) -> Body:
         """Open a connection to a database, send one JSON-RPC request, and return the result."""
         driver = self._new_driver(replace(self._settings, database=database))
         async with await Database.start(driver, wait=True):
-            answer: Body = await driver.wait(
+            response: Body = await driver.wait(
                 lambda reply: driver.connection.submit(Request(method, params, kind, reply)),
                 self._settings.timeout,
             )
-        return answer
+        return response
 
     async def create_database(
         self, name: str, token: str, *, strategy: Literal["none", "newer", "arbiter"] = "none"
@@ -188,8 +188,8 @@ class Admin:
             params["claims"] = dict(claims)
         if value is not MISSING:
             params["value"] = encode(value)
-        answer = await self._call(database, "check_access", Kind.READ, **params)
-        return Verdict(answer.allowed, answer.template, answer.reason)
+        response = await self._call(database, "check_access", Kind.READ, **params)
+        return Verdict(response.allowed, response.template, response.reason)
 
     async def check_values(self, database: str, *, rules: str | None = None) -> InvalidValues:
         """Count the stored values that the rules would refuse. The node reads every value.
@@ -199,8 +199,8 @@ class Admin:
         :raise Invalid: if ``rules`` are wrong, or are given to a node of release 1.2.0 or older.
         """
         params = {} if rules is None else {"text": rules}
-        answer = await self._call(database, "check_values", Kind.READ, **params)
-        return InvalidValues(answer.invalid, answer.examples or {})
+        response = await self._call(database, "check_values", Kind.READ, **params)
+        return InvalidValues(response.invalid, response.examples or {})
 
     async def functions(self, database: str) -> list[dict[str, Any]]:
         """Return the node's transactions, jobs and routes, each with ``name`` and ``kind``."""
@@ -223,9 +223,9 @@ class Admin:
         found: list[dict[str, Any]] = []
         after: str | None = ""
         while after is not None:
-            answer = await self._call(database, "jobs", Kind.READ, after=after, **params)
-            found += answer.jobs
-            after = answer.next
+            response = await self._call(database, "jobs", Kind.READ, after=after, **params)
+            found += response.jobs
+            after = response.next
         return sorted(found, key=lambda job: job["due"])
 
     async def retry_job(self, database: str, job_id: str) -> None:
@@ -311,16 +311,16 @@ class Admin:
         """
         # Append ``after`` unchecked: it is a key, which may contain a space or a semicolon.
         command = _command("conflicts", database) + (f" {after}" if after else "")
-        answer = json.decode(await self._run("$admin", command), type=_Conflicts)
-        for conflict in answer.conflicts:
+        response = json.decode(await self._run("$admin", command), type=_Conflicts)
+        for conflict in response.conflicts:
             for sibling in (conflict.winner, *conflict.losers):
                 sibling.value = decode(conflict.key, sibling.value, type)
         found = [
             asdict(conflict)
             | {"winner": asdict(conflict.winner), "losers": [*map(asdict, conflict.losers)]}
-            for conflict in answer.conflicts
+            for conflict in response.conflicts
         ]
-        return asdict(answer) | {"conflicts": found}
+        return asdict(response) | {"conflicts": found}
 
 
 class _Written(Struct):

@@ -35,7 +35,7 @@ from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Star
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck
-from nuntwist.client.network.proxy import MAX_ANSWER, Proxy
+from nuntwist.client.network.proxy import MAX_RESPONSE, Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Stream
 
@@ -160,7 +160,7 @@ class Driver:
                     transport = await _connect(protocol, parse_uri(url), tls=self._tls, proxy=proxy)
                     stack.callback(transport.abort)
                     transport.write(check.request)
-                    while data := await reader.read(MAX_ANSWER):
+                    while data := await reader.read(MAX_RESPONSE):
                         if check.receive(data):
                             break
 
@@ -195,8 +195,8 @@ def _tls_context(settings: Settings) -> ssl.SSLContext | None:
     try:
         return ssl.create_default_context(cafile=settings.ca_file)
     except OSError as error:
-        why = "it is not in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
-        raise Invalid(f"{settings.ca_file} cannot be used: {why}") from None
+        reason = "it is not in PEM format" if isinstance(error, ssl.SSLError) else error.strerror
+        raise Invalid(f"{settings.ca_file} cannot be used: {reason}") from None
 
 
 async def _connect(
@@ -233,11 +233,11 @@ async def _tunnel(proxy: Proxy) -> socket.socket:
                 tunnel.setblocking(False)
                 await loop.sock_connect(tunnel, address)
                 await loop.sock_sendall(tunnel, proxy.request)
-                answer = b""
-                while not proxy.is_open(answer):
-                    if not (data := await loop.sock_recv(tunnel, MAX_ANSWER)):
+                response = b""
+                while not proxy.is_open(response):
+                    if not (data := await loop.sock_recv(tunnel, MAX_RESPONSE)):
                         raise OSError("it has closed the connection")
-                    answer += data
+                    response += data
                 unless_open.pop_all()
                 return tunnel
         except OSError as error:

@@ -211,22 +211,22 @@ class NewKeys:
     :param now: returns the time in milliseconds since 1970.
     """
 
-    def __init__(self, now: Callable[[], int], chance: random.Random) -> None:
+    def __init__(self, now: Callable[[], int], rng: random.Random) -> None:
         self._now = now
-        self._chance = chance
+        self._rng = rng
         self._last_ms = 0
 
     def next(self, prefix: str) -> str:
         """Return a key that begins with a prefix, and sorts after the earlier ones."""
         self._last_ms = time = max(self._now(), self._last_ms + 1)
         digits = "".join(_DIGITS[time // 36**place % 36] for place in reversed(range(9)))
-        return f"{prefix}{digits}{self._chance.getrandbits(32):08x}"
+        return f"{prefix}{digits}{self._rng.getrandbits(32):08x}"
 
 
 class Connection:
     """One client session, which continues across reconnects. Use it from one thread only.
 
-    :param chance: the random source for the session id and the back-off; by default the system's.
+    :param rng: the random source for the session id and the back-off; by default the system's.
     :ivar timeout: the default timeout of a call, in seconds.
     :ivar id: the public id of the session, a hash of its secret id.
     :ivar user: the user of the first login; None with the token of the database.
@@ -236,12 +236,12 @@ class Connection:
     :ivar problem: why the last connection was lost, or the last attempt failed.
     """
 
-    def __init__(self, settings: Settings, host: Host, chance: random.Random | None = None) -> None:
+    def __init__(self, settings: Settings, host: Host, rng: random.Random | None = None) -> None:
         self.settings = settings
         self._host = host
         self.timeout = settings.timeout
-        self._chance = chance or random.SystemRandom()
-        self._session = f"{self._chance.getrandbits(128):032x}"
+        self._rng = rng or random.SystemRandom()
+        self._session = f"{self._rng.getrandbits(128):032x}"
         self.id = sha256(self._session.encode()).hexdigest()[:32]
         self.status: Status = "connecting"
         self.user: str | None = None
@@ -263,7 +263,7 @@ class Connection:
         self._pause: Timer | None = None  # The timer that resumes writes after a rate limit.
         self._first_reply: Reply | None = None
         self._ahead_ms = 0.0  # The time of the node minus that of this machine.
-        self._new_keys = NewKeys(self.now, self._chance)
+        self._new_keys = NewKeys(self.now, self._rng)
 
     # -- what a program does -------------------------------------------------------------------
 
@@ -341,8 +341,8 @@ class Connection:
     def _timeout(self) -> Timeout:
         if self.requests.is_paused and self._is_ready:
             return Timeout("the call has timed out while the writes wait for a rate limit")
-        why = f" ({self.problem})" if self.problem and self.status != "online" else ""
-        return Timeout(f"no response from {self._url} in time{why}")
+        reason = f" ({self.problem})" if self.problem and self.status != "online" else ""
+        return Timeout(f"no response from {self._url} in time{reason}")
 
     @property
     def _can_send(self) -> bool:
@@ -392,7 +392,7 @@ class Connection:
         body = message.params
         self._watchdog.received(is_response=body is None)
         if body is None:
-            self._answered(message)
+            self._on_response(message)
         elif message.method == "changes":
             self.state.changed(body)
         elif message.method == "message":
@@ -423,7 +423,7 @@ class Connection:
         # at the same moment.
         longest = min(limit, FIRST_DELAY * 2 ** min(self._failures, 16))
         self._failures += 1
-        self._timer = self._host.call_later(least + self._chance.random() * longest, self._open)
+        self._timer = self._host.call_later(least + self._rng.random() * longest, self._open)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:
             _logger.warning("no connection to %s; trying again", self.problem)
         self.requests.lost(self.problem)
@@ -431,7 +431,7 @@ class Connection:
         if self._unreachable >= len(self.settings.urls):
             self._reply_first(Unavailable(f"cannot reach {self.problem}"))
 
-    def _answered(self, message: Envelope) -> None:
+    def _on_response(self, message: Envelope) -> None:
         outcome: Body | NuntwistError | None = message.result
         if message.error is not None:
             outcome = error_of(message.error.message, message.error.data)

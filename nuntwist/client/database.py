@@ -316,16 +316,16 @@ class Database:
         limit = query.get("limit")
         entries: Entries[T] = Entries()
         while True:
-            answer = await self._call("get", params, query, Kind.READ)
+            response = await self._call("get", params, query, Kind.READ)
             entries.update(
-                (entry.key, decode(entry.key, entry.value, type)) for entry in answer.entries
+                (entry.key, decode(entry.key, entry.value, type)) for entry in response.entries
             )
-            entries.prefixes.update((level.prefix, level.count) for level in answer.prefixes)
-            entries.next = answer.next
+            entries.prefixes.update((level.prefix, level.count) for level in response.prefixes)
+            entries.next = response.next
             found = len(entries) + len(entries.prefixes)
-            if answer.next is None or (limit is not None and found >= limit):
+            if response.next is None or (limit is not None and found >= limit):
                 return entries
-            params = {**params, "after": answer.next, "limit": limit and limit - found}
+            params = {**params, "after": response.next, "limit": limit and limit - found}
 
     async def count(self, pattern: str, **query: Unpack[TimedRange]) -> int:
         """Return the number of keys of a pattern, or of a range of them."""
@@ -357,7 +357,7 @@ class Database:
         errors: list[NuntwistError] = []
         unanswered = len(writes)
 
-        def answered(key: str, outcome: Body | NuntwistError) -> None:
+        def on_response(key: str, outcome: Body | NuntwistError) -> None:
             nonlocal unanswered
             unanswered -= 1
             if isinstance(outcome, NuntwistError) and not errors:
@@ -366,7 +366,8 @@ class Database:
                 reply(errors[0] if errors else None)
 
         requests = [
-            Request("set", write, Kind.WRITE, partial(answered, write["key"])) for write in writes
+            Request("set", write, Kind.WRITE, partial(on_response, write["key"]))
+            for write in writes
         ]
         give_ups = [self._backend.submit(request) for request in requests]
         # On a timeout, withdraw the writes in reverse order; otherwise each withdrawal would let
@@ -396,10 +397,10 @@ class Database:
 
     async def increment(self, key: str, by: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Add to an integer, and return its new value; 0 if the user may not read the key."""
-        answer = await self._call(
+        response = await self._call(
             "increment", {"key": key, "by": by, **params_of(options)}, options
         )
-        return int(json.decode(answer.value) or 0)
+        return int(json.decode(response.value) or 0)
 
     async def remove(self, key: str, **options: Unpack[Conditions]) -> None:
         """Remove a key, if it exists."""
@@ -412,9 +413,9 @@ class Database:
         removed = 0
         more = True
         while more:
-            answer = await self._call("remove", {"pattern": pattern}, options)
-            removed = removed + (answer.removed or 0)
-            more = answer.more
+            response = await self._call("remove", {"pattern": pattern}, options)
+            removed = removed + (response.removed or 0)
+            more = response.more
         return removed
 
     async def transaction(
@@ -422,8 +423,8 @@ class Database:
     ) -> Written:
         """Apply up to 1,000 operations atomically."""
         params = {"operations": [operation_params_of(operation) for operation in operations]}
-        answer = await self._call("transaction", params, options)
-        return Written(answer.version, [json.decode(value) for value in answer.values])
+        response = await self._call("transaction", params, options)
+        return Written(response.version, [json.decode(value) for value in response.values])
 
     async def update(
         self,
@@ -547,8 +548,8 @@ class Database:
             params = {"name": name, "args": text}
         else:
             raise WrongType("a function takes only `args`; a command takes a str as its `key`")
-        answer = await self._call(method, params, options)
-        return decode(name, answer.value, type) if answer.value else None
+        response = await self._call(method, params, options)
+        return decode(name, response.value, type) if response.value else None
 
     async def command(self, text: str, **options: Unpack[Timed]) -> list[str]:
         """Run one command of the classic text protocol, and return the messages of its response. It

@@ -274,8 +274,8 @@ class Requests:
         age = 0.0 if request.sent_at is None else self._seconds() - request.sent_at
         is_late = age > REPEAT_SECONDS
         if is_late and not self.allows_late_retries:
-            why = "the write may have been done: the connection was lost for too long"
-            request.reply(OutcomeUnknown(why))
+            reason = "the write may have been done: the connection was lost for too long"
+            request.reply(OutcomeUnknown(reason))
             return
         if request.make_key is not None and not request.once:
             request.params["key"] = request.make_key()
@@ -305,8 +305,8 @@ class Requests:
             return self._refuse(request, Invalid(f"the request is not JSON: {error}"))
         # An oversized message would make the node close the connection, at every retry.
         if self.message_limit is not None and len(text) > self.message_limit:
-            why = f"a request may have at most {self.message_limit} bytes"
-            return self._refuse(request, TooLarge(why))
+            reason = f"a request may have at most {self.message_limit} bytes"
+            return self._refuse(request, TooLarge(reason))
         self._last_id = request_id
         request.id = request_id
         request.state = state

@@ -338,9 +338,9 @@ class State:
         if subscriptions:
             params["since"] = since
         self._asking += 1
-        self._requests.ask("watch", params, partial(self._answered, subscriptions, then))
+        self._requests.ask("watch", params, partial(self._on_response, subscriptions, then))
 
-    def _answered(
+    def _on_response(
         self,
         subscriptions: list[Subscription],
         then: Subscription | None,
@@ -369,12 +369,12 @@ class State:
         if self._is_connected and not self._asking:
             self._settled()
 
-    def _begin(self, subscription: Subscription, answer: Body) -> None:
+    def _begin(self, subscription: Subscription, response: Body) -> None:
         if isinstance(subscription, Watch):
-            subscription.begin(answer.reset, self._changes)
-            subscription.window = answer.window
-            if answer.window:
-                self._by_window.setdefault(answer.window, []).append(subscription)
+            subscription.begin(response.reset, self._changes)
+            subscription.window = response.window
+            if response.window:
+                self._by_window.setdefault(response.window, []).append(subscription)
         subscription.is_live = subscription.has_begun = True
 
     # -- messages of the node ------------------------------------------------------------------
@@ -408,8 +408,8 @@ class State:
                     touched[subscription] = None
         for subscription in touched:
             if isinstance(subscription, Watch) and subscription.is_too_far_behind:
-                why = "the reader of this watch is too far behind; watch again from its position"
-                self.end(subscription, TooLarge(why))
+                reason = "the reader of this watch is too far behind; watch again from its position"
+                self.end(subscription, TooLarge(reason))
             else:
                 subscription.wake()
 

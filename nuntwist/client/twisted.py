@@ -364,7 +364,7 @@ class _Tunnel(Protocol):
     def __init__(self, reactor: Any, proxy: Proxy) -> None:
         self._reactor = reactor
         self._proxy = proxy
-        self._answer = b""
+        self._response = b""
         self._inner: Protocol | None = None
         self._granted: Deferred[None] = Deferred()
 
@@ -391,9 +391,9 @@ class _Tunnel(Protocol):
         if self._inner is not None:
             self._inner.dataReceived(data)
         elif not self._granted.called:
-            self._answer += data
+            self._response += data
             try:
-                if self._proxy.is_open(self._answer):
+                if self._proxy.is_open(self._response):
                     self._granted.callback(None)
             except OSError as error:
                 self._granted.errback(error)

@@ -71,7 +71,7 @@ class ArbitersOfSet:
             self._reported[node] = ()
 
     def _received(self, sender: int, message: Arbiters) -> None:
-        if message.number == self._peers.number:
+        if message.epoch_number == self._peers.number:
             self._reported[sender] = message.databases
 
     def changed(self) -> None:

@@ -16,7 +16,7 @@ import random
 from collections.abc import Iterator
 from zlib import crc32
 
-from msgspec import MsgspecError, Raw, Struct, json, structs
+from msgspec import MsgspecError, Raw, Struct, field, json, structs
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.errors import StartError
@@ -70,27 +70,27 @@ class _Stored(Struct):
 class _File(Struct):
     """The outer structure of ``node.json``: the data and its checksum.
 
-    :ivar check: the CRC32 of ``kept``, which is a ``_Stored`` in JSON.
+    :ivar check: the CRC32 of ``saved``, which is a ``_Stored`` in JSON.
     """
 
     check: int
-    kept: Raw
+    saved: Raw = field(name="kept")
 
 
 class Identity:
     """The id of a node and its hard state (what must survive a restart), stored in ``node.json``.
 
     :param files: its data directory.
-    :param chance: random numbers, for a new id.
+    :param rng: random numbers, for a new id.
     :raise StartError: if the file cannot be read or written.
     :ivar node_id: 64 random bits.
     :ivar epoch: the highest epoch in which the node has voted.
     :ivar copied: whether the data directory is a copy of the one that the node last used.
     """
 
-    def __init__(self, files: Files, chance: random.Random) -> None:
+    def __init__(self, files: Files, rng: random.Random) -> None:
         self._files = files
-        self._chance = chance
+        self._rng = rng
         self.epoch = NO_EPOCH
         self.hard_state = HardState()
         self.copied = False
@@ -114,7 +114,7 @@ class Identity:
 
     def new_id(self) -> int:
         """Return a random nonzero 64-bit id."""
-        return self._chance.getrandbits(64) or 1
+        return self._rng.getrandbits(64) or 1
 
     def raise_epoch(self, epoch: Epoch, reached: int = 0) -> None:
         """Write an epoch durably to disk, if it is higher than the stored one.
@@ -188,18 +188,18 @@ class Identity:
     def _read(self) -> None:
         with self._files.open_read(FILE_NAME) as file:
             data = json.decode(file.read(), type=_File)
-        if crc32(data.kept) != data.check:
+        if crc32(data.saved) != data.check:
             raise ValueError("it does not match its checksum")
-        kept = json.decode(data.kept, type=_Stored)
-        self.node_id = kept.node_id
-        self.epoch = kept.epoch
-        state = kept.hard_state
+        saved = json.decode(data.saved, type=_Stored)
+        self.node_id = saved.node_id
+        self.epoch = saved.epoch
+        state = saved.hard_state
         numbers = self.node_id, *self.epoch, state.formed, state.left, state.reached, state.shared
         if not self.node_id or not all(0 <= number < 1 << 64 for number in numbers):
             raise ValueError("a number is out of range")
         self.hard_state = state
-        made = self._files.born(FILE_NAME)
-        self.copied = bool(made and kept.made and made != kept.made)
+        created = self._files.born(FILE_NAME)
+        self.copied = bool(created and saved.made and created != saved.made)
         if self.copied and self.hard_state.formed:
             self.hard_state = self._changed(incomplete=True)
 
@@ -216,6 +216,6 @@ class Identity:
     def _content(self) -> Iterator[bytes]:
         """Yield the content of the file. This is a generator because the content includes the
         creation time of the new file, which must therefore exist first."""
-        made = self._files.born(FILE_NAME + NEW)
-        kept = json.encode(_Stored(self.node_id, self.epoch, made, self.hard_state))
-        yield json.encode(_File(crc32(kept), Raw(kept))) + b"\n"
+        created = self._files.born(FILE_NAME + NEW)
+        saved = json.encode(_Stored(self.node_id, self.epoch, created, self.hard_state))
+        yield json.encode(_File(crc32(saved), Raw(saved))) + b"\n"

@@ -91,46 +91,46 @@ class ReadIndex:
         self._asked[question] = done
         primary = peers.primary
         if primary == peers.me:
-            self._ask(lambda index: self._answered(question, index), is_confirmed)
+            self._ask(lambda index: self._on_response(question, index), is_confirmed)
         elif primary is not None and primary in peers.connections:
             peers.send(primary, ReadIndexRequest(peers.number, question, is_confirmed))
         else:
-            self._answered(question, None)
+            self._on_response(question, None)
         return done
 
     def fail_all(self) -> None:
         """Fail all waiting requests, because the primary has changed or is disconnected."""
         for number in tuple(self._asked):
-            self._answered(number, None)
+            self._on_response(number, None)
 
     # -- as the primary ----------------------------------------------------------------------
 
     def _confirm(self, sender: int, message: ReadIndexRequest) -> None:
-        number = message.number
+        number = message.epoch_number
 
-        def answer(index: int | None) -> None:
+        def respond(index: int | None) -> None:
             self._peers.send(sender, ReadIndexReply(number, message.question, index or 0))
 
         if number == self._peers.number:
-            self._ask(answer, message.is_confirmed)
+            self._ask(respond, message.is_confirmed)
         else:
-            answer(None)
+            respond(None)
 
-    def _ask(self, answer: Callable[[int | None], None], is_confirmed: bool) -> None:
+    def _ask(self, respond: Callable[[int | None], None], is_confirmed: bool) -> None:
         last = self._oplog.last.index
         if is_confirmed:
-            self._confirm_primary().addCallbacks(lambda _: answer(last), lambda _: answer(None))
+            self._confirm_primary().addCallbacks(lambda _: respond(last), lambda _: respond(None))
         elif self._peers.primary == self._peers.me:
-            self._answered_index().addCallback(answer)
+            self._answered_index().addCallback(respond)
         else:
-            answer(None)
+            respond(None)
 
     # -- as the node that reads --------------------------------------------------------------
 
     def _confirmed(self, sender: int, message: ReadIndexReply) -> None:
-        self._answered(message.question, message.index or None)
+        self._on_response(message.question, message.index or None)
 
-    def _answered(self, question: int, index: int | None) -> None:
+    def _on_response(self, question: int, index: int | None) -> None:
         if (done := self._asked.pop(question, None)) is None:
             return
         if index is not None:

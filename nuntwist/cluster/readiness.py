@@ -126,7 +126,7 @@ class Readiness:
             self._set_reported(obstacle)
 
     def _received(self, node: int, message: PrimaryTrouble) -> None:
-        if (node, message.number) == (self._peers.primary, self._peers.number):
+        if (node, message.epoch_number) == (self._peers.primary, self._peers.number):
             self._set_reported(message.obstacle)
 
     def _set_reported(self, obstacle: Obstacle | None) -> None:

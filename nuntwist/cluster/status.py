@@ -63,14 +63,14 @@ class SetStatus(ABC):
     def not_serving(self) -> str | None:
         if self._peers.failed is not None:
             return "this node has left its replica set because of an error; see its log"
-        why = self._why_not_following()
-        if why is None and self.replica.journal.staleness is not Staleness.CURRENT:
+        reason = self._why_not_following()
+        if reason is None and self.replica.journal.staleness is not Staleness.CURRENT:
             return "this node has not caught up with its primary"
-        return why
+        return reason
 
     def obstacle(self) -> Obstacle | None:
-        why = self.not_serving()
-        return self._readiness.obstacle(None if why is None else Obstacle(why))
+        reason = self.not_serving()
+        return self._readiness.obstacle(None if reason is None else Obstacle(reason))
 
     def impose(self, obstacle: Obstacle | None) -> None:
         self._readiness.impose(obstacle)

@@ -91,14 +91,14 @@ class WriteConcerns:
         met = self._when_stored(journal.index, self.of(session).majority)
         self._writers[met] = None
 
-        def answer(failure: Failure | None) -> Any:
+        def respond(failure: Failure | None) -> Any:
             del self._writers[met]
             # The session's own write concern is met or has timed out. Send the response now, even
             # if the node's default concern would hold it longer.
             session.output.limit_index(journal.visible)
             return failure or result
 
-        return self._within(met, milliseconds, not_met(milliseconds)).addBoth(answer)
+        return self._within(met, milliseconds, not_met(milliseconds)).addBoth(respond)
 
     def _when_stored(self, index: int, by_majority: bool) -> Deferred[None]:
         journal = self._journal

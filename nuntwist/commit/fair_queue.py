@@ -14,7 +14,7 @@ from heapq import heappop, heappush, heapreplace
 from itertools import count
 from typing import TypeVar
 
-from nuntwist.sessions.cpu_usage import Account, Task, Usage
+from nuntwist.sessions.cpu_usage import CpuAccount, Task, Usage
 
 U = TypeVar("U", bound=Usage)
 
@@ -38,12 +38,12 @@ class FairQueue:
 
     def __init__(self) -> None:
         self.addresses: list[tuple[float, int, Usage]] = []
-        self._accounts: dict[Usage, list[tuple[float, int, Account]]] = {}
+        self._accounts: dict[Usage, list[tuple[float, int, CpuAccount]]] = {}
         self._numbers = count()
         self.size = self.paused_size = 0
-        self.paused: list[Account] = []
+        self.paused: list[CpuAccount] = []
 
-    def add(self, account: Account, task: Task, now: float) -> None:
+    def add(self, account: CpuAccount, task: Task, now: float) -> None:
         """Queue a task behind the earlier tasks of the same account (one user at one IP
         address)."""
         self.size += 1
@@ -52,7 +52,9 @@ class FairQueue:
             self._list(account)
         account.tasks.append((task, now))
 
-    def take(self, must_pause: Callable[[Account], bool]) -> tuple[Account, Task, float] | None:
+    def take(
+        self, must_pause: Callable[[CpuAccount], bool]
+    ) -> tuple[CpuAccount, Task, float] | None:
         """Remove the next task.
 
         :param must_pause: returns whether an account must be paused until :meth:`unpause`.
@@ -89,7 +91,7 @@ class FairQueue:
         for account in paused:
             self._list(account)
 
-    def _list(self, account: Account) -> None:
+    def _list(self, account: CpuAccount) -> None:
         address = account.address
         number = next(self._numbers)
         if address not in self._accounts:

@@ -36,7 +36,7 @@ from nuntwist.base.log_entry import (
     StampClock,
 )
 from nuntwist.commit.replica_set import ReplicatedLog
-from nuntwist.database.database import TOMBSTONE_VERSION, Database
+from nuntwist.database.database import TOMBSTONE_VERSION, StoredDatabase
 from nuntwist.errors import (
     CommandError,
     Error,
@@ -102,7 +102,7 @@ class Journal:
         self.refusal: Error | None = None
         self.staleness = Staleness.CURRENT
         self.reset_listeners: list[Callable[[], None]] = []
-        self._tombstones: list[tuple[Database, LogEntry]] = []
+        self._tombstones: list[tuple[StoredDatabase, LogEntry]] = []
         self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
 
     # -- the batch ---------------------------------------------------------------------------
@@ -273,7 +273,7 @@ class Journal:
 
     # -- removed keys ------------------------------------------------------------------------
 
-    def purge_when_visible(self, database: Database, tombstone: LogEntry) -> None:
+    def purge_when_visible(self, database: StoredDatabase, tombstone: LogEntry) -> None:
         """Remove the tombstone of a key once clients may see the removal. Until then, a read of the
         key needs the tombstone's log index to know which commit to wait for.
         """

@@ -45,8 +45,8 @@ from nuntwist.sessions.cpu_usage import (
     HALF_LIFE,
     HANDSHAKES,
     NOT_LOGGED_IN,
-    Account,
-    Accounts,
+    CpuAccount,
+    CpuAccounts,
     Task,
     level_above_now,
 )
@@ -119,7 +119,7 @@ class Scheduler:
         self.call_later = clock.callLater
         self.seconds = clock.seconds
         self.deadline = NO_TURN
-        self.accounts = Accounts()
+        self.accounts = CpuAccounts()
         self._counters = counters
         self._call_at_end = call_at_end or partial(clock.callLater, 0.0)
         self._end_turn = end_turn
@@ -133,15 +133,15 @@ class Scheduler:
             scheduler=lambda call: clock.callLater(0.0, call),
         )
         # An account records the CPU time of one user at one IP address. `running` is the account of
-        # the running task, and `_began` is when the task began. `_payer` is the account that is
-        # charged for the task, which differs if the task logs in.
-        self.running: Account | None = None
-        self._payer: Account | None = None
+        # the running task, and `_began` is when the task began. `_charged_account` is the account
+        # that is charged for the task, which differs if the task logs in.
+        self.running: CpuAccount | None = None
+        self._charged_account: CpuAccount | None = None
         self._began = 0.0
         # Heavy CPU users are paused only while another user is active. To decide that, keep the
         # most recently active light user (`_last_light`), when it was active (`_light_at`), and
         # when a different light user last was (`_other_light_at`).
-        self._last_light: Account | None = None
+        self._last_light: CpuAccount | None = None
         self._light_at = self._other_light_at = self.trusted_at = -math.inf
         self._highest_level = self._paused_until = self._overloaded_at = -math.inf
         self._is_unpausing = False
@@ -183,9 +183,9 @@ class Scheduler:
     def meter(self, session: Session) -> None:
         """Start charging a network session for the CPU time that it uses."""
         session.identity.set_address(address_of(session.identity.peer))
-        self.assign_account(session)
+        self.assign_cpu_account(session)
 
-    def assign_account(self, session: Session) -> None:
+    def assign_cpu_account(self, session: Session) -> None:
         """Choose the account that is charged for a session's CPU time; call this when its login
         changes. It also reports the login to the connection limiter."""
         if session.slot is not None:
@@ -204,29 +204,33 @@ class Scheduler:
             )
         # Charge the CPU time of a successful login to the user who has logged in, not to the
         # account that all unauthenticated clients at that IP address share.
-        if self._payer is not None and self._payer.user is NOT_LOGGED_IN and database is not None:
-            self._payer = session.identity.account
+        if (
+            self._charged_account is not None
+            and self._charged_account.user is NOT_LOGGED_IN
+            and database is not None
+        ):
+            self._charged_account = session.identity.account
 
-    def is_heavy(self, account: Account | None) -> bool:
+    def is_heavy(self, account: CpuAccount | None) -> bool:
         """Whether an account has recently used so much CPU time that it must yield to others."""
         return account is not None and self._is_heavy(account, self.seconds())
 
-    def has_heavy_address(self, account: Account | None) -> bool:
+    def has_heavy_address(self, account: CpuAccount | None) -> bool:
         """Whether all users at an account's IP address together use over a fifth of the CPU."""
         return account is not None and account.address.level > self.seconds() + HEAVY_ADDRESS
 
-    def _is_heavy(self, account: Account, now: float) -> bool:
+    def _is_heavy(self, account: CpuAccount, now: float) -> bool:
         if account.address.long_tasks.level > now + HEAVY_ADDRESS and account.is_visitor:
             return True
         return self._has_used_much(account, now)
 
-    def _has_used_much(self, account: Account, now: float) -> bool:
+    def _has_used_much(self, account: CpuAccount, now: float) -> bool:
         level = account.level
         return level > now + NEVER_HEAVY and (
             level > now + ALWAYS_HEAVY or level > self._highest_level - HALF_LIFE
         )
 
-    def charge(self, account: Account | None, seconds: float) -> None:
+    def charge(self, account: CpuAccount | None, seconds: float) -> None:
         """Charge the CPU time of work that this node has just done to an account (one user at one
         IP address). The time is deducted from the running task, if any, so that it is not charged
         twice. If ``account`` is None, nobody is charged."""
@@ -234,20 +238,20 @@ class Scheduler:
         if account is not None:
             self._charge(account, seconds, self.seconds())
 
-    def charge_forwarded(self, account: Account, seconds: float) -> None:
+    def charge_forwarded(self, account: CpuAccount, seconds: float) -> None:
         """Charge a user's account for the CPU time that its forwarded writes have used on the
         primary. This node does not pause the user for that time, because the primary already
         does."""
         if seconds > 0.0:
             self._add(account, min(seconds, MAX_CHARGE), self.seconds())
 
-    def _add(self, account: Account, seconds: float, now: float) -> None:
+    def _add(self, account: CpuAccount, seconds: float, now: float) -> None:
         account.add(seconds, now)
         account.address.add(seconds, now)
         if account.level > self._highest_level:
             self._highest_level = account.level
 
-    def _charge(self, account: Account, seconds: float, now: float) -> None:
+    def _charge(self, account: CpuAccount, seconds: float, now: float) -> None:
         seconds = min(seconds, MAX_CHARGE)
         if seconds > 0.0:
             if seconds > self.turn_seconds and not self._has_used_much(account, now):
@@ -268,12 +272,12 @@ class Scheduler:
             until = max(self._paused_until, now - seconds) + seconds / HEAVY_SHARE
             self._paused_until = min(until, now + MAX_PAUSE)
 
-    def pause_of(self, account: Account) -> float:
+    def pause_of(self, account: CpuAccount) -> float:
         """Return how many more seconds an account (one user at one IP address) is paused for having
         used too much CPU time; 0 if it is not paused."""
         return max(0.0, self._paused_until - self.seconds()) if self._must_pause(account) else 0.0
 
-    def _must_pause(self, account: Account) -> bool:
+    def _must_pause(self, account: CpuAccount) -> bool:
         # Timers are not precise, so short pauses are accumulated until they exceed
         # ``turn_seconds``.
         now = self.seconds()
@@ -281,7 +285,7 @@ class Scheduler:
 
     # -- tasks ---------------------------------------------------------------------------------
 
-    def run_now(self, account: Account, task: Callable[..., object], *arguments: Any) -> bool:
+    def run_now(self, account: CpuAccount, task: Callable[..., object], *arguments: Any) -> bool:
         """Run a task at once and charge its CPU time to an account, unless other work has priority.
 
         :return: False if the task has not run; the caller must then queue it.
@@ -307,7 +311,7 @@ class Scheduler:
         else:
             self.run_soon(account, handshake)
 
-    def run_soon(self, account: Account | None, task: Task) -> None:
+    def run_soon(self, account: CpuAccount | None, task: Task) -> None:
         """Run a task at once if no other work has priority; otherwise queue it."""
         self.open_turn()
         if account is None and not self._trusted and not self.turn_is_over():
@@ -315,7 +319,7 @@ class Scheduler:
         elif account is None or not self.run_now(account, task):
             self.submit(account, task)
 
-    def submit(self, account: Account | None, task: Task) -> None:
+    def submit(self, account: CpuAccount | None, task: Task) -> None:
         """Queue a task to run at the end of this reactor iteration, or in a later one."""
         if account is None:
             self._trusted.append((task, self.seconds()))
@@ -363,18 +367,18 @@ class Scheduler:
             session.connection.abort("internal error")
 
     def _run_charged(
-        self, account: Account, now: float, task: Callable[..., object], *arguments: Any
+        self, account: CpuAccount, now: float, task: Callable[..., object], *arguments: Any
     ) -> None:
-        self.running = self._payer = account
+        self.running = self._charged_account = account
         self._began = now
         try:
             task(*arguments)
         finally:
-            payer = self._payer
+            charged_account = self._charged_account
             now = self.seconds()
-            self.running = self._payer = None
-            if payer is not None:
-                self._charge(payer, now - self._began, now)
+            self.running = self._charged_account = None
+            if charged_account is not None:
+                self._charge(charged_account, now - self._began, now)
 
     # -- the queues ----------------------------------------------------------------------------
 
@@ -436,7 +440,7 @@ class Scheduler:
         if queue.paused and not self._is_unpausing:
             self._begin_pause(queue.paused[-1])
 
-    def _begin_pause(self, account: Account) -> None:
+    def _begin_pause(self, account: CpuAccount) -> None:
         self._is_unpausing = True
         self.call_later(max(0.0, self._paused_until - self.seconds()), self._end_pause)
         self._counters.heavy_pauses += 1

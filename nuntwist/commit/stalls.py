@@ -38,7 +38,7 @@ LATE_SECONDS: Final = 0.05
 """If a check of the commit index runs this many seconds late, the process was probably blocked and
 has unread acknowledgements. The check is then postponed by one period."""
 NO_MAJORITY: Final = outcome_unknown(b"no majority has confirmed the write")
-_WRITES: Final = ("answer", "parked")
+_WRITES: Final = ("response", "parked")
 """The kinds of queued output (see ``Item.kind``) that may be the response to a write."""
 
 _logger = Logger()
@@ -125,7 +125,7 @@ class Stalls:
         self._overdue_at = self.clock.seconds() + self._rest_of_timeout()
         self.release_parked()
         self.commit()
-        self.answer(self.delivery.holding())
+        self.respond(self.delivery.holding())
         journal.update()
 
     def _rest_of_timeout(self) -> float:
@@ -135,14 +135,14 @@ class Stalls:
 
     # -- held responses ----------------------------------------------------------------------
 
-    def answer(self, sessions: Iterable[Session]) -> None:
+    def respond(self, sessions: Iterable[Session]) -> None:
         """While commits are stalled, release the responses of these sessions that wait for a
         commit. A response that depends on an uncommitted entry is replaced by an error."""
         for session in sessions:
             if not session.output.held:
                 continue
             if self.journal.not_primary is not None or not _has_writes(session):
-                self._answer(session, NO_LONGER_PRIMARY)
+                self._respond(session, NO_LONGER_PRIMARY)
             elif self._timer is None:
                 # The cause may be just a slow disk, and an unknown outcome is hard for a client to
                 # handle. So writes fail only when their write concern has timed out.
@@ -163,9 +163,9 @@ class Stalls:
         """
         for session in self.delivery.holding():
             if readers_too or _has_writes(session):
-                self._answer(session, error)
+                self._respond(session, error)
 
-    def _answer(self, session: Session, error: Error) -> None:
+    def _respond(self, session: Session, error: Error) -> None:
         # If a pending watch request fails here, its subscription must not stay behind, so all
         # watches of the session are ended below.
         ends_watches = _is_watch_pending(session)

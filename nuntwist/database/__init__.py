@@ -5,9 +5,9 @@ version, log index and timestamp (*stamp*). A removed key leaves a *tombstone* u
 visible to clients. Entries are immutable, so they can be read in slices while writes continue.
 
 The ``Catalogue`` contains all databases, by name and by id. ``Catalogue.apply`` applies any log
-entry, and ``Database.store`` applies an entry for one key. Both are deterministic and cannot fail,
-because all checks were made before the entry was logged. So all nodes that apply the same log have
-the same state.
+entry, and ``StoredDatabase.store`` applies an entry for one key. Both are deterministic and cannot
+fail, because all checks were made before the entry was logged. So all nodes that apply the same log
+have the same state.
 
 - ``database``, ``catalogue``  one database, and all databases of a node
 - ``versions``               which classic version a write gets, and when it conflicts

@@ -31,7 +31,7 @@ from nuntwist.base.log_entry import (
     VALUE,
     LogEntry,
 )
-from nuntwist.database.database import TOKEN_KEY, Database, local_entry
+from nuntwist.database.database import TOKEN_KEY, StoredDatabase, local_entry
 
 ADMIN_NAME = b"$admin"
 NAMED = b"{}"
@@ -54,11 +54,11 @@ class Catalogue:
 
     def __init__(self, quota: Quota = UNLIMITED, memory_limit: int = 0) -> None:
         self.quota = quota
-        self.admin = Database(ADMIN_ID, ADMIN_NAME, b"newer")
+        self.admin = StoredDatabase(ADMIN_ID, ADMIN_NAME, b"newer")
         self.memory = Memory(memory_limit)
         self.admin.usage.move_to(self.memory)
-        self.by_name: dict[bytes, Database] = {ADMIN_NAME: self.admin}
-        self.by_id: dict[int, Database] = {ADMIN_ID: self.admin}
+        self.by_name: dict[bytes, StoredDatabase] = {ADMIN_NAME: self.admin}
+        self.by_id: dict[int, StoredDatabase] = {ADMIN_ID: self.admin}
         # The token of $admin is the configured password, which is not stored. This placeholder
         # exists only so that key listings show the token's key; its value reads as <hidden>.
         self.admin.store(local_entry(self.admin, TOKEN_KEY, b"", 0))
@@ -80,7 +80,7 @@ class Catalogue:
                 if entry[VALUE] is None:
                     database.purge(entry)
 
-    def create(self, entry: LogEntry) -> Database:
+    def create(self, entry: LogEntry) -> StoredDatabase:
         """Apply a CREATE_DATABASE entry, which also holds the database's token."""
         strategy, _, token = (entry[VALUE] or b"none ").partition(b" ")
         database = self.restore(entry[DATABASE], entry[KEY], strategy)
@@ -91,20 +91,20 @@ class Catalogue:
             self._list(entry[KEY], index, stamp)
         return database
 
-    def restore(self, number: int, name: bytes, strategy: bytes) -> Database:
+    def restore(self, number: int, name: bytes, strategy: bytes) -> StoredDatabase:
         """Create an empty database, such as the one that the header of a snapshot describes."""
-        database = Database(number, name, strategy, usage=Usage(self.quota))
+        database = StoredDatabase(number, name, strategy, usage=Usage(self.quota))
         self.by_id[number] = database
         database.usage.move_to(self.memory)
         if not name.startswith(STAGED):
             self.by_name[name] = database
         return database
 
-    def drop(self, entry: LogEntry) -> Database | None:
+    def drop(self, entry: LogEntry) -> StoredDatabase | None:
         """Apply a DROP_DATABASE entry, and return the dropped database."""
         return self._remove(entry[DATABASE], entry[KEY])
 
-    def _remove(self, number: int, name: bytes) -> Database | None:
+    def _remove(self, number: int, name: bytes) -> StoredDatabase | None:
         database = self.by_id.pop(number, None)
         if database is not None:
             database.usage.move_to(Memory())
@@ -114,7 +114,7 @@ class Catalogue:
             self.admin.forget(name)
         return database
 
-    def name_staged(self, entry: LogEntry) -> Database | None:
+    def name_staged(self, entry: LogEntry) -> StoredDatabase | None:
         """Apply a NAME_DATABASE entry, which gives a newly restored database its real name.
 
         :return: the database that had the name, which is dropped.
@@ -131,7 +131,7 @@ class Catalogue:
                 view.exclude(name)
         return before
 
-    def staged(self) -> list[Database]:
+    def staged(self) -> list[StoredDatabase]:
         """Return the databases that are being restored, and do not have their real names yet."""
         return [d for d in self.by_id.values() if d.name.startswith(STAGED)]
 

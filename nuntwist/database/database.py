@@ -103,8 +103,8 @@ class OpenView(Protocol):
         """Called when a key was just set with an old log index. The view must leave the key out,
         although its log index suggests that it existed when the view was opened."""
 
-    def move(self, database: Database) -> None:
-        """Called when the contents have moved to another ``Database`` object."""
+    def move(self, database: StoredDatabase) -> None:
+        """Called when the contents have moved to another ``StoredDatabase`` object."""
 
 
 @dataclass(slots=True)
@@ -130,7 +130,7 @@ def is_secret(key: bytes) -> bool:
 
 
 @dataclass(eq=False, repr=False, slots=True)
-class Database:
+class StoredDatabase:
     """The state of one database.
 
     :param number: its id in the log.
@@ -318,9 +318,9 @@ class Database:
         None."""
         return self.value(TOKEN_KEY if user is None else USER_PREFIX + user)
 
-    def exchange(self, other: Database) -> None:
+    def exchange(self, other: StoredDatabase) -> None:
         """Swap contents with another database. Open views move with the contents, while sessions
-        stay with their ``Database`` object."""
+        stay with their ``StoredDatabase`` object."""
         for name in _CONTENT:
             mine = getattr(self, name)
             setattr(self, name, getattr(other, name))
@@ -403,7 +403,7 @@ class Database:
             del self.conflicts[about]
 
 
-_CONTENT = frozenset(Database.__slots__) - {
+_CONTENT = frozenset(StoredDatabase.__slots__) - {
     "arbiters",
     "number",
     "selected",
@@ -414,6 +414,6 @@ _CONTENT = frozenset(Database.__slots__) - {
 """The attributes that ``exchange`` swaps: the state derived from the log, and its open views."""
 
 
-def local_entry(database: Database, key: bytes, value: bytes, version: int) -> LogEntry:
+def local_entry(database: StoredDatabase, key: bytes, value: bytes, version: int) -> LogEntry:
     """An entry that exists on this node only: it is neither logged nor replicated."""
     return (value, version, 0, 0, SET, database.number, key)

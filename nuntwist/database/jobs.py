@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple, TypeAlias
 
-from msgspec import DecodeError, Struct, json, structs
+from msgspec import DecodeError, Struct, field, json, structs
 from sortedcontainers import SortedList
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
@@ -27,8 +27,8 @@ class Header(Struct, frozen=True, omit_defaults=True, gc=False):
     :ivar wait: the delay in milliseconds from which ``due`` was computed. The job's remaining wait
         never exceeds this delay, even if the clock is set back.
     :ivar cron: the cron expression and the time zone from which ``due`` was computed.
-    :ivar payer: the IP address whose ``growth`` limit (on added data) is charged for its writes;
-        empty if there is none.
+    :ivar charged_address: the IP address whose ``growth`` limit (on added data) is charged for its
+        writes; empty if there is none.
     :ivar key: the key with which it was scheduled.
     :ivar nonce: makes the id of a job with a key differ from those of the jobs that it replaces.
     :ivar is_started: whether a run has begun, and its end is not stored.
@@ -49,7 +49,7 @@ class Header(Struct, frozen=True, omit_defaults=True, gc=False):
     repeats: bool = False
     wait: int | None = None
     cron: str = ""
-    payer: str = ""
+    charged_address: str = field(default="", name="payer")
     key: str | None = None
     nonce: str = ""
     is_started: bool = False
@@ -132,7 +132,7 @@ class StoredJobs(dict[bytes, LogEntry]):
         if group not in self.groups:
             self.groups[group] = SortedList()
         self.groups[group].add((header.due, entry[INDEX], key))
-        self.by_address[header.payer] += 1
+        self.by_address[header.charged_address] += 1
 
     def _remove(self, key: bytes) -> None:
         entry = self.pop(key)
@@ -142,6 +142,6 @@ class StoredJobs(dict[bytes, LogEntry]):
         self.groups[group].remove((header.due, entry[INDEX], key))
         if not self.groups[group]:
             del self.groups[group]
-        self.by_address[header.payer] -= 1
-        if not self.by_address[header.payer]:
-            del self.by_address[header.payer]
+        self.by_address[header.charged_address] -= 1
+        if not self.by_address[header.charged_address]:
+            del self.by_address[header.charged_address]

@@ -21,7 +21,7 @@ from zlib import crc32
 
 from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, VALUE, LogEntry
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import MASK, SHARDS, Database
+from nuntwist.database.database import MASK, SHARDS, StoredDatabase
 
 _MASK: Final = (1 << 64) - 1
 # Odd numbers with irregular bits (from the golden ratio and the roots of 2 and 3).
@@ -39,12 +39,12 @@ class View:
     :param index: the log index of the last applied entry.
     """
 
-    def __init__(self, database: Database, index: int) -> None:
+    def __init__(self, database: StoredDatabase, index: int) -> None:
         self.database = database
         self.index = index
         # The entries that were replaced after the view was opened, by shard and key. None hides a
         # key from the view; see `exclude`.
-        self._kept: defaultdict[int, dict[bytes, LogEntry | None]] = defaultdict(dict)
+        self._saved: defaultdict[int, dict[bytes, LogEntry | None]] = defaultdict(dict)
         self._read_shards: set[int] = set()
         database.scans.append(self)
 
@@ -53,26 +53,26 @@ class View:
         if old is None or not 0 < old[INDEX] <= self.index or old[VALUE] is None:
             return
         if shard_number not in self._read_shards:
-            self._kept[shard_number].setdefault(old[KEY], old)
+            self._saved[shard_number].setdefault(old[KEY], old)
 
     def before_clear(self, shard_number: int) -> None:
         """Keep the entries of a shard that is about to be emptied."""
         if shard_number not in self._read_shards:
             current = {entry[KEY]: entry for entry in self._still_there(shard_number)}
-            self._kept[shard_number] = {**current, **self._kept[shard_number]}
+            self._saved[shard_number] = {**current, **self._saved[shard_number]}
 
     def exclude(self, key: bytes) -> None:
         """Hide a key that was set after the view was opened, but with a log index so old that the
         view would otherwise include it."""
-        self._kept[hash(key) & MASK].setdefault(key, None)
+        self._saved[hash(key) & MASK].setdefault(key, None)
 
     def read(self, shard_number: int) -> list[LogEntry]:
         """Return the entries of one shard. The view then forgets that shard."""
         self._read_shards.add(shard_number)
         entries = self._still_there(shard_number)
-        if kept := self._kept.pop(shard_number, None):
-            entries = [entry for entry in entries if entry[KEY] not in kept]
-            entries += filter(None, kept.values())
+        if saved := self._saved.pop(shard_number, None):
+            entries = [entry for entry in entries if entry[KEY] not in saved]
+            entries += filter(None, saved.values())
         return entries
 
     def find_all(self, keys: Sequence[bytes]) -> list[LogEntry | None]:
@@ -83,8 +83,8 @@ class View:
         numbers = [number & MASK for number in map(hash, keys)]
         shards = map(self.database.shards.__getitem__, numbers)
         found: list[Any] = list(map(dict.get, shards, keys))
-        if self._kept:
-            found = list(map(dict.get, map(self._kept.__getitem__, numbers), keys, found))
+        if self._saved:
+            found = list(map(dict.get, map(self._saved.__getitem__, numbers), keys, found))
         return [
             entry if entry and entry[VALUE] is not None and 0 < entry[INDEX] <= last else None
             for entry in found
@@ -93,7 +93,7 @@ class View:
     def replaced_keys(self, shard_number: int) -> list[bytes]:
         """Return the keys of a shard that were overwritten or removed after the view was
         created."""
-        return list(self._kept.get(shard_number, ()))
+        return list(self._saved.get(shard_number, ()))
 
     def _still_there(self, shard_number: int) -> list[LogEntry]:
         last = self.index
@@ -103,14 +103,14 @@ class View:
             if 0 < entry[INDEX] <= last and entry[VALUE] is not None
         ]
 
-    def move(self, database: Database) -> None:
-        """Point the view at the ``Database`` object to which the viewed contents have been
+    def move(self, database: StoredDatabase) -> None:
+        """Point the view at the ``StoredDatabase`` object to which the viewed contents have been
         moved."""
         self.database = database
 
     def close(self) -> None:
         """Unregister the view, and free the entries that it has kept."""
-        self._kept.clear()
+        self._saved.clear()
         if self in self.database.scans:
             self.database.scans.remove(self)
 

@@ -13,30 +13,30 @@ from collections.abc import Iterable
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.parser import rules_of
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 
 
-def _rule_with_counts(database: Database, key: bytes) -> KeyRule | None:
+def _rule_with_counts(database: StoredDatabase, key: bytes) -> KeyRule | None:
     rules = rules_of(database)
     rule = rules.of_key(key) if rules is not None and rules.counting else None
     return rule if rule is not None and rule.counts else None
 
 
-def without_counts(database: Database, key: bytes, value: bytes | None) -> bytes | None:
+def without_counts(database: StoredDatabase, key: bytes, value: bytes | None) -> bytes | None:
     """Return a value without its counted fields (JSON fields in which the access rules keep a count
     of other keys). Values are sent to other sites in this form."""
     rule = _rule_with_counts(database, key)
     return value if rule is None or value is None else value_checks.without_counts(rule, value)
 
 
-def with_counts(database: Database, key: bytes, value: bytes) -> bytes:
+def with_counts(database: StoredDatabase, key: bytes, value: bytes) -> bytes:
     """Return a value with its counted fields (counts of other keys, such as votes) computed from
     the local data. :func:`can_count` must be true."""
     rule = _rule_with_counts(database, key)
     return value if rule is None else value_checks.with_counts(rule, database, key, value)
 
 
-def can_count(database: Database) -> bool:
+def can_count(database: StoredDatabase) -> bool:
     """Whether the counted fields that the access rules define, if any, can be computed now.
     Counting keys requires the database's key index to be complete."""
     return (
@@ -46,7 +46,7 @@ def can_count(database: Database) -> bool:
     )
 
 
-def recounted(database: Database, came_or_went: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+def recounted(database: StoredDatabase, came_or_went: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
     """Recompute the counted fields that depend on the given keys, which were just created or
     removed. Return each key whose count has changed, with its new value."""
     rules = rules_of(database)

@@ -124,13 +124,13 @@ class Dialer:
         elif status == "offline":
             self._end(connection, LinkEnded(connection.problem))
         elif status == "refused":
-            why = f"the login as {self.status.user} was refused: {connection.error}"
-            self._end(connection, LinkEnded(why, is_refusal=True))
+            reason = f"the login as {self.status.user} was refused: {connection.error}"
+            self._end(connection, LinkEnded(reason, is_refusal=True))
 
     def _begin(self, connection: Connection) -> None:
         unanswered = 0
 
-        def answered(outcome: Any) -> None:
+        def on_response(outcome: Any) -> None:
             nonlocal unanswered
             unanswered -= 1
             if isinstance(outcome, NuntwistError):
@@ -142,7 +142,7 @@ class Dialer:
             if unanswered > MAX_UNANSWERED:
                 raise LinkEnded("the other site sends frames, but does not acknowledge any")
             if connection is self._connection:
-                connection.requests.ask("link", {"text": text}, answered)
+                connection.requests.ask("link", {"text": text}, on_response)
 
         exchange = self.exchange = Exchange(self._parts, self.site, self.status, send, "")
         exchange.ended.addCallback(lambda reason: self._end(connection, reason))

@@ -234,12 +234,12 @@ def merged(
     :param context: the other site's version vector for the key.
     """
     both = dots_of(theirs)
-    kept = [
+    remaining = [
         entry
         for entry in mine
         if (entry.replica_id, entry.index) in both or not covers(context, entry)
     ]
-    return kept + [entry for entry in theirs if not covers(known, entry)]
+    return remaining + [entry for entry in theirs if not covers(known, entry)]
 
 
 def dots_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:

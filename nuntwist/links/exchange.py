@@ -122,8 +122,8 @@ def check_room(known: Collection[str], site: str) -> None:
     :raise LinkEnded: if it does.
     """
     if site not in known and len(known) >= MAX_SITES:
-        why = f"a database may have {MAX_SITES} links; remove those that are not used"
-        raise LinkEnded(why, is_refusal=True)
+        reason = f"a database may have {MAX_SITES} links; remove those that are not used"
+        raise LinkEnded(reason, is_refusal=True)
 
 
 class Exchange:
@@ -517,7 +517,7 @@ class Exchange:
         chunk = interrupted.sent.get(chunk_id)
         interrupted.sent = {}
         if chunk is not None and received < len(chunk.data):
-            await self._send_kept(chunk_id, chunk, received)
+            await self._send_saved(chunk_id, chunk, received)
             position = chunk.finish.position if chunk.finish else position
             bookmark = chunk.bookmark
         if bookmark is None:
@@ -538,12 +538,12 @@ class Exchange:
         if len(data) <= self._piece_bytes:
             await self._send_pieces(data, "end")
         else:
-            kept = SentChunk(data, chunk.bookmark, chunk.finish)
-            await self._send_kept(self._parts.sites.new_id(), kept, 0)
+            saved = SentChunk(data, chunk.bookmark, chunk.finish)
+            await self._send_saved(self._parts.sites.new_id(), saved, 0)
         if chunk.finish is None:
             await self._sleep()
 
-    async def _send_kept(self, chunk_id: str, chunk: SentChunk, first: int) -> None:
+    async def _send_saved(self, chunk_id: str, chunk: SentChunk, first: int) -> None:
         """Send a chunk from byte offset ``first``, and keep it in memory until it is
         acknowledged."""
         self.status.interrupted.sent[chunk_id] = chunk

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from nuntwist.links.messages import Bookmark, Finish
 
-KEPT_SECONDS: Final = 3_600.0
+SAVED_SECONDS: Final = 3_600.0
 """Seconds for which a partly transferred batch of keys is kept in memory while the link is
 disconnected."""
 
@@ -49,10 +49,10 @@ class InterruptedChunks:
         return self.received
 
     def review(self, now: float, is_connected: bool) -> None:
-        """Free the chunks if the link has been down for ``KEPT_SECONDS``. Call this once a
+        """Free the chunks if the link has been down for ``SAVED_SECONDS``. Call this once a
         second."""
         if is_connected:
             self._used_at = now
-        elif now > self._used_at + KEPT_SECONDS:
+        elif now > self._used_at + SAVED_SECONDS:
             self.sent.clear()
             self.receive("")

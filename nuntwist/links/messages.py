@@ -67,8 +67,8 @@ def malformed(why: object) -> LinkEnded:
 
 def too_long(key: bytes) -> LinkEnded:
     """Return the error for a key whose values do not fit into a chunk."""
-    why = f"the values of {printable(key).decode()} have over {MAX_CHUNK >> 20} MiB together"
-    return LinkEnded(f"{why}; remove the key, or give it a shorter value", is_refusal=True)
+    reason = f"the values of {printable(key).decode()} have over {MAX_CHUNK >> 20} MiB together"
+    return LinkEnded(f"{reason}; remove the key, or give it a shorter value", is_refusal=True)
 
 
 class Hello(Struct, rename=_WIRE_NAMES):
@@ -223,8 +223,8 @@ def _check_version(theirs: int) -> None:
     if theirs != VERSION:
         # Both sites show this message to their operators, so it must be true from either side.
         older, newer = sorted((theirs, VERSION))
-        why = f"the sites speak versions {older} and {newer} of the link protocol"
-        raise LinkEnded(f"{why}; upgrade the site with the older nuntwist", is_refusal=True)
+        reason = f"the sites speak versions {older} and {newer} of the link protocol"
+        raise LinkEnded(f"{reason}; upgrade the site with the older nuntwist", is_refusal=True)
 
 
 def _check_ids(*ids: str) -> None:

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from nuntwist.base.log_entry import NO_EPOCH, SET
 from nuntwist.base.log_entry import Position as LogPosition
 from nuntwist.commit.journal import Journal
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import LINEAGE_KEY, OPEN, SITE_KEY, VECTOR_PREFIX, LinkState
 from nuntwist.links.site import Site, is_empty
 from nuntwist.pipeline.state_machine import StateMachine
@@ -29,7 +29,7 @@ class Sites:
     _state: StateMachine
     _journal: Journal
     _random_bytes: Callable[[int], bytes]
-    _sites: dict[Database, Site] = field(default_factory=dict)
+    _sites: dict[StoredDatabase, Site] = field(default_factory=dict)
     _began = 0
     _is_torn = False
 
@@ -48,7 +48,7 @@ class Sites:
         oplog = self._journal.oplog
         self._is_torn = oplog.last == LogPosition(NO_EPOCH, oplog.base)
 
-    def of(self, database: Database) -> Site | None:
+    def of(self, database: StoredDatabase) -> Site | None:
         """Return the Site of a database, or None if the database is not linked.
 
         :raise CommandError: if this is the first call for it in the epoch, and writes are refused.
@@ -59,7 +59,7 @@ class Sites:
             return None
         return site if site is not None else self._resume(database, links)
 
-    def _resume(self, database: Database, links: LinkState) -> Site | None:
+    def _resume(self, database: StoredDatabase, links: LinkState) -> Site | None:
         site = Site(database, self._state, self._journal, self.new_id())
         if self._is_torn:
             site.store(LINEAGE_KEY, None)
@@ -77,7 +77,7 @@ class Sites:
         self._sites[database] = site
         return site
 
-    def join(self, database: Database, lineage_id: str, site_id: str) -> Site:
+    def join(self, database: StoredDatabase, lineage_id: str, site_id: str) -> Site:
         """Turn an unlinked database into a linked one. Its keys must be sorted.
 
         :raise CommandError: if the node refuses writes.

@@ -22,7 +22,7 @@ from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import LAG_PREFIX, LINEAGE_KEY, LINK_PREFIX, PEER_PREFIX
 from nuntwist.database.versions import version_of
 from nuntwist.errors import SORTING, CommandError, ErrorKind
@@ -84,9 +84,9 @@ class Links:
     dial: Dial
     unseal: Callable[[bytes], Deferred[bytes | None]]
     clock: IClock
-    _linked: dict[Database, _Linked] = field(default_factory=dict)
+    _linked: dict[StoredDatabase, _Linked] = field(default_factory=dict)
     _exchanges: dict[Session, Exchange] = field(default_factory=dict)
-    _busy: set[Database] = field(default_factory=set)
+    _busy: set[StoredDatabase] = field(default_factory=set)
     _timer: IDelayedCall | None = None
     _has_stopped: bool = False
 
@@ -124,11 +124,11 @@ class Links:
         if wanted:
             self._timer = self.parts.scheduler.call_later(REVIEW_SECONDS, self.review)
 
-    def _close(self, database: Database) -> None:
+    def _close(self, database: StoredDatabase) -> None:
         for dialer in self._linked.pop(database).dialers.values():
             dialer.stop()
 
-    def _serve(self, database: Database) -> None:
+    def _serve(self, database: StoredDatabase) -> None:
         site = self.parts.sites.of(database)
         if site is None:
             self._work(database, self._remove_link_state(database))
@@ -178,7 +178,7 @@ class Links:
             site.has_stale_contexts = False
             self._work(database, site.drop_contexts())
 
-    def _status(self, database: Database, name: str, user: str) -> LinkStatus:
+    def _status(self, database: StoredDatabase, name: str, user: str) -> LinkStatus:
         since = database.links.lags.get(name) if database.links else None
         status = LinkStatus(database.name.decode(), name, self.clock, self.counters, since)
         status.user = user
@@ -205,7 +205,7 @@ class Links:
 
     # -- background work -------------------------------------------------------------------------
 
-    def _work(self, database: Database, steps: Iterator[None]) -> None:
+    def _work(self, database: StoredDatabase, steps: Iterator[None]) -> None:
         """Run background work in small steps, unless other work is already running for the
         database. If the log refuses writes, the work is abandoned, and a later call of
         :meth:`review` starts it again."""
@@ -240,7 +240,7 @@ class Links:
             site.store_deadline(key, record_of(site.database, key).entries)
             yield None
 
-    def _remove_link_state(self, database: Database) -> Iterator[None]:
+    def _remove_link_state(self, database: StoredDatabase) -> Iterator[None]:
         """Remove the hidden link keys of a database that was unlinked. Yields after each key."""
         for key in tuple(database.conflicts):
             # Remove the conflict keys through which arbiters (clients that resolve conflicts) see
@@ -262,7 +262,7 @@ class Links:
 
     # -- joining and leaving ---------------------------------------------------------------------
 
-    def site_or_hello(self, database: Database) -> tuple[Site | None, Hello]:
+    def site_or_hello(self, database: StoredDatabase) -> tuple[Site | None, Hello]:
         """Return the replication state of a database (None if it is not linked yet), and the
         ``hello`` message with which its handshake begins.
 
@@ -308,7 +308,7 @@ class Links:
 
     # -- sites that dial in ----------------------------------------------------------------------
 
-    def receive(self, session: Session, database: Database, text: str) -> None:
+    def receive(self, session: Session, database: StoredDatabase, text: str) -> None:
         """Handle a frame of an incoming link. The first frame of a session starts the replication.
 
         :raise CommandError: if the session lacks the right to link, or the link is refused.
@@ -326,7 +326,7 @@ class Links:
             kind = ErrorKind.CONFLICT if error.is_refusal else ErrorKind.UNAVAILABLE
             raise CommandError(str(error).encode(), kind) from None
 
-    def _accept(self, session: Session, database: Database, text: str) -> None:
+    def _accept(self, session: Session, database: StoredDatabase, text: str) -> None:
         site, mine = self.site_or_hello(database)
         word, payload = parse_frame(text)
         if word in ("start", "begin", "piece", "end", "ack", "refused"):
@@ -364,14 +364,14 @@ class Links:
         exchange.received(text)
         exchange.start()
 
-    def session_left(self, session: Session, database: Database) -> None:
+    def session_left(self, session: Session, database: StoredDatabase) -> None:
         """End the incoming link of a session that has switched databases or disconnected."""
         if (exchange := self._exchanges.get(session)) is not None:
             exchange.end(LinkEnded("the other site has disconnected"))
 
     # -- reports ---------------------------------------------------------------------------------
 
-    def report(self, database: Database) -> LinksReport:
+    def report(self, database: StoredDatabase) -> LinksReport:
         """Describe the links of a database. Only the primary knows their status."""
         name = database.name.decode()
         links = database.links
@@ -434,7 +434,7 @@ def _may_link(session: Session) -> bool:
     return policy.ranges(Action.SYNC, b"*") == (SHARED, True)
 
 
-def _describe(database: Database, status: LinkStatus, direction: str) -> LinkReport:
+def _describe(database: StoredDatabase, status: LinkStatus, direction: str) -> LinkReport:
     contact = status.last_contact
     stored = database.find(PEER_PREFIX + (status.site or status.name).encode())
     if contact is None and stored is not None:

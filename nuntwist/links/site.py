@@ -33,7 +33,7 @@ from nuntwist.base.log_entry import (
     stamp_milliseconds,
 )
 from nuntwist.commit.journal import Journal
-from nuntwist.database.database import CONFLICT_PREFIX, Database
+from nuntwist.database.database import CONFLICT_PREFIX, StoredDatabase
 from nuntwist.database.link_state import (
     CONTEXT_PREFIX,
     DUE_PREFIX,
@@ -106,7 +106,7 @@ class Peer(Struct):
 _decode_record = json.Decoder(Record).decode
 
 
-def record_of(database: Database, key: bytes) -> Record:
+def record_of(database: StoredDatabase, key: bytes) -> Record:
     """Return the CRDT state of a key, with all values filled in. Most keys have no stored state,
     and theirs is derived from the key's log entry."""
     stored = database.value(RECORD_PREFIX + key)
@@ -132,7 +132,7 @@ def record_of(database: Database, key: bytes) -> Record:
     return Record([Entry(replica_id, entry[INDEX], entry[STAMP], value, expires)])
 
 
-def is_empty(database: Database) -> bool:
+def is_empty(database: StoredDatabase) -> bool:
     """Whether a database has no keys that a link would replicate. Its keys must be sorted."""
     keys = database.key_index.scan(SHARED, _MAX_EPHEMERAL)
     lifetimes = (database.lifetimes.of(database.find(key)) for key in keys)
@@ -149,7 +149,7 @@ class Site:
     """
 
     def __init__(
-        self, database: Database, state: StateMachine, journal: Journal, replica_id: str
+        self, database: StoredDatabase, state: StateMachine, journal: Journal, replica_id: str
     ) -> None:
         assert database.links is not None
         self.database = database
@@ -236,13 +236,13 @@ class Site:
         return stamp_milliseconds(stamp - self._journal.stamps.wall()) > _MAX_AHEAD
 
     def after_write(
-        self, entry: LogEntry, held: Record | None, by: int | None, is_answer: bool
+        self, entry: LogEntry, held: Record | None, by: int | None, is_response: bool
     ) -> None:
         """Update the CRDT state of a key and the version vector after a local write.
 
         :param held: the result of :meth:`before_write`.
         :param by: the amount added, if the write is an increment.
-        :param is_answer: whether the write comes from an arbiter (a client that resolves
+        :param is_response: whether the write comes from an arbiter (a client that resolves
             conflicts). The key's other conflicts then stay listed, because the arbiter may still
             resolve them.
         """
@@ -271,7 +271,7 @@ class Site:
             )
             is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
             self._store_record(entry[KEY], entries, context_number, is_plain)
-        if entry[KEY] in self.database.conflicts and not is_answer:
+        if entry[KEY] in self.database.conflicts and not is_response:
             # Update the keys through which arbiters (clients that resolve conflicts) see this key's
             # conflicting values. A set or a removal replaces all those values, whereas an increment
             # keeps them.
@@ -434,25 +434,34 @@ class Site:
                     before, self.links.contexts.get(held.context_number, {})
                 )
             known = known_by_context[held.context_number]
-            kept = crdt.merged(held.entries, known, row.entries, theirs[row.context_number])
-            if any(entry.kind is Kind.VALUE and entry.value is None for entry in kept):
+            merged_entries = crdt.merged(
+                held.entries, known, row.entries, theirs[row.context_number]
+            )
+            if any(entry.kind is Kind.VALUE and entry.value is None for entry in merged_entries):
                 raise malformed("a value is missing")
-            if len(kept) > 1 and _size_of(kept) > MAX_CHUNK:
+            if len(merged_entries) > 1 and _size_of(merged_entries) > MAX_CHUNK:
                 raise too_long(row.key)
             # Log nothing for an unchanged key, or two sites would sync forever. The exception is a
             # row with an entry that was already replaced here: rewriting the record sends the
             # removal to the other site, which may never have received it.
-            if kept != list(held.entries) or not crdt.dots_of(row.entries) <= crdt.dots_of(kept):
-                changes.append((row, held, kept))
+            if merged_entries != list(held.entries) or not crdt.dots_of(
+                row.entries
+            ) <= crdt.dots_of(merged_entries):
+                changes.append((row, held, merged_entries))
         numbers: dict[tuple[int, int], int] = {}
         came_or_went = []
-        for row, held, kept in changes:
+        for row, held, merged_entries in changes:
             if (pair := (held.context_number, row.context_number)) not in numbers:
                 context = crdt.join(
                     known_by_context[held.context_number], theirs[row.context_number]
                 )
                 numbers[pair] = self._store_context(crdt.beyond(context, after))
-            if self._put(row.key, kept, numbers[pair], _has_new_sibling(held.entries, kept)):
+            if self._put(
+                row.key,
+                merged_entries,
+                numbers[pair],
+                _has_new_sibling(held.entries, merged_entries),
+            ):
                 came_or_went.append(row.key)
         self._recount_after(came_or_went)
         news = crdt.beyond(after, before)
@@ -462,7 +471,10 @@ class Site:
         if changes or news:
             self.has_stale_contexts = True
             self._changed()
-        return all(crdt.dots_of(kept) == crdt.dots_of(row.entries) for row, _, kept in changes)
+        return all(
+            crdt.dots_of(merged_entries) == crdt.dots_of(row.entries)
+            for row, _, merged_entries in changes
+        )
 
     def _store_context(self, context: VersionVector) -> int:
         """Store a per-key version vector, and return the number by which records refer to it.
@@ -561,10 +573,10 @@ def _next_version(old: LogEntry | None) -> int:
     return version + (version != IN_RESOLUTION)
 
 
-def _has_new_sibling(held: Entries, kept: Entries) -> bool:
+def _has_new_sibling(held: Entries, merged_entries: Entries) -> bool:
     """Whether a merge adds a sibling (a concurrent value that lost the conflict) with a value that
     the key did not hold before."""
-    siblings = crdt.ranked(kept)[1:] if len(kept) > 1 else ()
+    siblings = crdt.ranked(merged_entries)[1:] if len(merged_entries) > 1 else ()
     return any(all(sibling.value != entry.value for entry in held) for sibling in siblings)
 
 
@@ -575,7 +587,7 @@ def _size_of(entries: Entries) -> int:
 
 
 def _offer_to_arbiters(
-    state: StateMachine, database: Database, key: bytes, siblings: Entries
+    state: StateMachine, database: StoredDatabase, key: bytes, siblings: Entries
 ) -> None:
     """Publish the conflicts of a key to arbiters (clients that resolve conflicts).
 

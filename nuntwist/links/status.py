@@ -126,9 +126,9 @@ class LinkStatus:
         # not mistaken for skew.
         theirs = int.from_bytes(time) / 1e3
         now = self._clock.wall()
-        least = theirs - now
-        most = theirs - min(now, self._sync_began_at)
-        self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
+        minimum = theirs - now
+        maximum = theirs - min(now, self._sync_began_at)
+        self.clock_skew = skew = min(max(self.clock_skew or 0.0, minimum), maximum)
         if abs(skew) > MAX_SKEW and not self._has_logged_skew:
             self._has_logged_skew = True
             _logger.warn(

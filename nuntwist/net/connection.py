@@ -133,7 +133,7 @@ class ClientConnection:
         session = self.session
         encoding = self._json
         if session and encoding and len(encoding.answered) > encoding.trim_at:
-            encoding.trim(session.output.unsent_answers())
+            encoding.trim(session.output.unsent_responses())
         return texts, False
 
     # -- flow control, called by the transport -------------------------------------------------

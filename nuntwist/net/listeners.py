@@ -105,10 +105,10 @@ class PortFactory:
         self._newest = slot
         if self._proxied:
             return ProxyHeaderProtocol(self._factory, self._policy)
-        made: IProtocol | None = self._factory.buildProtocol(addr)
-        if made is None:
+        created: IProtocol | None = self._factory.buildProtocol(addr)
+        if created is None:
             self.limit.remove(slot)
-        return made
+        return created
 
     def claim_slot(self, transport: Any) -> Slot:
         """Return the connection-limit slot that ``buildProtocol`` has just reserved. Twisted
@@ -142,8 +142,8 @@ class ProxyHeaderProtocol(Protocol):
         try:
             found = read_header(self._held)
         except BadHeader as error:
-            why = f"{peer_name(transport)}: no header of the PROXY protocol ({error})"
-            self._policy.report("proxies_refused", why)
+            reason = f"{peer_name(transport)}: no header of the PROXY protocol ({error})"
+            self._policy.report("proxies_refused", reason)
             # Further input is ignored.
             transport.pauseProducing()
             transport.abortConnection()
@@ -152,16 +152,16 @@ class ProxyHeaderProtocol(Protocol):
             return
         self._policy.handshakes.cancel(self)
         address, size = found
-        made = None
+        created = None
         if address is None or transport.set_client(address):
-            made = self._factory.buildProtocol(transport.getPeer())
-        if made is None:
+            created = self._factory.buildProtocol(transport.getPeer())
+        if created is None:
             transport.abortConnection()
             return
-        transport.protocol = made
-        made.makeConnection(transport)
+        transport.protocol = created
+        created.makeConnection(transport)
         if len(self._held) > size:
-            made.dataReceived(self._held[size:])
+            created.dataReceived(self._held[size:])
 
     def timed_out(self) -> str:
         self.transport.abortConnection()

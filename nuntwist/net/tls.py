@@ -96,11 +96,11 @@ def failed_tls(transport: Any, reason: Failure) -> tuple[str, bool] | None:
     connection: Any = transport.getHandle()
     if connection is None or connection.get_peer_finished() is not None:
         return None
-    said = error_text(reason)
-    if VERIFY_FAILED in said:
+    output = error_text(reason)
+    if VERIFY_FAILED in output:
         return BAD_CERTIFICATE, True
-    known = (why for word, why in _CLIENT_ERRORS.items() if word in said)
-    return next(known, UNKNOWN_ERROR.format(said)), False
+    known = (why for word, why in _CLIENT_ERRORS.items() if word in output)
+    return next(known, UNKNOWN_ERROR.format(output)), False
 
 
 def error_text(reason: Failure) -> str:

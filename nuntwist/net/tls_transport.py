@@ -23,7 +23,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import Rank, slot_of
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import HTTP_REQUESTS, TLS_NEEDED
-from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN, Account
+from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN, CpuAccount
 
 PIECE: Final = 4096
 """The number of encrypted bytes passed to OpenSSL at a time. In the worst case they hold 150 TLS
@@ -78,7 +78,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
         is_first = not self._begun
         if is_first:
             self._begun = True
-            self._answer_clear_text(data)
+            self._respond_to_clear_text(data)
         if self.queued_input:
             self._hold(self.queued_input + data)
             return
@@ -94,7 +94,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
                 return
         self._decrypt(account, data)
 
-    def _answer_clear_text(self, data: bytes) -> None:
+    def _respond_to_clear_text(self, data: bytes) -> None:
         """Tell a client without TLS that this port needs it."""
         if data.startswith(HTTP_REQUESTS):
             self.transport.write(
@@ -104,14 +104,14 @@ class TlsTransport(TLSMemoryBIOProtocol):
         elif data[:1].isalpha():
             self.transport.write(b"error %b \n" % TLS_NEEDED)
 
-    def _account(self) -> Account | None:
+    def _account(self) -> CpuAccount | None:
         """Return the scheduler account to which this connection's CPU time is charged. Return None
         for back ends, the admin, other nodes and proxies, which are not charged."""
         if self._slot is not None and self._slot.rank is Rank.PROTECTED:
             return None
         session = getattr(self.wrappedProtocol, "session", None)
         if session is not None and not session.status.closed:
-            account: Account | None = session.identity.account
+            account: CpuAccount | None = session.identity.account
             return account
         if self._is_proxy:
             return None
@@ -148,7 +148,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
         if not self._is_paused:
             self.resumeProducing()
 
-    def _decrypt(self, account: Account | None, data: bytes) -> None:
+    def _decrypt(self, account: CpuAccount | None, data: bytes) -> None:
         """Process pieces of the input for ``READ_SECONDS``, and queue the rest."""
         scheduler = self._scheduler
         began = scheduler.seconds()

@@ -163,8 +163,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             if self.factory.compression:
                 self._extension = accept_deflate(headers_in(head, EXTENSIONS))
             first, *headers = head.split(b"\r\n")
-            kept = [h for h in headers if h.partition(b":")[0].lower() not in UNREAD_HEADERS]
-            self.data = b"\r\n".join([first, *kept]) + end + rest
+            remaining = [h for h in headers if h.partition(b":")[0].lower() not in UNREAD_HEADERS]
+            self.data = b"\r\n".join([first, *remaining]) + end + rest
         super().processHandshake()
 
     def onConnect(self, request: ConnectionRequest) -> Any:

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, fail
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.access.tokens.verifier import MAX_TOKEN
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import NO_DATABASE, NO_SUCH_DATABASE, CommandError, ErrorKind, shorten
 from nuntwist.protocol.calls.results import Standing
 from nuntwist.sessions.session import Session
@@ -21,7 +21,7 @@ MAX_SHOWN: Final = 200
 """The length at which keys and names are truncated in the lists of sessions and refusals."""
 
 
-def selected(session: Session) -> Database:
+def selected(session: Session) -> StoredDatabase:
     """Return the selected database of a session.
 
     :raise CommandError: if there is none.
@@ -31,7 +31,7 @@ def selected(session: Session) -> Database:
     return session.identity.database
 
 
-def named(catalogue: Catalogue, name: bytes) -> Database:
+def named(catalogue: Catalogue, name: bytes) -> StoredDatabase:
     """Return a database by its name.
 
     :raise CommandError: if there is none.
@@ -46,7 +46,7 @@ def names_in(text: bytes) -> list[bytes]:
     return [name for name in text.strip(b" ").split(b"|") if name]
 
 
-def all_named(catalogue: Catalogue, text: bytes) -> list[Database]:
+def all_named(catalogue: Catalogue, text: bytes) -> list[StoredDatabase]:
     """Return the databases given as ``NAME|NAME``.
 
     :raise CommandError: if one does not exist.
@@ -78,13 +78,13 @@ def standing_of(session: Session) -> Standing:
     return "token" if session.identity.principal.user is None else "user"
 
 
-def depends_on_all(session: Session, database: Database) -> None:
+def depends_on_all(session: Session, database: StoredDatabase) -> None:
     """Hold back a session's output until clients may see every change to a database so far, so that
     the response reveals no write that could still be lost."""
     session.output.depend_on(database.last_index)
 
 
-def refuse_if_dropped(catalogue: Catalogue, database: Database) -> None:
+def refuse_if_dropped(catalogue: Catalogue, database: StoredDatabase) -> None:
     """Check that a database was not dropped while an operation on it was waiting.
 
     :raise CommandError: if it was dropped.
@@ -105,7 +105,11 @@ class Hashing:
     commit: Callable[[], None]
 
     def then(
-        self, session: Session, database: Database, token: bytes, decide: Callable[[bytes], _Result]
+        self,
+        session: Session,
+        database: StoredDatabase,
+        token: bytes,
+        decide: Callable[[bytes], _Result],
     ) -> Deferred[_Result]:
         """Hash a token in a thread, then call ``decide`` if the database still exists.
 

@@ -27,7 +27,7 @@ from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import SIGNED, SIGNING_KEYS, Database
+from nuntwist.database.database import SIGNED, SIGNING_KEYS, StoredDatabase
 from nuntwist.errors import NOT_CAUGHT_UP, RULES_CHANGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import named, refuse_if_dropped, selected
 from nuntwist.operations.presence import Presence
@@ -61,7 +61,7 @@ def _check_size(*credentials: bytes) -> None:
         raise CommandError(text, ErrorKind.UNAUTHORIZED)
 
 
-def _providers(database: Database) -> Sequence[Provider]:
+def _providers(database: StoredDatabase) -> Sequence[Provider]:
     rules = rules_of(database)
     return () if rules is None else rules.providers
 
@@ -309,18 +309,20 @@ class Logins:
 
         return checked.addCallbacks(select, self._unchecked)
 
-    def _use_signed(self, session: Session, database: Database, token: bytes) -> Deferred[None]:
-        kept = database.value(SIGNING_KEYS)
+    def _use_signed(
+        self, session: Session, database: StoredDatabase, token: bytes
+    ) -> Deferred[None]:
+        stored_keys = database.value(SIGNING_KEYS)
 
         def cause() -> str:
-            return causes.of_signed_token(token, _providers(database), kept is not None)
+            return causes.of_signed_token(token, _providers(database), stored_keys is not None)
 
-        if kept is None:
+        if stored_keys is None:
             return self._refuse_forged(session, database, token, cause)
 
         def select(keys: Keys | None) -> Deferred[None] | None:
             refuse_if_dropped(self.catalogue, database)
-            if keys is None or database.value(SIGNING_KEYS) != kept:
+            if keys is None or database.value(SIGNING_KEYS) != stored_keys:
                 # This node cannot decrypt the signing keys, or they have just changed. That is not
                 # the client's fault, so it is not counted as a failed login.
                 raise self._refusal(session, database, causes.UNREADABLE_KEYS)
@@ -353,7 +355,7 @@ class Logins:
             self.access.select(session, database, principal)
             return None
 
-        return self.signing_keys.keys(kept, database.name).addCallback(select)
+        return self.signing_keys.keys(stored_keys, database.name).addCallback(select)
 
     def _sign_in(self, session: Session, name: bytes, text: bytes) -> Deferred[None] | None:
         """Log in with an OpenID token; return None if its issuer is not a provider in the rules.
@@ -393,7 +395,7 @@ class Logins:
         return keys.addCallback(select)
 
     def _refuse_forged(
-        self, session: Session, database: Database, token: bytes, cause: Callable[[], str]
+        self, session: Session, database: StoredDatabase, token: bytes, cause: Callable[[], str]
     ) -> Deferred[None]:
         """Refuse a signed token with a wrong signature, throttled like any other wrong token.
 
@@ -407,7 +409,7 @@ class Logins:
 
         return self._throttled(session, refuse, (SIGNED, token))
 
-    def _refusal(self, session: Session, database: Database, cause: str) -> CommandError:
+    def _refusal(self, session: Session, database: StoredDatabase, cause: str) -> CommandError:
         """Return the error for an invalid token. Only the admin and the log learn the cause."""
         if cause:
             self._cause_log.tell(
@@ -416,7 +418,7 @@ class Logins:
         return CommandError(structs.replace(INVALID_TOKEN, cause=cause.encode()))
 
     def _wrong_claims(
-        self, session: Session, database: Database, why: CommandError
+        self, session: Session, database: StoredDatabase, why: CommandError
     ) -> CommandError:
         """Return the error for a token whose signature is valid but whose claims are not. Such a
         token is genuine, so the error tells the client the cause."""

@@ -29,7 +29,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import LIFETIME_PREFIX, Database
+from nuntwist.database.database import LIFETIME_PREFIX, StoredDatabase
 from nuntwist.operations.common import selected
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.operations.writes.expiry import Expiry
@@ -122,7 +122,7 @@ class Presence:
         for database in self._catalogue.by_id.values():
             self._watch_owners(database)
 
-    def _watch_owners(self, database: Database, *_: object) -> None:
+    def _watch_owners(self, database: StoredDatabase, *_: object) -> None:
         if database.lifetimes.by_owner:
             self._schedule_sweep()
 
@@ -130,7 +130,7 @@ class Presence:
         if self._timer is None and not self._has_stopped:
             self._timer = self._pipeline.scheduler.call_later(SWEEP_SECONDS, self._sweep)
 
-    def _close_if_moved(self, database: Database, entry: LogEntry) -> None:
+    def _close_if_moved(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Close a connection whose session writes one of its ephemeral keys through another node.
 
         Either the client has left this connection, or a write of an earlier connection has arrived
@@ -200,7 +200,7 @@ class Presence:
         is_taken = self._identities.get(plain, digest) != digest
         return qualified if is_taken or qualified in self._identities else plain
 
-    def _release(self, owner: bytes) -> list[Database]:
+    def _release(self, owner: bytes) -> list[StoredDatabase]:
         """Record that an owner of ephemeral keys has disconnected, and return the databases in
         which it has such keys."""
         del self._connected[owner]
@@ -211,7 +211,7 @@ class Presence:
             del self._identities[owner]
         return with_keys
 
-    def _databases_of(self, owner: bytes) -> list[Database]:
+    def _databases_of(self, owner: bytes) -> list[StoredDatabase]:
         databases = self._catalogue.by_id.values()
         return [database for database in databases if owner in database.lifetimes.by_owner]
 
@@ -317,7 +317,7 @@ class Presence:
             if now - self._unreachable_since[node] >= self._grace + NODE_SECONDS:
                 yield from self._end_node(database, node)
 
-    def _end_node(self, database: Database, node: bytes) -> Iterator[None]:
+    def _end_node(self, database: StoredDatabase, node: bytes) -> Iterator[None]:
         """Remove the ephemeral keys of an unreachable node's clients, a batch at a time. Stop early
         if the node becomes reachable or the database is dropped."""
         slices = self._expiry.end_node(database, node)
@@ -343,7 +343,7 @@ class Presence:
                     self._pipeline.connections.finish(session, NO_PRIMARY)
                     yield None
 
-    def _end(self, database: Database, owner: bytes) -> None:
+    def _end(self, database: StoredDatabase, owner: bytes) -> None:
         """Ask the primary to remove the ephemeral keys of the session with the given owner id."""
         local = LocalSession(self._pipeline, "this node")
         # Set the database directly instead of through a login, so that this internal session is not

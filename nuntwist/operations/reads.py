@@ -29,7 +29,7 @@ from nuntwist.watches.resume import position_of
 
 MAX_LISTED: Final = 10_000
 """The maximum number of entries in the result of a query."""
-MAX_ANSWER: Final = 256 << 10
+MAX_RESPONSE: Final = 256 << 10
 """The result of a query is truncated once it exceeds this many bytes."""
 _MAX_SORT_KEY: Final = len(sort_key("\0" * MAX_STRING))
 _EACH: Final = 50
@@ -115,7 +115,7 @@ class Reads:
         taken = 0
         entries: list[LogEntry] = []
         levels: list[tuple[bytes, int]] = []
-        while taken < min(limit, len(names)) and size <= MAX_ANSWER:
+        while taken < min(limit, len(names)) and size <= MAX_RESPONSE:
             name = names[taken]
             taken = taken + 1
             entry = database.find(selection.sorted_index.key_of(name))

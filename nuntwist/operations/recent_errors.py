@@ -16,7 +16,7 @@ from nuntwist.base.clock import IClock
 from nuntwist.errors import shorten
 from nuntwist.protocol.calls.results import FunctionError
 
-KEPT_OF_FUNCTION: Final = 5
+SAVED_OF_FUNCTION: Final = 5
 """The number of distinct errors that are kept for each function, so that a function that fails
 often does not displace the errors of others."""
 LISTED: Final = 100
@@ -62,7 +62,7 @@ class RecentErrors:
             message=_clipped(f"{type_name}: {failure.getErrorMessage()}".removesuffix(": ")),
             traceback=earlier.traceback if earlier else _format(frames),
         )
-        if len(errors) > KEPT_OF_FUNCTION:
+        if len(errors) > SAVED_OF_FUNCTION:
             del errors[next(iter(errors))]
 
     def of(self, database: bytes) -> list[FunctionError]:

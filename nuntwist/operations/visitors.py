@@ -17,7 +17,7 @@ from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens import user_ids
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.openid import is_guest
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.revocation import Access
 from nuntwist.sessions.session import Session
@@ -49,7 +49,7 @@ class Visitors:
     random: Callable[[int], bytes]
 
     def admit_anonymous(
-        self, session: Session, database: Database, token: bytes, may_be_new: bool
+        self, session: Session, database: StoredDatabase, token: bytes, may_be_new: bool
     ) -> str | None:
         """Log in a visitor with an anonymous token, or without a token.
 
@@ -70,9 +70,9 @@ class Visitors:
         if not any(hmac.compare_digest(token, expected) for expected in valid):
             address = database.number, address_of(session.identity.peer)
             if lack := self.buckets.spend({("anonymous", address): (rules.anonymous, 1)}):
-                why = f"an address may have {rules.anonymous.text} new anonymous users"
+                reason = f"an address may have {rules.anonymous.text} new anonymous users"
                 kind = ErrorKind.RATE_LIMITED
-                raise CommandError(rule_error(None, "login", why, kind, retry_after_ms=lack[1]))
+                raise CommandError(rule_error(None, "login", reason, kind, retry_after_ms=lack[1]))
         user = user_ids.anonymous_user(secret)
         self.access.select(session, database, Principal(user, rules=rules.digest))
         return valid[0].decode()
@@ -80,7 +80,7 @@ class Visitors:
     def admit_signed_in(
         self,
         session: Session,
-        database: Database,
+        database: StoredDatabase,
         rules: Rules,
         user: bytes | None,
         roles: Iterable[str],

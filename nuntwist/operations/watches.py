@@ -141,7 +141,7 @@ class Watches:
         if catch_up.send_shared(session, query.name):
             # The initial result has already been sent. Respond directly, because returning a
             # Deferred would pause the session's input and queue it again.
-            return self._answer(
+            return self._respond(
                 is_complete=True,
                 session=session,
                 is_reset=True,
@@ -149,7 +149,7 @@ class Watches:
                 window=query.name,
             )
         sent = catch_up.send(session, keys=None, ready=None, are_few=True, window=query.name)
-        return sent.addCallback(self._answer, session, True, [query.pattern], query.name)
+        return sent.addCallback(self._respond, session, True, [query.pattern], query.name)
 
     def _watch_patterns(
         self, session: Session, wanted: list[bytes], position: str
@@ -190,9 +190,9 @@ class Watches:
             # closes the session anyway.
             written.addErrback(lambda reason: reason.trap(StorageUnavailable))
         sent = self.changes.catch_up.send(session, lacking(), written, are_few)
-        return sent.addCallback(lambda is_whole: self._answer(is_whole, session, is_reset, wanted))
+        return sent.addCallback(lambda is_whole: self._respond(is_whole, session, is_reset, wanted))
 
-    def _answer(
+    def _respond(
         self,
         is_complete: bool,
         session: Session,

@@ -27,9 +27,9 @@ In reading order:
 - ``batches``         collects output, commits the batch, and sends what waited for it
 - ``fast_path``, ``fast_path_json``  plain reads and writes of each dialect, without the dispatcher
 - ``blocking``        calls that wait: for password hashing, the disk, a majority or the primary
-- ``long_answers``    sends the classic ``keys`` listing of a large database in slices
+- ``long_responses``    sends the classic ``keys`` listing of a large database in slices
 - ``idempotency``     makes retried writes run once, and in order
-- ``answer_expiry``   drops the responses that were saved for retries, after an hour
+- ``response_expiry``   drops the responses that were saved for retries, after an hour
 - ``revocation``      ends sessions and watches that are no longer allowed
 - ``arbitration``     sends conflicts to the clients that resolve them
 """

@@ -20,7 +20,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
+from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, StoredDatabase
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.state_machine import Feed
 from nuntwist.protocol.calls.results import ConflictOpened
@@ -84,11 +84,11 @@ class Arbitration:
             c.identity.database.number for c in self._outboxes if c.identity.database is not None
         )
 
-    def has_arbiter(self, database: Database) -> bool:
+    def has_arbiter(self, database: StoredDatabase) -> bool:
         """Whether a database has an arbiter, on any node."""
         return bool(database.arbiters) or self._journal.log.has_arbiter(database.number)
 
-    def begin(self, session: Session, database: Database) -> list[LogEntry]:
+    def begin(self, session: Session, database: StoredDatabase) -> list[LogEntry]:
         """Register a session as an arbiter, and return the first conflicts to send it."""
         if session not in database.arbiters:
             database.arbiters[session] = None
@@ -97,7 +97,7 @@ class Arbitration:
         self._offer(session, again=True)
         return self._take(session)
 
-    def review(self, session: Session, database: Database) -> None:
+    def review(self, session: Session, database: StoredDatabase) -> None:
         """After a session has logged in again, check whether its new rights still allow it to
         resolve conflicts."""
         if not session.identity.policy.allows_any(Action.ARBITRATE):
@@ -105,7 +105,7 @@ class Arbitration:
         elif session in database.arbiters:
             self.rights_changed(database)
 
-    def drop(self, session: Session, database: Database) -> None:
+    def drop(self, session: Session, database: StoredDatabase) -> None:
         """Unregister a session as an arbiter of a database, if it is one."""
         if session in database.arbiters:
             del database.arbiters[session], self._outboxes[session]
@@ -119,7 +119,7 @@ class Arbitration:
             self._offer(session, again=True)
             self._send_later(session)
 
-    def rights_changed(self, database: Database) -> None:
+    def rights_changed(self, database: StoredDatabase) -> None:
         """After a change of permissions, send each arbiter client the open conflicts that it may
         now resolve and has not been sent."""
         for session in database.arbiters:
@@ -137,7 +137,7 @@ class Arbitration:
         conflicts = () if database is None else database.conflicts.values()
         outbox.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
-    def _conflict_changed(self, database: Database, entry: LogEntry) -> None:
+    def _conflict_changed(self, database: StoredDatabase, entry: LogEntry) -> None:
         conflict = entry[KEY]
         now_open = _is_open(entry)
         for session in database.arbiters:

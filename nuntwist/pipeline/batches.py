@@ -20,7 +20,7 @@ from nuntwist.commit.concerns import WriteConcerns
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.commit.stalls import Stalls
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import NO_LONGER_PRIMARY, Error
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.protocol.calls.results import CutOff, Notice
@@ -63,7 +63,7 @@ class Batches:
             delivery,
             self.concerns,
             self.commit,
-            changes.catch_up.release_all_answers,
+            changes.catch_up.release_all_responses,
             self.cut_off,
             scheduler.clock,
         )
@@ -72,7 +72,7 @@ class Batches:
 
     # -- adding output -----------------------------------------------------------------------
 
-    def answer(self, session: Session, call: Call, result: Any) -> None:
+    def respond(self, session: Session, call: Call, result: Any) -> None:
         """Add the result of a call, or its error, to a session's output."""
         journal = self._journal
         must_wait = session.output.parked > 0
@@ -81,8 +81,8 @@ class Batches:
             # While commits are stalled no changes are sent, so it must not wait then.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             has_written = is_done and self._operations[call.operation].writes
-            must_wait = self._changes.before_answer(session, call.arguments, has_written)
-        data = session.encoding.answer(call, result)
+            must_wait = self._changes.before_response(session, call.arguments, has_written)
+        data = session.encoding.response(call, result)
         if isinstance(result, Error):
             self._counters.command_errors += 1
             for listener in self.error_listeners:
@@ -90,11 +90,11 @@ class Batches:
         if must_wait:
             self._delivery.park(session, data, 1, journal.index)
             return
-        kind: Kind = "answer"
+        kind: Kind = "response"
         is_ahead = journal.visible < journal.index and journal.waits_for_commit
         if is_ahead and not self._operations[call.operation].writes:
             kind = "watch" if call.operation == "watch_json" else "read"
-        if self._delivery.add_answers(session, kind, data, 1, len(data)):
+        if self._delivery.add_responses(session, kind, data, 1, len(data)):
             self._scheduler.open_turn()
 
     def send_notice(self, session: Session, notice: Notice, index: int = 0) -> None:
@@ -114,7 +114,7 @@ class Batches:
         session.watches.renew_scope()
         self.send_notice(session, CutOff())
 
-    def notify(self, database: Database, entry: LogEntry) -> None:
+    def notify(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Notify the watchers of the key that a log entry has changed, in the current batch."""
         if database.pattern_lengths or entry[KEY] in database.watchers:
             self._subscriptions.notify(database, entry)
@@ -137,7 +137,7 @@ class Batches:
         if journal.visible < journal.index and journal.waits_for_commit:
             self.stalls.expect_commit()
             if journal.is_stalled:
-                self.stalls.answer([session for session in served if not session.output.dirty])
+                self.stalls.respond([session for session in served if not session.output.dirty])
 
     def progress(self) -> None:
         """Send the output that was held back until its log entries became durable or committed."""
@@ -157,7 +157,7 @@ class Batches:
 
         :param readers_too: whether reads fail; otherwise they wait for the next primary.
         """
-        self._changes.catch_up.release_all_answers()
+        self._changes.catch_up.release_all_responses()
         self.commit()
         self.concerns.fail_writers()
         self.stalls.fail_writers(NO_LONGER_PRIMARY, readers_too)

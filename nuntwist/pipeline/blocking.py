@@ -18,7 +18,7 @@ from nuntwist.database.queries.listing import Listing
 from nuntwist.errors import NO_DATABASE
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.dispatch import Dispatcher, error_of, unmet_need
-from nuntwist.pipeline.long_responses import SENT, LongAnswers
+from nuntwist.pipeline.long_responses import SENT, LongResponses
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import Session
@@ -30,7 +30,7 @@ class BlockingCalls:
 
     dispatcher: Dispatcher
     batches: Batches
-    long_answers: LongAnswers
+    long_responses: LongResponses
     journal: Journal
     scheduler: Scheduler
 
@@ -61,9 +61,9 @@ class BlockingCalls:
                 # The call may have added a barrier, which must not wait for the call's end.
                 self.scheduler.open_turn()
             session.input.block(Reason.CALL)
-            outcome.addErrback(error_of).addCallback(self._answer_late, session, call, awaits_log)
+            outcome.addErrback(error_of).addCallback(self._respond_late, session, call, awaits_log)
         else:
-            self.batches.answer(session, call, outcome)
+            self.batches.respond(session, call, outcome)
             self.batches.commit()
 
     def _start_confirmed(self, _: None, session: Session, call: Call) -> Any:
@@ -81,16 +81,16 @@ class BlockingCalls:
         if isinstance(outcome, Deferred):
             return outcome.addCallback(self._send_listing, session)
         return (
-            self.long_answers.write(session, outcome) if isinstance(outcome, Listing) else outcome
+            self.long_responses.write(session, outcome) if isinstance(outcome, Listing) else outcome
         )
 
-    def _answer_late(self, result: Any, session: Session, call: Call, awaits_log: bool) -> None:
+    def _respond_late(self, result: Any, session: Session, call: Call, awaits_log: bool) -> None:
         session.input.unblock(Reason.CALL)
         if session.status.closed:
             return
         if result is not SENT:
             if awaits_log:
                 session.output.depend_on(self.journal.index)
-            self.batches.answer(session, call, result)
+            self.batches.respond(session, call, result)
             self.batches.commit()
         self.scheduler.enqueue(session)

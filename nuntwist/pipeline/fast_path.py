@@ -30,7 +30,7 @@ from nuntwist.base.log_entry import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, 
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import MASK, TOMBSTONE_VERSION, Database
+from nuntwist.database.database import MASK, TOMBSTONE_VERSION, StoredDatabase
 from nuntwist.database.json_values import EMPTY
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.protocol.classic.encoding import FRAMES, LINES
@@ -63,7 +63,7 @@ class Core(Protocol):
     validated: Set[bytes]
 
 
-def fast_database(pipeline: Core, session: Session) -> Database | None:
+def fast_database(pipeline: Core, session: Session) -> StoredDatabase | None:
     """Return the database of a session if it may use a fast path there; else None.
 
     The fast paths are off in ``$admin``, in a database with rules, validators or links, for a
@@ -133,7 +133,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
 
 
 def _gets(
-    pipeline: Core, session: Session, database: Database, lines: list[bytes], are_last: bool
+    pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes], are_last: bool
 ) -> int:
     """Run the ``get`` commands at the start of ``lines``; return how many were run."""
     shards = database.shards
@@ -177,12 +177,12 @@ def _gets(
         # instead of at the end of the batch.
         session.write(data)
     else:
-        kind: Kind = "read" if is_ahead and pipeline.journal.waits_for_commit else "answer"
-        output.add_answers(kind, data, count, index, output.room - room)
+        kind: Kind = "read" if is_ahead and pipeline.journal.waits_for_commit else "response"
+        output.add_responses(kind, data, count, index, output.room - room)
     return count
 
 
-def _sets(pipeline: Core, session: Session, database: Database, lines: list[bytes]) -> int:
+def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes]) -> int:
     """Run the ``set`` commands at the start of ``lines``; return how many were run."""
     if (journal := pipeline.journal).refusal is not None:
         return 0
@@ -241,7 +241,9 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
             if is_watched:
                 # If the writer watches this key, its earlier responses must precede the event.
                 calls = index - answered
-                session.output.add_answers("answer", encoding.ok * calls, calls, index, len(value))
+                session.output.add_responses(
+                    "response", encoding.ok * calls, calls, index, len(value)
+                )
                 answered = index
                 pipeline.subscriptions.notify(database, entry)
         entries.append(entry)
@@ -251,14 +253,14 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
         usage.grow(created, grown)
     if count := index - journal.index:
         calls = index - answered
-        session.output.add_answers("answer", encoding.ok * calls, calls, index, 0)
+        session.output.add_responses("response", encoding.ok * calls, calls, index, 0)
         journal.index = database.last_index = index
         pipeline.counters.sets += count
     return count
 
 
 def _store(
-    database: Database, shard: dict[bytes, LogEntry], old: LogEntry | None, entry: LogEntry
+    database: StoredDatabase, shard: dict[bytes, LogEntry], old: LogEntry | None, entry: LogEntry
 ) -> bool:
     """Store an entry; return False if the quota refuses it. The database's size is updated here
     only if it has a quota or a scan in progress. Otherwise the caller updates the size once for all
@@ -275,7 +277,7 @@ def _store(
 
 
 def apply_sets(
-    journal: Journal, by_id: Mapping[int, Database], entries: deque[LogEntry], last: int
+    journal: Journal, by_id: Mapping[int, StoredDatabase], entries: deque[LogEntry], last: int
 ) -> None:
     """Apply and pop the log entries at the front of a queue, as long as they set plain keys of one
     database that are not watched on this node.

@@ -16,7 +16,7 @@ from msgspec import MsgspecError, Raw, Struct, json
 from nuntwist.access.policy import Action
 from nuntwist.base.limits import KEY_MEMORY
 from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION
-from nuntwist.database.database import MASK, Database
+from nuntwist.database.database import MASK, StoredDatabase
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError
 from nuntwist.pipeline.fast_path import Core, fast_database
@@ -27,8 +27,8 @@ from nuntwist.protocol.jsonrpc.methods import Count
 from nuntwist.protocol.jsonrpc.parser import MAX_ID
 from nuntwist.sessions.session import Session
 
-_ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
-_KEPT = b'[["Written","%b",[]]]'
+_RESPONSE = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
+_SAVED = b'[["Written","%b",[]]]'
 _is_ordinary = re.compile(r"(?![$.])(?:[!-$&-)+-.0-\[\]-~]++|/(?!\.)|[^\x00-\x7f\s])++").fullmatch
 """Matches the keys that need no further check. They have no white space, ``%``, ``*`` or backslash,
 do not begin with ``$``, and have no segment that begins with a dot."""
@@ -80,13 +80,13 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     if session.watches.count:
         added = journal.batch[before - journal.index :]
         written = [Write("json", "set", entry[KEY]) for entry in added]
-        must_wait = pipeline.changes.before_answer(session, written, not journal.is_stalled)
+        must_wait = pipeline.changes.before_response(session, written, not journal.is_stalled)
     encoding.answered += numbers
-    data = b"".join(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
+    data = b"".join(map(encoding.wrap, map(_RESPONSE.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:
         pipeline.delivery.park(session, data, len(numbers), journal.index)
     else:
-        pipeline.delivery.add_answers(session, "answer", data, len(numbers), 0)
+        pipeline.delivery.add_responses(session, "response", data, len(numbers), 0)
     return at + len(numbers)
 
 
@@ -102,7 +102,7 @@ def _parse(line: bytes) -> tuple[int, bytes, bytes, _Params] | None:
 
 
 def _sets(
-    pipeline: Core, session: Session, database: Database, lines: list[bytes]
+    pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
     """Run the writes at the start of ``lines``; return their request ids and their versions."""
     journal = pipeline.journal
@@ -113,7 +113,7 @@ def _sets(
     longest = pipeline.limits.key
     numbers: list[int] = []
     versions: list[bytes] = []
-    kept = None
+    saved = None
     has_added = False
     room = database.usage.memory.room
     grown = 0
@@ -144,12 +144,12 @@ def _sets(
         if once:
             # `once` is the sequence number that makes a write safe to retry. Leave retries, and a
             # session's first numbered write, to the general path.
-            kept = kept or pipeline.idempotency.find(database, session.identity.name)
-            if kept is None or params.again or once < kept.lowest or once in kept.answers:
+            saved = saved or pipeline.idempotency.find(database, session.identity.name)
+            if saved is None or params.again or once < saved.lowest or once in saved.responses:
                 break
-            if not kept.follows(once, params.answered):
+            if not saved.follows(once, params.answered):
                 break
-            kept.add(once, max(params.answered, once - UNANSWERED) + 1, _KEPT % shown)
+            saved.add(once, max(params.answered, once - UNANSWERED) + 1, _SAVED % shown)
             has_added = True
         journal.index = index
         stamps.last = stamp
@@ -169,6 +169,6 @@ def _sets(
                 break
     if grown or created:
         database.usage.grow(created, grown)
-    if kept is not None and has_added:
-        pipeline.idempotency.keep(database, session.identity.name, kept)
+    if saved is not None and has_added:
+        pipeline.idempotency.keep(database, session.identity.name, saved)
     return numbers, versions

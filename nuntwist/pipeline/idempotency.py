@@ -25,7 +25,7 @@ rate limit refuses such a write for a short time, its number stays unused. The w
 then out of order and are refused too, so the client can retry them all in their order. The
 same applies to the call of a function that has to wait until an index is built.
 
-The value of each key is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``; see :class:`SavedAnswers`.
+The value of each key is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``; see :class:`SavedResponses`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from nuntwist.base.log_entry import (
     stamp_milliseconds,
 )
 from nuntwist.base.recent import Recent
-from nuntwist.database.database import SESSION_PREFIX, Database
+from nuntwist.database.database import SESSION_PREFIX, StoredDatabase
 from nuntwist.database.expired_sessions import CHUNK_VERSION, horizon_name
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
 from nuntwist.pipeline.state_machine import StateMachine
@@ -90,7 +90,7 @@ TABLE_BYTES: Final = 64 << 20
 each client. This is needed because they do not count towards the database's quota, and any end user
 can open sessions."""
 FEW_BYTES: Final = 1 << 10
-KEPT_RESULT: Final = 20 << 10
+SAVED_RESULT: Final = 20 << 10
 """The maximum bytes of values in a result that is saved for retries. Only a plugin's command or an
 application's function can return more."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
@@ -99,22 +99,22 @@ writes are not saved."""
 UNKNOWN: Final = Error(
     ErrorKind.OUTCOME_UNKNOWN, b"this write may have been applied; its result is no longer saved"
 )
-_NOT_KEPT: Final = Error(
+_NOT_SAVED: Final = Error(
     ErrorKind.TOO_LARGE, b"the request succeeded, but its result was too long to be saved"
 )
 _UNNAMED: Final = Error(ErrorKind.INVALID, b"`once` needs a session, named in the login")
 _MISSING: Final = b"write %d of this session is missing; repeat it first, or count it as `answered`"
 
 
-class SavedAnswers(Struct, array_like=True):
+class SavedResponses(Struct, array_like=True):
     """The responses to a session's latest writes, saved so that a retry does not run again.
 
     :ivar lowest: the lowest request number that may still run or be retried.
-    :ivar answers: by request number. They stay encoded, because few are ever read again.
+    :ivar responses: by request number. They stay encoded, because few are ever read again.
     """
 
     lowest: int
-    answers: dict[int, Raw]
+    responses: dict[int, Raw]
 
     def add(self, number: int, lowest: int, encoded: bytes) -> None:
         """Add the results of a request, encoded by :func:`encode_results`.
@@ -122,20 +122,20 @@ class SavedAnswers(Struct, array_like=True):
         :param lowest: the lowest request that has no response yet.
         """
         if lowest == self.lowest + 1:
-            self.answers.pop(self.lowest, None)
+            self.responses.pop(self.lowest, None)
         elif lowest > self.lowest:
-            self.answers = {
-                call_id: found for call_id, found in self.answers.items() if call_id >= lowest
+            self.responses = {
+                call_id: found for call_id, found in self.responses.items() if call_id >= lowest
             }
         self.lowest = max(self.lowest, lowest)
-        self.answers[number] = Raw(encoded)
+        self.responses[number] = Raw(encoded)
 
     def trim(self, most: int) -> None:
         """Drop the oldest responses until at most ``most`` bytes remain; always keep the latest."""
-        size = sum(map(len, self.answers.values()))
-        while size > most and len(self.answers) > 1:
-            first = min(self.answers)
-            size -= len(self.answers.pop(first))
+        size = sum(map(len, self.responses.values()))
+        while size > most and len(self.responses) > 1:
+            first = min(self.responses)
+            size -= len(self.responses.pop(first))
             self.lowest = max(self.lowest, first + 1)
 
     def follows(self, number: int, answered: int) -> bool:
@@ -144,17 +144,17 @@ class SavedAnswers(Struct, array_like=True):
 
         :param answered: the number up to which the sender has all responses.
         """
-        return number - 1 in self.answers or number <= max(answered + 1, self.lowest)
+        return number - 1 in self.responses or number <= max(answered + 1, self.lowest)
 
     @property
     def next_number(self) -> int:
         """The lowest sequence number that a new request may have: one above all that have run or
         are too old to run."""
-        return max(self.lowest, max(self.answers, default=0) + 1)
+        return max(self.lowest, max(self.responses, default=0) + 1)
 
     def results(self, number: int) -> tuple[WriteResult, ...]:
         """Return the saved results of a request."""
-        return json.decode(self.answers[number], type=tuple[WriteResult, ...])
+        return json.decode(self.responses[number], type=tuple[WriteResult, ...])
 
 
 def encode_results(results: Sequence[WriteResult]) -> bytes:
@@ -165,12 +165,12 @@ def encode_results(results: Sequence[WriteResult]) -> bytes:
 
 def _shortened(result: WriteResult) -> WriteResult:
     if not isinstance(result, Error):
-        return _NOT_KEPT if result and sum(map(len, result.values)) > KEPT_RESULT else result
+        return _NOT_SAVED if result and sum(map(len, result.values)) > SAVED_RESULT else result
     # A saved response can outlive the key, so it must not hold a copy of the key's value.
     return structs.replace(result, current=None)
 
 
-decode_answers = json.Decoder(SavedAnswers).decode
+decode_responses = json.Decoder(SavedResponses).decode
 
 
 class IdempotencyTable:
@@ -180,7 +180,7 @@ class IdempotencyTable:
     def __init__(self, state: StateMachine, clock: IClock) -> None:
         self._state = state
         self._clock = clock
-        self._unlogged = Recent[tuple[int, bytes], SavedAnswers](UNLOGGED)
+        self._unlogged = Recent[tuple[int, bytes], SavedResponses](UNLOGGED)
         # For each session, the sequence number of the last write that was refused with a request to
         # retry later, as by a rate limit.
         self._postponed = Recent[tuple[int, bytes], int](UNLOGGED)
@@ -212,31 +212,31 @@ class IdempotencyTable:
         may_write = session.identity.policy.allows_any(
             Action.WRITE, Action.INCREMENT, Action.REMOVE
         )
-        kept = self.find(database, name)
-        if kept is None:
+        saved = self.find(database, name)
+        if saved is None:
             next_number = database.expired_sessions.next_number(_key(name))
-            kept = SavedAnswers(next_number if may_write else max(next_number, once), {})
+            saved = SavedResponses(next_number if may_write else max(next_number, once), {})
         if (unlogged := self._unlogged.get(place)) is not None:
-            kept.lowest = max(kept.lowest, unlogged.lowest)
-            both = unlogged.answers | kept.answers
-            kept.answers = {
-                call_id: both[call_id] for call_id in sorted(both) if call_id >= kept.lowest
+            saved.lowest = max(saved.lowest, unlogged.lowest)
+            both = unlogged.responses | saved.responses
+            saved.responses = {
+                call_id: both[call_id] for call_id in sorted(both) if call_id >= saved.lowest
             }
-        if once in kept.answers:
-            return kept.results(once)[0]
+        if once in saved.responses:
+            return saved.results(once)[0]
         # Detect a write that is out of order only because an earlier one is waiting for a rate
         # limit, as happens when a client sends its offline queue. Such a gap in the sequence
         # numbers must not be mistaken for a lost response.
         postponed = self._postponed.get(place, once)
         may_wait = numbering.backlog or answered < postponed < once
-        must_wait = may_wait and not (numbering.again or kept.follows(once, answered))
+        must_wait = may_wait and not (numbering.again or saved.follows(once, answered))
         if not must_wait and self._may_lack_writes(database, name, numbering.age_ms):
             # Saved responses may have been lost, so it is unknown which writes have run. Refuse all
             # writes with lower numbers, and this one if it is a retry, so that none runs twice.
-            kept.lowest = max(kept.lowest, once + numbering.again)
-        if once < kept.lowest:
+            saved.lowest = max(saved.lowest, once + numbering.again)
+        if once < saved.lowest:
             return UNKNOWN
-        if not kept.follows(once, answered):
+        if not saved.follows(once, answered):
             return _out_of_order(once, may_wait)
         before = database.last_index
         result = run()
@@ -246,23 +246,23 @@ class IdempotencyTable:
             self._postponed[place] = once
         # Errors are saved too: a retry could otherwise succeed after later writes, out of order.
         # Nothing is saved for a retryable error, or for a session without write permission.
-        if not (kept.answers or may_write) or (isinstance(result, Error) and result.retry):
+        if not (saved.responses or may_write) or (isinstance(result, Error) and result.retry):
             return result
         lowest = max(answered, once - UNANSWERED) + 1
         encoded = encode_results([result])
         if session.identity.principal.is_visitor and database.last_index == before:
-            unlogged = self._unlogged[place] = unlogged or SavedAnswers(kept.lowest, {})
+            unlogged = self._unlogged[place] = unlogged or SavedResponses(saved.lowest, {})
             unlogged.add(once, lowest, encoded)
             unlogged.trim(VISITOR_BYTES)
         else:
-            kept.add(once, lowest, encoded)
+            saved.add(once, lowest, encoded)
             if session.identity.principal.is_visitor:
-                kept.trim(VISITOR_BYTES)
-            self.keep(database, name, kept)
+                saved.trim(VISITOR_BYTES)
+            self.keep(database, name, saved)
             self._unlogged.pop(place, None)
         return result
 
-    def _may_lack_writes(self, database: Database, session: bytes, age_ms: int) -> bool:
+    def _may_lack_writes(self, database: StoredDatabase, session: bytes, age_ms: int) -> bool:
         """Whether a write of a session may have run without leaving a record.
 
         This can happen if a backup was restored after the session's last saved write, or if
@@ -291,7 +291,9 @@ class IdempotencyTable:
                 horizons.append(_time_of(database.find(chunk_key)))
         return max(horizons) >= since
 
-    def horizons_to_store(self, database: Database, keys: Sequence[bytes]) -> dict[bytes, int]:
+    def horizons_to_store(
+        self, database: StoredDatabase, keys: Sequence[bytes]
+    ) -> dict[bytes, int]:
         """Return the horizons, by name, that must be stored before keys of the table expire.
 
         A full table shows that sessions may have been evicted, and ``RESTORED`` shows a restore.
@@ -309,7 +311,7 @@ class IdempotencyTable:
                 horizons[horizon_name(_user_of(session))] = _time_of(oldest)
         return horizons
 
-    def _inherited_horizon(self, database: Database) -> int:
+    def _inherited_horizon(self, database: StoredDatabase) -> int:
         """Return the time up to which a primary of version 1.3.0 may have expired keys without
         storing their horizons; 0 if a later version has done the last expiry."""
         chunk = database.find(database.expired_sessions.newest_key)
@@ -317,23 +319,23 @@ class IdempotencyTable:
             return 0
         return int((self._primary_since - KEEP_SECONDS) * 1000.0)
 
-    def find(self, database: Database, session: int | bytes) -> SavedAnswers | None:
+    def find(self, database: StoredDatabase, session: int | bytes) -> SavedResponses | None:
         """Return the saved responses of a session; None if it is not in the table."""
         value = database.value(_key(session))
-        return None if value is None else decode_answers(value)
+        return None if value is None else decode_responses(value)
 
-    def keep(self, database: Database, session: int | bytes, kept: SavedAnswers) -> None:
+    def keep(self, database: StoredDatabase, session: int | bytes, saved: SavedResponses) -> None:
         """Store the saved responses of a session, in the same batch as its requests' changes.
 
         :raise CommandError: if writes are refused.
         """
-        value = json.encode(kept)
+        value = json.encode(saved)
         limit = CLIENT_BYTES if database.session_bytes < TABLE_BYTES else FEW_BYTES
-        while len(value) > limit and isinstance(session, bytes) and kept.answers:
-            first = min(kept.answers)
-            del kept.answers[first]
-            kept.lowest = max(kept.lowest, first + 1)
-            value = json.encode(kept)
+        while len(value) > limit and isinstance(session, bytes) and saved.responses:
+            first = min(saved.responses)
+            del saved.responses[first]
+            saved.lowest = max(saved.lowest, first + 1)
+            value = json.encode(saved)
         self._state.set_coalesced(database, _key(session), value)
         if database.visitor_sessions and isinstance(session, bytes):
             oldest = _oldest_of_visitor(database, session, OF_VISITOR + 1)
@@ -371,14 +373,14 @@ def _user_of(session: bytes) -> bytes:
     return session.rpartition(b"/")[0]
 
 
-def _oldest_if_full(database: Database) -> LogEntry | None:
+def _oldest_if_full(database: StoredDatabase) -> LogEntry | None:
     """Return the table entry of the least recently used session; None if the table has room."""
     if len(database.sessions) < MAX_SESSIONS:
         return None
     return database.find(next(iter(database.sessions)))
 
 
-def _oldest_of_visitor(database: Database, session: bytes, least: int) -> LogEntry | None:
+def _oldest_of_visitor(database: StoredDatabase, session: bytes, least: int) -> LogEntry | None:
     """Return the table entry of the least recently used session of the visitor who owns
     ``session``; None if that visitor has fewer than ``least`` sessions."""
     keys = database.visitor_sessions.get(_user_of(session), ())

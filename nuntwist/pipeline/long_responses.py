@@ -30,7 +30,7 @@ SENT: Final = object()
 
 
 @dataclass(eq=False)
-class LongAnswers:
+class LongResponses:
     """Streams long responses to the ``keys`` command in chunks."""
 
     _scheduler: Scheduler
@@ -43,14 +43,14 @@ class LongAnswers:
         :return: fires with ``SENT`` when all is written or the client has disconnected, or with
             the Error to send.
         """
-        answer: list[Error] = []
+        response: list[Error] = []
         if session.output.direct:
             self._begin(session, listing)
-        done = self._scheduler.work(self._steps(session, listing, answer))
-        return done.addCallback(lambda _: answer[0] if answer else SENT)
+        done = self._scheduler.work(self._steps(session, listing, response))
+        return done.addCallback(lambda _: response[0] if response else SENT)
 
     def _steps(
-        self, session: Session, listing: Listing, answer: list[Error]
+        self, session: Session, listing: Listing, response: list[Error]
     ) -> Iterator[Deferred[None] | None]:
         journal = self._journal
         if not session.output.streaming:
@@ -59,7 +59,7 @@ class LongAnswers:
                 if needed <= journal.visible:
                     yield self._delivery.drained(session)
                 elif journal.is_stalled:
-                    answer.append(UNCOMMITTED)
+                    response.append(UNCOMMITTED)
                     return
                 else:
                     # Ignore a failure of this wait. It means that a full sync has discarded the
@@ -71,14 +71,14 @@ class LongAnswers:
             # of keys may have to be built again.
             yield from listing.database.key_index.build()
             if session.identity.database is not listing.database:
-                answer.append(NO_DATABASE)
+                response.append(NO_DATABASE)
                 return
             self._begin(session, listing)
         try:
             lost: list[Failure] = []
             yield journal.when_visible_or_stalled(listing.index).addErrback(lost.append)
             if lost or listing.index > journal.visible:
-                answer.append(UNCOMMITTED)
+                response.append(UNCOMMITTED)
             else:
                 yield from self._write(session, listing)
         finally:

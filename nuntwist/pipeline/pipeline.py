@@ -24,7 +24,7 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.blocking import BlockingCalls
 from nuntwist.pipeline.dispatch import Dispatcher
 from nuntwist.pipeline.idempotency import IdempotencyTable
-from nuntwist.pipeline.long_responses import LongAnswers
+from nuntwist.pipeline.long_responses import LongResponses
 from nuntwist.pipeline.registry import Registry
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Call
@@ -87,7 +87,7 @@ class Pipeline:
             subscriptions=watches,
             delivery=delivery,
             enqueue=scheduler.enqueue,
-            assign_account=scheduler.assign_account,
+            assign_cpu_account=scheduler.assign_cpu_account,
             commit=batches.commit,
             work=scheduler.work,
             notify=batches.notify,
@@ -98,8 +98,8 @@ class Pipeline:
         )
         self.idempotency = IdempotencyTable(self.state, clock)
         self.dispatcher = Dispatcher(registry, journal, self.idempotency, counters, limits.line)
-        long_answers = LongAnswers(scheduler, delivery, journal)
-        self._blocking = BlockingCalls(self.dispatcher, batches, long_answers, journal, scheduler)
+        long_responses = LongResponses(scheduler, delivery, journal)
+        self._blocking = BlockingCalls(self.dispatcher, batches, long_responses, journal, scheduler)
         self._until_timed = 1
         journal.oplog.progressed = self._log_progressed
 
@@ -166,7 +166,7 @@ class Pipeline:
         while session.input.may_run and not session.status.closed:
             if not session.input.backlog:
                 if session.status.ending:
-                    self.connections.end_if_answered(session)
+                    self.connections.end_if_drained(session)
                 else:
                     session.input.resume_reading()
                 return
@@ -240,7 +240,7 @@ class Pipeline:
             batches.commit()
             self._blocking.run(session, call, operation)
         else:
-            batches.answer(session, call, self.dispatcher.outcome(session, call))
+            batches.respond(session, call, self.dispatcher.outcome(session, call))
         return True
 
     def _time(self, session: Session, started: float, count: int) -> None:

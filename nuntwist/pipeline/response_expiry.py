@@ -26,15 +26,15 @@ from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import SESSION_PREFIX, Database
+from nuntwist.database.database import SESSION_PREFIX, StoredDatabase
 from nuntwist.database.expired_sessions import CHUNK_VERSION
 from nuntwist.pipeline.idempotency import (
     KEEP_SECONDS,
     RESTORED,
     UNKNOWN,
     IdempotencyTable,
-    SavedAnswers,
-    decode_answers,
+    SavedResponses,
+    decode_responses,
     encode_results,
 )
 from nuntwist.pipeline.state_machine import StateMachine
@@ -45,7 +45,7 @@ AT_ONCE: Final = 50
 """How many sessions are handled before other work may run."""
 
 
-class AnswerExpiry:
+class ResponseExpiry:
     """On the primary, drops the responses that were saved for retried writes once they are too old
     to be needed."""
 
@@ -85,7 +85,7 @@ class AnswerExpiry:
         self._has_stopped = True
         cancel_timer(self._timer)
 
-    def _on_saved(self, database: Database, entry: LogEntry) -> None:
+    def _on_saved(self, database: StoredDatabase, entry: LogEntry) -> None:
         if self._timer is None and self._journal.not_primary is None:
             self._schedule()
 
@@ -111,7 +111,7 @@ class AnswerExpiry:
             if self._journal.not_primary is None:
                 self._schedule_if_needed()
 
-    def _drop(self, database: Database, keys: Sequence[bytes]) -> None:
+    def _drop(self, database: StoredDatabase, keys: Sequence[bytes]) -> None:
         """Drop the saved responses that are stored under the given keys, in one batch of log
         entries."""
         changes: list[tuple[bytes, bytes | None]] = []
@@ -121,10 +121,10 @@ class AnswerExpiry:
             if key == RESTORED:
                 changes.append((key, None))
             elif database.number == ADMIN_ID and key.removeprefix(SESSION_PREFIX).isdigit():
-                if (emptied := _without_results(decode_answers(value))) != value:
+                if (emptied := _without_results(decode_responses(value))) != value:
                     changes.append((key, emptied))
             else:
-                next_numbers[key] = decode_answers(value).next_number
+                next_numbers[key] = decode_responses(value).next_number
                 changes.append((key, None))
         if next_numbers or RESTORED in keys:
             # First record which sequence numbers the expired sessions have used, and only then
@@ -141,7 +141,7 @@ class AnswerExpiry:
         self._scheduler.open_turn()
 
 
-def _slices(database: Database, oldest_stamp: int) -> Iterator[list[bytes]]:
+def _slices(database: StoredDatabase, oldest_stamp: int) -> Iterator[list[bytes]]:
     """Yield the keys of saved responses that were last written before a timestamp, oldest first.
     The caller must drop the responses of each slice before it asks for the next."""
 
@@ -161,12 +161,12 @@ def _slices(database: Database, oldest_stamp: int) -> Iterator[list[bytes]]:
             yield keys
 
 
-def _without_results(saved: SavedAnswers) -> bytes:
+def _without_results(saved: SavedResponses) -> bytes:
     """Encode the responses that were saved for a forwarding node, with each result replaced by an
     error. The number of results must not change, because that node would resend the calls that have
     no result."""
-    answers = {
+    responses = {
         number: Raw(encode_results([UNKNOWN] * len(saved.results(number))))
-        for number in saved.answers
+        for number in saved.responses
     }
-    return json.encode(SavedAnswers(saved.lowest, answers))
+    return json.encode(SavedResponses(saved.lowest, responses))

@@ -45,7 +45,7 @@ from nuntwist.database.database import (
     SIGNED,
     SIGNED_OUT_PREFIX,
     USER_PREFIX,
-    Database,
+    StoredDatabase,
 )
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.arbitration import Arbitration
@@ -84,7 +84,7 @@ class Access:
         for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX, *_OF_RULES):
             self._feed.of_keys.append((prefix, self._apply_change))
 
-    def select(self, session: Session, database: Database, principal: Principal) -> None:
+    def select(self, session: Session, database: StoredDatabase, principal: Principal) -> None:
         """Select a database for a session that has authenticated; an admin stays an admin.
 
         :raise CommandError: if a session that is logged in tries to change its user or its
@@ -132,7 +132,7 @@ class Access:
         """Give a session admin rights, after it has presented the admin's credentials."""
         self._subscriptions.finish_end(session)
         session.identity.authenticate(structs.replace(session.identity.principal, admin=True))
-        self._connections.assign_account(session)
+        self._connections.assign_cpu_account(session)
         for database, principal in session.watches.watched_as.items():
             session.watches.watch_as(database, structs.replace(principal, admin=True))
         if session.identity.database is not None:
@@ -162,7 +162,7 @@ class Access:
             self._subscriptions.unsubscribe_all(session, watched)
         session.watches.set_scope(ReadScope(before.notify, fingerprint, policy))
 
-    def _apply_change(self, database: Database, entry: LogEntry) -> None:
+    def _apply_change(self, database: StoredDatabase, entry: LogEntry) -> None:
         """End the sessions and subscriptions that a change of users, permissions or rules
         forbids."""
         key = entry[KEY]
@@ -177,7 +177,7 @@ class Access:
         elif key.startswith(SIGNED_OUT_PREFIX) and entry[VALUE] is not None:
             self._sign_out(database, key[len(SIGNED_OUT_PREFIX) :] or None)
 
-    def _rules_changed(self, database: Database) -> None:
+    def _rules_changed(self, database: StoredDatabase) -> None:
         """After the access rules have changed, notify the end users that they must log in again,
         because the new rules may give them other roles. Until they do, their calls are refused."""
         rules = rules_of(database)
@@ -225,7 +225,7 @@ class Access:
                 self._end_watches(database, user)
         self._arbitration.send_again()
 
-    def apply_missed_sign_outs(self, database: Database, before: Database) -> None:
+    def apply_missed_sign_outs(self, database: StoredDatabase, before: StoredDatabase) -> None:
         """Close the sessions whose sign-out this node has missed, because a full sync skipped it.
 
         :param before: the database as it was before the full sync.
@@ -241,7 +241,7 @@ class Access:
             if value is not None and value != before.value(key):
                 self._sign_out(database, user)
 
-    def _end_watches(self, database: Database, user: bytes | None) -> None:
+    def _end_watches(self, database: StoredDatabase, user: bytes | None) -> None:
         """End the subscriptions that a user's permissions no longer allow. If ``user`` is None,
         this applies to the sessions that have logged in with the database's token."""
         listed = [
@@ -269,7 +269,7 @@ class Access:
                 for key in sorted(filterfalse(may_read, session.watches.watching[database])):
                     self._end_watch(database, session, key)
 
-    def _recheck_session(self, database: Database, session: Session) -> None:
+    def _recheck_session(self, database: StoredDatabase, session: Session) -> None:
         """After a session has logged in to a database again, end the subscriptions that its new
         user or permission list does not allow."""
         if session in database.arbiters:
@@ -281,12 +281,12 @@ class Access:
             if not session.identity.policy.allows(Action.READ, key):
                 self._end_watch(database, session, key)
 
-    def _end_watch(self, database: Database, session: Session, key: bytes) -> None:
+    def _end_watch(self, database: StoredDatabase, session: Session, key: bytes) -> None:
         self._subscriptions.unsubscribe(session, database, key)
         self._counters.watches_taken += 1
         self._batches.send_notice(session, RightsChanged([key]))
 
-    def _recheck_arbiter(self, database: Database, session: Session) -> None:
+    def _recheck_arbiter(self, database: StoredDatabase, session: Session) -> None:
         if not session.identity.policy.allows_any(Action.ARBITRATE):
             self._arbitration.drop(session, database)
             self._logger.warn(
@@ -295,7 +295,7 @@ class Access:
                 peer=session.identity.peer,
             )
 
-    def _sign_out(self, database: Database, user: bytes | None) -> None:
+    def _sign_out(self, database: StoredDatabase, user: bytes | None) -> None:
         """Close the sessions of a user, or all with a signed token if ``user`` is SIGNED. Admins
         are exempt."""
         for session in tuple(database.selected):
@@ -315,7 +315,7 @@ class Access:
 
     # -- signed tokens -----------------------------------------------------------------------
 
-    def _set_token(self, session: Session, database: Database, expires: float) -> None:
+    def _set_token(self, session: Session, database: StoredDatabase, expires: float) -> None:
         """Schedule the expiry of a session's signed token, and the warning before it."""
         signed = SignedToken(expires)
         session.identity.add_token(database, signed)
@@ -324,12 +324,12 @@ class Access:
             signed.warn_at = expires - min(self._limits.token_warning, left / 2.0)
         self._wait(session, database, signed)
 
-    def _wait(self, session: Session, database: Database, signed: SignedToken) -> None:
+    def _wait(self, session: Session, database: StoredDatabase, signed: SignedToken) -> None:
         until = signed.expires if signed.warn_at is None else signed.warn_at
         seconds = min(max(0.0, until - self.clock.wall()), CHECK_SECONDS)
         signed.timer = self.clock.callLater(seconds, self._check, session, database, signed)
 
-    def _check(self, session: Session, database: Database, signed: SignedToken) -> None:
+    def _check(self, session: Session, database: StoredDatabase, signed: SignedToken) -> None:
         signed.timer = None
         now = self.clock.wall()
         if self._catalogue.by_id.get(database.number) is not database:
@@ -346,7 +346,7 @@ class Access:
             self._batches.send_notice(session, TokenExpiring(left))
         self._wait(session, database, signed)
 
-    def _expire(self, session: Session, database: Database) -> None:
+    def _expire(self, session: Session, database: StoredDatabase) -> None:
         self._counters.tokens_expired += 1
         if not self._subscriptions.defer_end(session):
             self._subscriptions.unsubscribe_all(session, database)
@@ -358,6 +358,6 @@ class Access:
 
 
 def _is_signed_out(
-    session: Session, database: Database, has: bytes | None, user: bytes | None
+    session: Session, database: StoredDatabase, has: bytes | None, user: bytes | None
 ) -> bool:
     return database in session.identity.tokens if user == SIGNED else has == user

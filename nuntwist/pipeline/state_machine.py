@@ -35,7 +35,7 @@ from nuntwist.base.log_entry import (
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import STAGED, Catalogue
-from nuntwist.database.database import LIFETIME_PREFIX, Database
+from nuntwist.database.database import LIFETIME_PREFIX, StoredDatabase
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError
@@ -60,7 +60,9 @@ class Feed:
         the moment when the state includes exactly the entries up to that log index.
     """
 
-    of_keys: list[tuple[bytes, Callable[[Database, LogEntry], None]]] = field(default_factory=list)
+    of_keys: list[tuple[bytes, Callable[[StoredDatabase, LogEntry], None]]] = field(
+        default_factory=list
+    )
     of_drops: list[Callable[[int], None]] = field(default_factory=list)
     of_checks: list[Callable[[int], None]] = field(default_factory=list)
 
@@ -82,7 +84,7 @@ class StateMachine:
 
     def change(
         self,
-        database: Database,
+        database: StoredDatabase,
         kind: int,
         key: bytes,
         value: bytes | None = None,
@@ -102,7 +104,7 @@ class StateMachine:
             raise
         return entry
 
-    def set_coalesced(self, database: Database, key: bytes, value: bytes) -> None:
+    def set_coalesced(self, database: StoredDatabase, key: bytes, value: bytes) -> None:
         """Set an internal key, and log only the last value that it gets in the current batch.
 
         That value gets the log index of the first one, so it can precede changes that it describes.
@@ -121,7 +123,7 @@ class StateMachine:
             self._journal.interrupted(error)
             raise
 
-    def publish(self, database: Database, key: bytes, message: bytes) -> None:
+    def publish(self, database: StoredDatabase, key: bytes, message: bytes) -> None:
         """Send a message to the watchers of a key on all nodes, once clients may see all earlier
         writes.
 
@@ -136,7 +138,7 @@ class StateMachine:
             self._changes.notifications.publish(database, key, message)
 
     def set_lifetime(
-        self, database: Database, changed: LogEntry, expires: int, owner: bytes
+        self, database: StoredDatabase, changed: LogEntry, expires: int, owner: bytes
     ) -> None:
         """Store the expiry time and the ephemeral owner of the key that ``changed`` has just
         written, or clear them if there are none. :class:`Lifetime` explains the arguments."""
@@ -147,7 +149,7 @@ class StateMachine:
         elif key in database.lifetimes.by_key:
             self.change(database, REMOVE, LIFETIME_PREFIX + key)
 
-    def _store(self, database: Database, entry: LogEntry) -> None:
+    def _store(self, database: StoredDatabase, entry: LogEntry) -> None:
         old = database.store(entry)
         key = entry[KEY]
         if entry[VALUE] is None:
@@ -205,7 +207,7 @@ class StateMachine:
             elif database is not None:
                 self._store(database, entry)
 
-    def drop_staged(self, databases: Sequence[Database]) -> None:
+    def drop_staged(self, databases: Sequence[StoredDatabase]) -> None:
         """Drop the databases of an unfinished restore. If this node refuses writes now, the next
         primary drops them."""
         for database in databases:
@@ -234,7 +236,7 @@ class StateMachine:
                 elif session.watches.count or session.identity.name:
                     self._batches.cut_off(session)
 
-    def _remove(self, gone: Database | None, replaced: bool) -> None:
+    def _remove(self, gone: StoredDatabase | None, replaced: bool) -> None:
         """Release the sessions and the memory of a database that was dropped or replaced."""
         if gone is not None:
             self._connections.database_gone(gone, replaced)

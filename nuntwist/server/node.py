@@ -77,7 +77,7 @@ from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
-from nuntwist.pipeline.response_expiry import AnswerExpiry
+from nuntwist.pipeline.response_expiry import ResponseExpiry
 from nuntwist.pipeline.revocation import Access
 from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.plugins import check_plugins
@@ -275,7 +275,7 @@ class Node:
         scheduler = self.pipeline.scheduler
         clock = self.clock
         self.expiry = Expiry(self.state.feed, self.writer, journal, scheduler, catalogue, clock)
-        self.answer_expiry = AnswerExpiry(
+        self.response_expiry = ResponseExpiry(
             self.state,
             journal,
             scheduler,
@@ -515,7 +515,7 @@ class Node:
         self.snapshots.stop_waiting()
         self.indexes.stop()
         self.expiry.stop()
-        self.answer_expiry.stop()
+        self.response_expiry.stop()
         self.rules.stop()
         self.links.stop()
         self.presence.stop()
@@ -535,7 +535,7 @@ class Node:
         self.links.lead()
         self.state.drop_staged(self.catalogue.staged())
         self.expiry.lead()
-        self.answer_expiry.lead()
+        self.response_expiry.lead()
         self.rules.lead()
         self.presence.watch_all_owners()
 

@@ -47,7 +47,7 @@ BOOT_ID = "/proc/sys/kernel/random/boot_id"
 class World:
     """The randomness, network and threads that replication uses. Simulations replace them.
 
-    :ivar chance: random numbers for nonces, delays and ids.
+    :ivar rng: random numbers for nonces, delays and ids.
     :ivar endpoint: returns the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
     :ivar key: derives the key that authenticates nodes to each other from the cluster secret. This
@@ -58,7 +58,7 @@ class World:
         PostgreSQL. The cost is not stored with the hash, so all real nodes must use the same value.
     """
 
-    chance: random.Random
+    rng: random.Random
     endpoint: Callable[[str], Any]
     boot: str
     key: Callable[[], bytes]
@@ -179,7 +179,7 @@ class Replicas(ABC):
             connections=peers.connections,
             endpoint_for=self._world.endpoint,
             clock=clock,
-            chance=self._world.chance,
+            rng=self._world.rng,
             beat=options.timing.beat,
             silence=options.timing.silence,
             secrets=LoginThrottle(self._node.limits.failed_logins, clock),
@@ -274,7 +274,7 @@ class BullyReplicas(Replicas):
             options=_set_options(config, node, world, is_alone),
             kind=find_election("fixed" if config.fixed_primary else config.election),
             clock=reactor,
-            chance=world.chance,
+            rng=world.rng,
             connector=self,
         )
         node.replica_set = member.status
@@ -340,7 +340,7 @@ class SharedLogReplicas(Replicas):
                 config.peer_secret, config.previous_cluster_secret.encode(), world.log_n
             ),
             clock=reactor,
-            chance=world.chance,
+            rng=world.rng,
             dial=lambda addresses: self._manager.set_addresses(addresses),
             is_refused=lambda address: self._manager.is_refused(address),
         )
@@ -369,7 +369,7 @@ class SharedLogReplicas(Replicas):
 def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> SetOptions:
     address = node.info.address
     has_workers = is_alone and config.workers > 1
-    key = world.chance.randbytes(32) if has_workers else b"" if is_alone else world.key()
+    key = world.rng.randbytes(32) if has_workers else b"" if is_alone else world.key()
     election_timeout_ms = WORKER_TIMEOUT_MS if has_workers else config.election_timeout_ms
     return SetOptions(
         address=address,

@@ -46,7 +46,7 @@ from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
 from nuntwist.interfaces import Engine
@@ -410,12 +410,12 @@ class NodeService(Service):
             host=lambda: host_metrics(config.dbs_dir, certificates.expiries()),
             jobs=self.node.jobs.summaries,
         )
-        answers = HttpResource(
+        responses = HttpResource(
             pipeline, allowed, monitoring.by_path, config.public_dir, local_only, self.node.routes
         )
-        self._rest = answers.rest
+        self._rest = responses.rest
         self._site = HttpSite(
-            answers, policy, self._clock, config.max_body, pipeline, answers.route_limit
+            responses, policy, self._clock, config.max_body, pipeline, responses.route_limit
         )
         self._site.frames = self._frames
         figures = HttpSite(monitoring, policy, self._clock, 0, pipeline)
@@ -441,7 +441,7 @@ class NodeService(Service):
                 )
                 number = getattr(port.getHost(), "port", None)
                 if what == "HTTP" and number is not None:
-                    for origins in (self._frames.origins, answers.origins):
+                    for origins in (self._frames.origins, responses.origins):
                         origins.own_ports.add(number)
                     is_local = listening_name(port).startswith(("127.0.0.1:", "0.0.0.0:"))
                     if is_local and endpoint.startswith("tcp"):
@@ -628,7 +628,7 @@ def exit_with_failure() -> NoReturn:
     exit_now(1)
 
 
-def _client_keys(database: Database) -> int:
+def _client_keys(database: StoredDatabase) -> int:
     """Count the keys of a database, except the internal ``$$`` keys. Call this only right after
     recovery, when there are no tombstones (markers of removed keys) that would be counted too."""
     if database.key_index.is_complete:

@@ -28,7 +28,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.metrics import Counters
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.net.clock import CHECK_SECONDS
 from nuntwist.protocol.calls.call import Call
 from nuntwist.sessions.session import Session
@@ -249,7 +249,7 @@ def _describe_request(frames: list[FrameType]) -> str:
             if session.identity.address not in peer:
                 peer += f" (address {session.identity.address})"
             database = session.identity.database
-        if type(database) is Database:
+        if type(database) is StoredDatabase:
             name = name or database.name.decode(errors="replace")
     parts = {"method": method, "database": name, "client": peer}
     return ", ".join(f"{label} {text}" for label, text in parts.items() if text) or "no request"

@@ -1,8 +1,8 @@
 """Accounts for the CPU time that visitors, and callers without a login, have used recently.
 
-Each address has a :class:`Usage`, and each user at that address has an :class:`Account`. Visitors
-without a user share one account of their address, and so do the callers that have not logged in.
-Sessions with a token, and those of the admin, have no account.
+Each address has a :class:`Usage`, and each user at that address has an :class:`CpuAccount`.
+Visitors without a user share one account of their address, and so do the callers that have not
+logged in. Sessions with a token, and those of the admin, have no account.
 
 Used time decays exponentially. It is stored as a *level*: the point in time at which the decayed
 sum will equal one second. The order of levels does not change as time passes, so they can be the
@@ -68,7 +68,7 @@ class AddressUsage(Usage):
         self.long_tasks = Usage()
 
 
-class Account(Usage):
+class CpuAccount(Usage):
     """The recent CPU usage and the queued work of one user at one IP address.
 
     :ivar name: the address, for the server log.
@@ -94,19 +94,19 @@ class Account(Usage):
         return self.user not in (NOT_LOGGED_IN, HANDSHAKES)
 
 
-class Accounts:
+class CpuAccounts:
     """The CPU accounts of a node. They outlive connections, so reconnecting resets no usage."""
 
     def __init__(self) -> None:
         self._addresses = Recent[str, AddressUsage](REMEMBERED)
-        self._accounts = Recent[tuple[str, Hashable], Account](REMEMBERED)
+        self._accounts = Recent[tuple[str, Hashable], CpuAccount](REMEMBERED)
 
-    def of(self, address: str, user: Hashable = NOT_LOGGED_IN) -> Account:
+    def of(self, address: str, user: Hashable = NOT_LOGGED_IN) -> CpuAccount:
         """Return the CPU account of a user at an IP address, creating an empty account if
         necessary."""
         if (account := self._accounts.get((address, user))) is None:
             usage = self._addresses.get(address) or AddressUsage()
-            account = Account(address, usage, user)
+            account = CpuAccount(address, usage, user)
         self._addresses[address] = account.address
         self._accounts[address, user] = account
         return account

@@ -70,14 +70,16 @@ class Delivery:
         self._counters.deliveries += len(sessions)
         Output.add_event(sessions, Item("event", data, index), self.dirty)
 
-    def add_answers(self, session: Session, kind: Kind, data: bytes, calls: int, cost: int) -> bool:
+    def add_responses(
+        self, session: Session, kind: Kind, data: bytes, calls: int, cost: int
+    ) -> bool:
         """Add responses to the batch; see :meth:`Output.add_answers`.
 
         :return: whether this is the session's first output in the batch. If so, the caller must
             call ``Scheduler.open_turn`` so that the batch gets sent.
         """
         output = session.output
-        output.add_answers(kind, data, calls, 0, cost)
+        output.add_responses(kind, data, calls, 0, cost)
         if output.dirty or not output.mark_dirty():
             return False
         self.dirty.append(session)

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from nuntwist.access.rules.lookups import Lookup, Path, State, state_of
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.prefixes import adjust_count
 from nuntwist.errors import CommandError
 from nuntwist.sessions.session import Session
@@ -29,7 +29,7 @@ class Guard:
     """
 
     def __init__(
-        self, database: Database, wanted: bytes, on_change: Callable[[Guard], None]
+        self, database: StoredDatabase, wanted: bytes, on_change: Callable[[Guard], None]
     ) -> None:
         self.database = database
         self.wanted = wanted

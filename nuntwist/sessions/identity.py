@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final
 
 from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.sessions.cpu_usage import Account
+from nuntwist.sessions.cpu_usage import CpuAccount
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
-    from nuntwist.database.database import Database
+    from nuntwist.database.database import StoredDatabase
 
 NOBODY: Final = Principal()
 
@@ -72,15 +72,15 @@ class Identity:
 
     peer: str
     address: str = ""
-    account: Account | None = None
+    account: CpuAccount | None = None
     may_be_admin: bool = True
-    database: Database | None = None
+    database: StoredDatabase | None = None
     principal: Principal = NOBODY
     _visitor_policy: VisitorPolicy | None = field(default=None, init=False)
     _acts_for: str = field(default="", init=False)
     name: bytes = b""
     owner: bytes = b""
-    tokens: dict[Database, SignedToken] = field(default_factory=dict)
+    tokens: dict[StoredDatabase, SignedToken] = field(default_factory=dict)
     job_run: JobRun | None = None
 
     @property
@@ -89,7 +89,7 @@ class Identity:
         return self.principal.admin
 
     @property
-    def payer(self) -> str:
+    def charged_address(self) -> str:
         """The IP address whose ``growth`` limit (on the data that visitors may add) is charged for
         this session's writes; empty if no address is charged."""
         return self.address if self.principal.is_visitor else self._acts_for
@@ -129,17 +129,17 @@ class Identity:
         self.principal = Principal(admin=self.admin)
         self._visitor_policy = None
 
-    def drop_token(self, database: Database) -> None:
+    def drop_token(self, database: StoredDatabase) -> None:
         """Forget the session's signed token for a database, if any, and cancel its expiry timer."""
         signed = self.tokens.pop(database, None)
         if signed is not None and signed.timer is not None:
             signed.timer.cancel()
 
-    def add_token(self, database: Database, token: SignedToken) -> None:
+    def add_token(self, database: StoredDatabase, token: SignedToken) -> None:
         """Record the signed token that gives access to a database."""
         self.tokens[database] = token
 
-    def select(self, database: Database | None) -> None:
+    def select(self, database: StoredDatabase | None) -> None:
         """Select a database, or none, without changing who the client is logged in as."""
         self.database = database
 
@@ -167,6 +167,6 @@ class Identity:
         self._acts_for = address
         self.job_run = job_run
 
-    def charge_to(self, account: Account | None) -> None:
+    def charge_to(self, account: CpuAccount | None) -> None:
         """Choose the account that pays for CPU time from now on."""
         self.account = account

@@ -26,7 +26,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
-from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
+from nuntwist.database.database import CONNECTIONS_KEY, StoredDatabase, local_entry
 from nuntwist.database.versions import version_of
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.input import Reason
@@ -44,7 +44,7 @@ class Connections:
     """Connects and disconnects the sessions of a node.
 
     :param enqueue: schedules the queued requests of a session to run later.
-    :param assign_account: chooses the CPU account of a session after a login or logout.
+    :param assign_cpu_account: chooses the CPU account of a session after a login or logout.
     :param commit: writes the current batch to the log and sends its output.
     :param work: runs a generator in the background, one step per reactor iteration.
     :param notify: notifies the watchers of a key.
@@ -58,13 +58,13 @@ class Connections:
     subscriptions: Subscriptions
     delivery: Delivery
     enqueue: Callable[[Session], None]
-    assign_account: Callable[[Session], None]
+    assign_cpu_account: Callable[[Session], None]
     commit: Callable[[], None]
     work: Callable[[Iterator[None]], object]
-    notify: Callable[[Database, LogEntry], None]
+    notify: Callable[[StoredDatabase, LogEntry], None]
     clock: IClock
-    _counts: dict[Database, LogEntry] = field(default_factory=dict)
-    left_listeners: list[Callable[[Session, Database], None]] = field(default_factory=list)
+    _counts: dict[StoredDatabase, LogEntry] = field(default_factory=dict)
+    left_listeners: list[Callable[[Session, StoredDatabase], None]] = field(default_factory=list)
     opened_listeners: list[Callable[[Session], None]] = field(default_factory=list)
     closed_listeners: list[Callable[[Session], None]] = field(default_factory=list)
     own: dict[Session, None] = field(default_factory=dict)
@@ -98,9 +98,9 @@ class Connections:
             closed the connection itself.
         """
         session.status.end(close_reason)
-        self.end_if_answered(session)
+        self.end_if_drained(session)
 
-    def database_gone(self, database: Database, replaced: bool) -> None:
+    def database_gone(self, database: StoredDatabase, replaced: bool) -> None:
         """Handle a dropped or replaced database. Close each connection that watches one of its
         keys, because a subscription must not end silently.
 
@@ -118,7 +118,7 @@ class Connections:
             session.identity.drop_token(database)
         for session in database.selected:
             session.identity.forget_database()
-            self.assign_account(session)
+            self.assign_cpu_account(session)
             for listener in self.left_listeners:
                 listener(session, database)
         database.selected.clear()
@@ -132,7 +132,7 @@ class Connections:
             # first.
             self.enqueue(session)
 
-    def end_watches(self, database: Database) -> None:
+    def end_watches(self, database: StoredDatabase) -> None:
         """Close the watchers that cannot continue after a full sync has replaced the contents of a
         database.
 
@@ -170,7 +170,7 @@ class Connections:
         # Close it later, because the revoking command may not have finished yet.
         self.enqueue(session)
 
-    def end_if_answered(self, session: Session) -> None:
+    def end_if_drained(self, session: Session) -> None:
         """Close a session that is ending, if all its responses have been sent. Otherwise this
         method is called again after each remaining response."""
         if not session.status.closed and not session.input.is_pending:
@@ -212,7 +212,7 @@ class Connections:
         session.detach()
         self.delivery.forget(session)
 
-    def select(self, session: Session, database: Database, principal: Principal) -> None:
+    def select(self, session: Session, database: StoredDatabase, principal: Principal) -> None:
         """Select a database for the commands of a session."""
         if session.identity.database is not database:
             self.deselect(session)
@@ -220,7 +220,7 @@ class Connections:
             database.selected[session] = None
             self._count(database)
         session.identity.authenticate(principal)
-        self.assign_account(session)
+        self.assign_cpu_account(session)
 
     def deselect(self, session: Session) -> None:
         """Leave the selected database, if there is one."""
@@ -228,7 +228,7 @@ class Connections:
         session.identity.forget_database()
         if database is None or session not in database.selected:
             return
-        self.assign_account(session)
+        self.assign_cpu_account(session)
         for listener in self.left_listeners:
             listener(session, database)
         del database.selected[session]
@@ -236,7 +236,7 @@ class Connections:
             session.identity.drop_token(database)
         self._count(database)
 
-    def _count(self, database: Database) -> None:
+    def _count(self, database: StoredDatabase) -> None:
         """Update the key ``$connections``, the number of sessions that have selected the database.
         If the key has many watchers, its events are coalesced: otherwise n clients that connect at
         once would cause n² events."""

@@ -25,10 +25,10 @@ from typing import Final, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct, structs
 
-Kind: TypeAlias = Literal["answer", "read", "watch", "parked", "event", "batch"]
+Kind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "batch"]
 """The kind of a queued piece of output. It decides what happens to the output if commits stall:
 
-- ``answer``  responses to calls that may have written. Their outcome is reported as unknown.
+- ``response``  responses to calls that may have written. Their outcome is reported as unknown.
 - ``read``    responses to reads that ran while entries were uncommitted. They fail as unavailable.
 - ``watch``   the same for a ``watch`` of the JSON dialect, whose subscriptions must end too.
 - ``parked``  responses that are or were parked. They are sent if their own index is visible.
@@ -89,15 +89,15 @@ def _batch_of(parts: list[Item], index: int) -> Item:
 
 
 def _compacted(batch: Item) -> Item:
-    """Merge the parts of a batch into one if all of them are responses of the kind ``answer``.
+    """Merge the parts of a batch into one if all of them are responses of the kind ``response``.
 
     Parts are kept only so that they can be treated differently when commits stall, and these would
     all be treated alike. A separate object for each response would take memory that no limit
     counts.
     """
-    if any(part.kind != "answer" for part in batch.parts):
+    if any(part.kind != "response" for part in batch.parts):
         return batch
-    return structs.replace(batch, parts=[Item("answer", batch.data, batch.index, batch.calls)])
+    return structs.replace(batch, parts=[Item("response", batch.data, batch.index, batch.calls)])
 
 
 def _joined(items: Sequence[Item]) -> bytes:
@@ -168,7 +168,7 @@ class Output:
         """Set how many bytes of responses the session may produce before it must yield."""
         self.room = room
 
-    def add_answers(self, kind: Kind, data: bytes, calls: int, index: int, cost: int) -> None:
+    def add_responses(self, kind: Kind, data: bytes, calls: int, index: int, cost: int) -> None:
         """Add the responses to consecutive calls. No responses may be parked (see :meth:`park`) at
         this time. The caller must then call :meth:`mark_dirty`.
 
@@ -302,7 +302,7 @@ class Output:
         """Return the batches that are waiting for their log entries to commit, oldest first."""
         return self.items[self.ready : self.ready + self.held]
 
-    def unsent_answers(self) -> int:
+    def unsent_responses(self) -> int:
         """Return the number of responses that are still queued, and so can still be replaced by
         errors."""
         return sum([item.calls for item in self.items])

@@ -56,7 +56,7 @@ class ConnectionSlot(Protocol):
 class Encoding(Protocol):
     """Encodes the output of a session, in its dialect and for its transport."""
 
-    def answer(self, call: Call, result: Any) -> bytes:
+    def response(self, call: Call, result: Any) -> bytes:
         """Encode the result of a call, or its error."""
 
     def again(self, errors: Sequence[Error]) -> bytes:

@@ -33,7 +33,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
 from nuntwist.base.metrics import Counters
-from nuntwist.database.database import Database, is_secret
+from nuntwist.database.database import StoredDatabase, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.prefixes import adjust_count
@@ -73,7 +73,7 @@ Watchers: TypeAlias = dict[Any, dict[Session, None]]
 classic dialect, and by read permissions (``ReadScope``) in the JSON dialect."""
 
 
-def watchers_of(database: Database, key: bytes) -> list[Watchers]:
+def watchers_of(database: StoredDatabase, key: bytes) -> list[Watchers]:
     """The watchers of a key: its own, and those of each pattern that matches it.
 
     A key that begins with ``$`` or ``$$`` matches only patterns that begin the same way.
@@ -82,9 +82,9 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     own = watchers.get(key)
     found = [] if own is None else [own]
     if database.pattern_lengths:
-        least = 0 if key[:1] != b"$" else 2 if key[:2] == b"$$" else 1
+        minimum = 0 if key[:1] != b"$" else 2 if key[:2] == b"$$" else 1
         for length in database.pattern_lengths.candidates(key):
-            if least <= length <= len(key):
+            if minimum <= length <= len(key):
                 matching = watchers.get(key[:length] + b"*")
                 if matching is not None and matching is not own:
                     found.append(matching)
@@ -97,7 +97,7 @@ def _is_partial(name: bytes) -> bool:
     return name.endswith(b"*") and name != b"*" and not name.endswith(b"/*")
 
 
-def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes] | None:
+def _visitor(database: StoredDatabase, principal: Principal) -> tuple[StoredDatabase, bytes] | None:
     """Return the key for the per-user limit of live queries; None if that limit does not apply."""
     return (database, principal.user) if principal.is_visitor and principal.user else None
 
@@ -123,24 +123,24 @@ class Subscriptions:
         self._delivery = delivery
         self._holders: dict[Session, None] = {}
         self.tracker = ChangeTracker()
-        self._windows: dict[tuple[Database, bytes, object], WindowTopic] = {}
+        self._windows: dict[tuple[StoredDatabase, bytes, object], WindowTopic] = {}
         self._groups: dict[tuple[SortedIndex, bytes], WindowGroup] = {}
         self._most_windows = limits.windows
         self._most_of_visitor = limits.visitor_windows
-        self._visitor_windows: dict[tuple[Database, object], int] = {}
+        self._visitor_windows: dict[tuple[StoredDatabase, object], int] = {}
         # For each subscription, the rule conditions that allowed it, with their results. Below
         # that, the guard that monitors each key which these conditions test.
         self._guards: dict[tuple[Session, bytes], dict[Lookup, bool]] = {}
-        self._shared_guards: dict[tuple[Database, bytes], Guard] = {}
+        self._shared_guards: dict[tuple[StoredDatabase, bytes], Guard] = {}
         self.suspect_guards: dict[Guard, None] = {}
         self.suspended: dict[Session, int | None] = {}
         self._ended_in_turn = 0
         self._group_lengths: dict[SortedIndex, dict[int, int]] = {}
-        self._partial_lengths: dict[tuple[Database, str], dict[int, int]] = {}
+        self._partial_lengths: dict[tuple[StoredDatabase, str], dict[int, int]] = {}
         self.total = self.count = self.watchers = 0
         self._has_logged_limit = self._has_logged_eviction = False
 
-    def notify(self, database: Database, entry: LogEntry) -> None:
+    def notify(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Notify the watchers of the key that a log entry has changed, in the current batch."""
         key = entry[KEY]
         value = entry[VALUE]
@@ -180,7 +180,7 @@ class Subscriptions:
                     event = encoding.changed(key, value, entry[VERSION])
                 self._delivery.add_event(sessions, event, entry[INDEX])
 
-    def sessions_of(self, database: Database) -> dict[Session, None]:
+    def sessions_of(self, database: StoredDatabase) -> dict[Session, None]:
         """Return the sessions that watch any key of a database, except those whose watches have
         ended and only await removal."""
         return {
@@ -208,18 +208,18 @@ class Subscriptions:
             and topic.last > known
         ]
 
-    def subscribe(self, session: Session, database: Database, key: bytes) -> None:
+    def subscribe(self, session: Session, database: StoredDatabase, key: bytes) -> None:
         """Watch a key or pattern. Watching it again has no effect.
 
         :raise CommandError: if the session or its address has reached a limit on watches.
         """
         if key in session.watches.watching.get(database, ()):
             return
-        most = (
+        maximum = (
             self._most_of_visitor_session if session.identity.principal.is_visitor else self._most
         )
-        if session.watches.count >= most:
-            raise CommandError(b"too many watches: the limit is %d" % most, ErrorKind.TOO_LARGE)
+        if session.watches.count >= maximum:
+            raise CommandError(b"too many watches: the limit is %d" % maximum, ErrorKind.TOO_LARGE)
         if session.identity.principal.is_visitor and _is_partial(key):
             self._count_partial(session, database, key, 1)
         self.watchers += not session.watches.count
@@ -234,7 +234,7 @@ class Subscriptions:
         self.charge(session, EACH + len(key))
 
     def _count_partial(
-        self, session: Session, database: Database, pattern: bytes, change: int
+        self, session: Session, database: StoredDatabase, pattern: bytes, change: int
     ) -> None:
         owner = database, session.identity.address
         lengths = self._partial_lengths.setdefault(owner, {})
@@ -340,7 +340,7 @@ class Subscriptions:
             self.finish_end(next(iter(self.suspended)))
         self._ended_in_turn = 0
 
-    def open_window(self, session: Session, database: Database, selection: Selection) -> None:
+    def open_window(self, session: Session, database: StoredDatabase, selection: Selection) -> None:
         """Subscribe a session of the JSON dialect to a live query. Doing so again has no effect.
 
         :raise CommandError: if the session or its user has reached the limit of live queries.
@@ -410,7 +410,7 @@ class Subscriptions:
         topic.refresh()
         self.total += topic.window.growth()
 
-    def unsubscribe(self, session: Session, database: Database, key: bytes) -> None:
+    def unsubscribe(self, session: Session, database: StoredDatabase, key: bytes) -> None:
         """End a subscription, if there is one."""
         keys = session.watches.watching.get(database)
         if keys is None or key not in keys:
@@ -435,7 +435,7 @@ class Subscriptions:
             if key.endswith(b"*"):
                 database.pattern_lengths.adjust(key[:-1], -1)
 
-    def _release_visitor(self, session: Session, database: Database, name: bytes) -> None:
+    def _release_visitor(self, session: Session, database: StoredDatabase, name: bytes) -> None:
         if _is_partial(name):
             self._count_partial(session, database, name, -1)
         for lookup, outcome in self._guards.pop((session, name), {}).items():
@@ -449,12 +449,12 @@ class Subscriptions:
             if not self._visitor_windows[visitor]:
                 del self._visitor_windows[visitor]
 
-    def unsubscribe_all(self, session: Session, database: Database) -> None:
+    def unsubscribe_all(self, session: Session, database: StoredDatabase) -> None:
         """End all subscriptions of a session to one database."""
         for key in tuple(session.watches.watching.get(database, ())):
             self.unsubscribe(session, database, key)
 
-    def unsubscribe_in_steps(self, session: Session, database: Database) -> Iterator[None]:
+    def unsubscribe_in_steps(self, session: Session, database: StoredDatabase) -> Iterator[None]:
         """End all subscriptions of a session to one database, ``AT_ONCE`` in each step."""
         for count, key in enumerate(tuple(session.watches.watching.get(database, ())), 1):
             self.unsubscribe(session, database, key)

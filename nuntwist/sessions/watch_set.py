@@ -10,7 +10,7 @@ from nuntwist.access.policy import NO_RIGHTS, Policy, Principal
 from nuntwist.database.database import SERVER_PREFIXES
 
 if TYPE_CHECKING:
-    from nuntwist.database.database import Database
+    from nuntwist.database.database import StoredDatabase
     from nuntwist.protocol.jsonrpc.encoding import Notify
     from nuntwist.sessions.topics import WindowTopic
 
@@ -62,14 +62,14 @@ class WatchSet:
     """
 
     read_scope: ReadScope = _NO_SCOPE
-    watching: dict[Database, set[bytes]] = field(default_factory=dict)
+    watching: dict[StoredDatabase, set[bytes]] = field(default_factory=dict)
     windows: dict[bytes, WindowTopic] = field(default_factory=dict)
-    watched_as: dict[Database, Principal] = field(default_factory=dict)
+    watched_as: dict[StoredDatabase, Principal] = field(default_factory=dict)
     count: int = 0
     size: int = 0
     known: int = 0
 
-    def add(self, database: Database, name: bytes, principal: Principal) -> None:
+    def add(self, database: StoredDatabase, name: bytes, principal: Principal) -> None:
         """Add a subscription that the session does not have yet."""
         self.watching.setdefault(database, set()).add(name)
         self.watched_as[database] = principal
@@ -79,7 +79,7 @@ class WatchSet:
         """Attach a live query to the subscription ``name``, which :meth:`add` has already added."""
         self.windows[name] = topic
 
-    def remove(self, database: Database, name: bytes) -> None:
+    def remove(self, database: StoredDatabase, name: bytes) -> None:
         """Remove a subscription that the session has, with its live query."""
         names = self.watching[database]
         names.remove(name)
@@ -89,7 +89,7 @@ class WatchSet:
             del self.watching[database]
             del self.watched_as[database]
 
-    def watch_as(self, database: Database, principal: Principal) -> None:
+    def watch_as(self, database: StoredDatabase, principal: Principal) -> None:
         """Change whose rights apply to the subscriptions in a watched database."""
         self.watched_as[database] = principal
 

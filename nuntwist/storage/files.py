@@ -277,15 +277,15 @@ def _sync_directory(path: str) -> None:
 
 
 def _born(path: str) -> int:
-    made: float | None = getattr(os.stat(path), "st_birthtime", None)
-    if made is not None:
-        return int(made * 1e9)
-    told = ctypes.create_string_buffer(_STATX_SIZE)
+    created: float | None = getattr(os.stat(path), "st_birthtime", None)
+    if created is not None:
+        return int(created * 1e9)
+    buffer = ctypes.create_string_buffer(_STATX_SIZE)
     name = os.fsencode(path)
-    if _STATX is None or _STATX(_AT_FDCWD, name, 0, _STATX_BTIME, told):
+    if _STATX is None or _STATX(_AT_FDCWD, name, 0, _STATX_BTIME, buffer):
         return 0
-    (known,) = struct.unpack_from("=I", told)
-    seconds, nanoseconds = _BTIME.unpack_from(told, _BTIME_AT)
+    (known,) = struct.unpack_from("=I", buffer)
+    seconds, nanoseconds = _BTIME.unpack_from(buffer, _BTIME_AT)
     return int(seconds * 10**9 + nanoseconds) if known & _STATX_BTIME else 0
 
 

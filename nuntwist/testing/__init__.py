@@ -217,13 +217,13 @@ class FrameConnection(Connection):
 class PageConnection(FrameConnection):
     """A client that speaks JSON-RPC over WebSocket, as the JavaScript client does.
 
-    :ivar told: the notifications received since the last call of :meth:`changes`.
+    :ivar notifications: the notifications received since the last call of :meth:`changes`.
     """
 
     def __init__(self, node: MemoryNode) -> None:
         super().__init__(node, b"/v1/ws")
         self._number = 0
-        self.told: list[Any] = []
+        self.notifications: list[Any] = []
 
     def call(self, method: str, /, **params: Any) -> Any:
         """Send a request. Return its result or its error object; None if there is no response
@@ -231,24 +231,27 @@ class PageConnection(FrameConnection):
         self._number += 1
         request = {"jsonrpc": "2.0", "id": self._number, "method": method, "params": params}
         self.send(json.dumps(request))
-        answers = [message for message in self.messages() if message.get("id") == self._number]
-        if not answers:
+        responses = [message for message in self.messages() if message.get("id") == self._number]
+        if not responses:
             return None
-        (answer,) = answers
-        return answer["result"] if "result" in answer else answer["error"]
+        (response,) = responses
+        return response["result"] if "result" in response else response["error"]
 
     def messages(self) -> list[Any]:
-        """Return all messages since the last call, and add the notifications to ``told``."""
+        """Return all messages since the last call, and add the notifications to
+        ``notifications``."""
         messages = [json.loads(text) for text in self.received()]
-        self.told += [message for message in messages if "id" not in message]
+        self.notifications += [message for message in messages if "id" not in message]
         return messages
 
     def changes(self) -> list[Any]:
         """Return the changed keys of all ``changes`` notifications since the last call."""
         self.messages()
-        told, self.told = self.told, []
+        notifications, self.notifications = self.notifications, []
         changes = [
-            message["params"]["changes"] for message in told if message["method"] == "changes"
+            message["params"]["changes"]
+            for message in notifications
+            if message["method"] == "changes"
         ]
         return [change for batch in changes for change in batch]
 
@@ -288,7 +291,7 @@ class MemoryOplog(FileOplog):
 
 def memory_storage() -> DiskStorage:
     """A storage of snapshots in memory."""
-    return DiskStorage(MemoryFiles(), execute, chance=random.Random(1))
+    return DiskStorage(MemoryFiles(), execute, rng=random.Random(1))
 
 
 class MemoryNode:
@@ -340,13 +343,13 @@ class MemoryNode:
         state_file.clean_up(files)
         self.oplog.open()
         self.storage.open()
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         self._from_threads: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.node = Node(
             info=NodeInfo("127.0.0.1:3014", user.encode(), password.encode(), 1_767_225_600_000),
             oplog=self.oplog,
             storage=self.storage,
-            secrets=ScryptSecrets(execute, chance.randbytes, log_n=1, sealing=password.encode()),
+            secrets=ScryptSecrets(execute, rng.randbytes, log_n=1, sealing=password.encode()),
             clock=self.clock if skew is None else SkewedClock(self.clock, skew),
             call_from_thread=self._from_threads.put,
             limits=limits,
@@ -356,8 +359,8 @@ class MemoryNode:
         )
         self.node.recover(files)
         config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
-        identity = Identity(MemoryFiles(), chance)
-        world = World(chance, lambda address: None, "", bytes, execute)
+        identity = Identity(MemoryFiles(), rng)
+        world = World(rng, lambda address: None, "", bytes, execute)
         self.replicas = BullyReplicas(config, self.node, identity, files, self.clock, world)
         if not in_set:
             self.replicas.start()
@@ -460,9 +463,9 @@ class MemoryNode:
             b"%b %b HTTP/1.1\r\nHost: localhost:3013\r\nContent-Length: %d\r\n%b\r\n%b"
             % (method, path, len(body), b"".join(b"%b\r\n" % header for header in headers), body)
         )
-        head, _, answer = connection.taken().partition(b"\r\n\r\n")
+        head, _, response = connection.taken().partition(b"\r\n\r\n")
         connection.close()
-        return head, answer
+        return head, response
 
     def admin(self, *commands: str) -> LineConnection:
         """Connect over TCP as admin and run some commands; their responses are discarded."""

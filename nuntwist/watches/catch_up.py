@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from nuntwist.base.log_entry import EXPIRED, KEY, REMOVE, VERSION
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.window import UNKNOWN
 from nuntwist.sessions.delivery import Delivery
@@ -85,7 +85,7 @@ class _Behind:
     :ivar starved_at: the time of the first setback.
     """
 
-    database: Database
+    database: StoredDatabase
     scope: ReadScope
     since: int
     collected: dict[bytes, int] = field(default_factory=dict)
@@ -232,7 +232,7 @@ class CatchUp:
             self._notifications.write((session,), text)
         return False
 
-    def release_all_answers(self) -> None:
+    def release_all_responses(self) -> None:
         """Release all responses that are held back until their session has caught up. Those
         sessions could wait forever, because the changes that they are missing may never commit."""
         for session in self.sessions:
@@ -261,8 +261,8 @@ class CatchUp:
             entries = reversed(list(topic.since(session.watches.known)))
             self._add(session, behind, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
         if len(behind.keys) > MAX_KEYS:
-            why = "changed keys wait for it; the client reads too slowly for the keys it watches"
-            self._close(session, f"over {MAX_KEYS} {why}")
+            reason = "changed keys wait for it; the client reads too slowly for the keys it watches"
+            self._close(session, f"over {MAX_KEYS} {reason}")
 
     def _add(self, session: Session, behind: _Behind, keys: dict[bytes, bool]) -> None:
         size = sum(_EACH + len(key) for key in keys if key not in behind.keys)
@@ -316,8 +316,8 @@ class CatchUp:
         # had only a few steps. So also require a minimum number of steps that failed to catch up
         # (setbacks).
         if behind.setbacks > 2 * MAX_STEP and now > behind.starved_at + STARVED_SECONDS:
-            why = "have changed faster than they were refreshed; watch fewer or smaller ones"
-            self._close(session, f"for {STARVED_SECONDS:g} s its live queries {why}")
+            reason = "have changed faster than they were refreshed; watch fewer or smaller ones"
+            self._close(session, f"for {STARVED_SECONDS:g} s its live queries {reason}")
 
     def _close(self, session: Session, why: str) -> None:
         if not session.status.revoked:

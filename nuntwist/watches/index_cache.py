@@ -37,7 +37,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.key_index import BATCH, KeyIndex, SortedIndex
 from nuntwist.database.queries.field_index import EACH, FieldIndex
 from nuntwist.database.queries.query import Query, Selection
@@ -145,7 +145,7 @@ class IndexCache:
             self.when_sorted(database)
 
     def when_sorted(
-        self, database: Database, session: Session | None = None
+        self, database: StoredDatabase, session: Session | None = None
     ) -> Deferred[None] | None:
         """Sort the keys of a database, unless they are sorted already.
 
@@ -164,7 +164,7 @@ class IndexCache:
     def select(
         self,
         session: Session,
-        database: Database,
+        database: StoredDatabase,
         query: Query,
         policy: Policy | None = None,
         keys_at_once: int = 0,
@@ -210,7 +210,7 @@ class IndexCache:
     # -- building ------------------------------------------------------------------------------
 
     def _begin(
-        self, session: Session, database: Database, identity: _Identity, keys_at_once: int
+        self, session: Session, database: StoredDatabase, identity: _Identity, keys_at_once: int
     ) -> _Cached:
         keys, ranges, rights, paths = identity
         prefix = common_prefix(ranges)
@@ -290,7 +290,7 @@ class IndexCache:
 
     # -- limits --------------------------------------------------------------------------------
 
-    def _account(self, session: Session, database: Database) -> Callable[[int], None]:
+    def _account(self, session: Session, database: StoredDatabase) -> Callable[[int], None]:
         """Return a function that charges build work to the IP address and the user of a session.
 
         :raise CommandError: if the address or the user has used up its budget for small builds. The
@@ -300,16 +300,18 @@ class IndexCache:
         if (now := self._scheduler.seconds()) >= self._period_ends:
             self._work = (Counter(), Counter())
             self._period_ends = now + IDLE_SECONDS
-        payers: list[object] = [] if session.identity.admin else [address_of(session.identity.peer)]
+        charged_addresses: list[object] = (
+            [] if session.identity.admin else [address_of(session.identity.peer)]
+        )
         # Clients that log in with the database token have no user id, so they are limited only by
         # IP address.
-        if payers and session.identity.principal.user is not None:
-            payers.append((database.number, session.identity.principal.user))
+        if charged_addresses and session.identity.principal.user is not None:
+            charged_addresses.append((database.number, session.identity.principal.user))
         (small, large) = self._work
         spent = 0
 
         def check(budget: Counter[object]) -> None:
-            if any(budget[payer] >= WORK for payer in payers):
+            if any(budget[charged_address] >= WORK for charged_address in charged_addresses):
                 text = b"too many new indexes were requested: try again in some minutes"
                 raise self._refusal(text, ErrorKind.RATE_LIMITED)
 
@@ -317,11 +319,11 @@ class IndexCache:
             nonlocal spent
             if spent <= SMALL_WORK < spent + work:
                 check(large)
-                small.subtract(dict.fromkeys(payers, spent))
-                large.update(dict.fromkeys(payers, spent))
+                small.subtract(dict.fromkeys(charged_addresses, spent))
+                large.update(dict.fromkeys(charged_addresses, spent))
             spent += work
-            for payer in payers:
-                (large if spent > SMALL_WORK else small)[payer] += work
+            for charged_address in charged_addresses:
+                (large if spent > SMALL_WORK else small)[charged_address] += work
 
         check(small)
         return charge
@@ -448,14 +450,14 @@ def _to_take_back(candidates: Collection[_Cached], session: Session) -> _Cached 
     a visitor, that address must have at least two more indexes than the session's address.
     """
     held = Counter([cached.address for cached in candidates])
-    least = held[_address(session)] + 2 if session.identity.principal.is_visitor else 0
+    minimum = held[_address(session)] + 2 if session.identity.principal.is_visitor else 0
     found = [
         cached
         for cached in _of_other_visitors(candidates, session)
-        if held[cached.address] >= least
+        if held[cached.address] >= minimum
     ]
-    most = max([held[cached.address] for cached in found], default=0)
-    found = [cached for cached in found if held[cached.address] == most]
+    maximum = max([held[cached.address] for cached in found], default=0)
+    found = [cached for cached in found if held[cached.address] == maximum]
     return min(found, key=_watchers_elsewhere, default=None)
 
 
@@ -469,7 +471,7 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
     held = Counter[str | None]()
     for cached in candidates:
         held[cached.address] += 0 if cached.is_unused else cached.index.size
-    least = 2 * (held[_address(session)] + size) if session.identity.principal.is_visitor else 0
+    minimum = 2 * (held[_address(session)] + size) if session.identity.principal.is_visitor else 0
     found = [cached for cached in _of_other_visitors(candidates, session) if cached.index.size]
     found.sort(key=lambda cached: (_watchers_elsewhere(cached) > 0, -cached.index.size))
     left = {}
@@ -477,7 +479,7 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
         left[cached] = held[cached.address]
         held[cached.address] -= cached.index.size
     yield from sorted(
-        (cached for cached in found if left[cached] > least), key=lambda cached: -left[cached]
+        (cached for cached in found if left[cached] > minimum), key=lambda cached: -left[cached]
     )
 
 

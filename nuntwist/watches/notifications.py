@@ -13,7 +13,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import encode_key
 from nuntwist.protocol.calls.requests import Published
 from nuntwist.protocol.calls.results import RightsChanged
@@ -90,7 +90,7 @@ class Notifications:
         for session in sessions:
             scheduler.charge(session.identity.account, spent / len(sessions))
 
-    def publish(self, database: Database, key: bytes, encoded: bytes) -> None:
+    def publish(self, database: StoredDatabase, key: bytes, encoded: bytes) -> None:
         """Send a published message to the watchers of its key, but not to its sender. Watchers that
         read slowly do not get the message, and neither do visitors once the limit ``TURN_MESSAGES``
         is reached."""

@@ -36,7 +36,7 @@ from nuntwist.base.log_entry import (
 )
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
-from nuntwist.database.database import CONNECTIONS_KEY, Database
+from nuntwist.database.database import CONNECTIONS_KEY, StoredDatabase
 from nuntwist.database.ranges import Ranges, union
 from nuntwist.errors import CorruptData
 from nuntwist.sessions.watch_set import ReadScope
@@ -50,7 +50,7 @@ STEP_BYTES: Final = 1 << 20
 """One step stops reading the log after this many bytes of values."""
 STEP_KEYS: Final = 500
 """How many keys are matched against the patterns in one step."""
-KEPT_BYTES: Final = 32 << 20
+SAVED_BYTES: Final = 32 << 20
 """The memory limit of the block cache; above it the oldest blocks are evicted."""
 _EACH: Final = 200
 """The memory overhead of a key in a block, in bytes."""
@@ -126,7 +126,7 @@ class Patterns:
         shown = self._scope.policy.shown_ranges
         return union(span for prefix in self.prefixes for span in shown(prefix + b"*")[0])
 
-    def all_keys(self, database: Database) -> Keys:
+    def all_keys(self, database: StoredDatabase) -> Keys:
         """Yield the matching keys of a database. Keys created or removed meanwhile may be
         missed."""
         named = self.choose([key for key in self.exact if database.value(key) is not None])
@@ -219,7 +219,7 @@ class ChangeHistory:
         return index if is_known and is_same else None
 
     def changes_since(
-        self, database: Database, patterns: Wanted, since: int, until: int
+        self, database: StoredDatabase, patterns: Wanted, since: int, until: int
     ) -> Generator[Sequence[bytes], None, bool]:
         """Yield the matching keys that have changed after the log index ``since``.
 
@@ -258,7 +258,7 @@ class ChangeHistory:
         return True
 
     def are_unchanged(
-        self, database: Database, patterns: Sequence[bytes], since: int, until: int
+        self, database: StoredDatabase, patterns: Sequence[bytes], since: int, until: int
     ) -> Generator[Sequence[bytes], None, bool]:
         """Return whether the log shows that no key of ``patterns`` has changed after the log index
         ``since``. The steps yield no keys; see :meth:`changes_since`."""
@@ -279,7 +279,7 @@ class ChangeHistory:
                 self._size -= self._blocks.pop(number).size
             # Evict only what is needed: freeing all blocks would stall clients for tens of
             # milliseconds.
-            while self._size > KEPT_BYTES:
+            while self._size > SAVED_BYTES:
                 self._size -= self._blocks.pop(next(iter(self._blocks))).size
             after = max(number * BLOCK, oplog.first - 1)
             block = self._blocks[number] = _Block(after, after)

@@ -178,7 +178,7 @@ class ChangeSender:
         if message.text:
             self.notifications.write((session,), message.text)
 
-    def before_answer(
+    def before_response(
         self, session: Session, arguments: Sequence[object], has_written: bool
     ) -> bool:
         """Send a watcher the changes of the call whose response is about to be sent.

@@ -33,16 +33,16 @@ def archive(data: bytes) -> None:
     for pieces in ways_to_cut(data):
         found = list[Piece]()
         reader = Reader("a test")
-        said = ""
+        output = ""
         try:
             for piece in pieces:
                 for one in reader.feed(piece):
                     found.append(one)
             reader.finish()
         except CorruptData as error:
-            said = error.reason
+            output = error.reason
             _check_reason(error)
-        results.append((found, said))
+        results.append((found, output))
     assert all(result == results[0] for result in results)
     if results and not results[0][1]:
         assert _entries(_written(results[0][0])) == _entries(results[0][0])
@@ -82,20 +82,22 @@ def restore(data: bytes) -> None:
     """
     with nothing_fails(), put(secrets, HIGHEST_COST=CHEAP):
         for mode in ("new", "force", "merge"):
-            kept = MemoryFiles()
-            node = MemoryNode(oplog=FileOplog(kept, 7))
+            saved = MemoryFiles()
+            node = MemoryNode(oplog=FileOplog(saved, 7))
             admin = node.admin("create-db shop t", "use-db shop t", "set apple 1")
             before = content_of(node)
             admin.ask(f"restore-begin {mode}")
-            said = admin.ask(f"restore-write 1 {base64.b64encode(data).decode()}\nrestore-commit 1")
-            said = said.partition("error the database was replaced")[0]
-            assert len(said.splitlines()) == 2 + ("restored" in said), said
-            if "restored" not in said and mode != "merge":
+            output = admin.ask(
+                f"restore-write 1 {base64.b64encode(data).decode()}\nrestore-commit 1"
+            )
+            output = output.partition("error the database was replaced")[0]
+            assert len(output.splitlines()) == 2 + ("restored" in output), output
+            if "restored" not in output and mode != "merge":
                 assert content_of(node)[1:] == before[1:]
             use(node)
             content = content_of(node)
             node.oplog.close()
-            again = MemoryNode(oplog=FileOplog(kept, 7), storage=node.storage)
+            again = MemoryNode(oplog=FileOplog(saved, 7), storage=node.storage)
             assert content_of(again) == content
 
 
@@ -142,7 +144,7 @@ def firebase(data: bytes) -> None:
     for op in found or ():
         _check_entry(op)
         assert not op[KEY].startswith(b"$")
-        assert any(re.fullmatch(one.regex, op[KEY]) for one in templates)
+        assert any(re.fullmatch(template.regex, op[KEY]) for template in templates)
     assert all(line.isprintable() for line in conversion.left_out.lines())
 
 

@@ -59,21 +59,21 @@ def frames(data: bytes) -> None:
 
 class _Seen:
     def __init__(self) -> None:
-        self.told: list[object] = []
+        self.notifications: list[object] = []
 
     def connected(self, connection: PeerProtocol) -> None:
-        self.told.append(connection.peer)
+        self.notifications.append(connection.peer)
 
     def received(self, connection: PeerProtocol, message: Message) -> None:
-        self.told.append(encode(message))
+        self.notifications.append(encode(message))
 
     def disconnected(self, connection: PeerProtocol) -> None:
-        self.told.append("gone")
+        self.notifications.append("gone")
 
 
 def _side(accepts: bool) -> Handshake:
-    me, chance = Peer(2, "b:2") if accepts else Peer(1, "a:1"), random.Random(accepts)
-    return Handshake(me, KEY, chance, not accepts)
+    me, rng = Peer(2, "b:2") if accepts else Peer(1, "a:1"), random.Random(accepts)
+    return Handshake(me, KEY, rng, not accepts)
 
 
 def link(data: bytes) -> None:
@@ -91,8 +91,18 @@ def link(data: bytes) -> None:
                 clock.advance(100)
                 protocol.connectionLost(Failure(ConnectionDone()))
                 assert not clock.getDelayedCalls()
-            results.append([one for one in seen.told if not isinstance(one, bytes)])
-            peers = [one for one in seen.told if isinstance(one, Peer)]
+            results.append(
+                [
+                    notification
+                    for notification in seen.notifications
+                    if not isinstance(notification, bytes)
+                ]
+            )
+            peers = [
+                notification
+                for notification in seen.notifications
+                if isinstance(notification, Peer)
+            ]
             assert len(peers) <= 1
             assert all(len(peer.address) <= 255 and peer.address.isascii() for peer in peers)
         assert all(result == results[0] for result in results)
@@ -110,15 +120,15 @@ def link_repair(data: bytes, lengths: bool) -> bytes:
 def handshake_lines() -> tuple[bytes, bytes]:
     """Return the valid handshake bytes received by the connecting and by the accepting side."""
     connecting, accepting = _side(False), _side(True)
-    said, answered = [connecting.opening], []
-    while said[-1]:
-        answered.append(accepting.receive(said[-1][:-1]))
+    output, answered = [connecting.opening], []
+    while output[-1]:
+        answered.append(accepting.receive(output[-1][:-1]))
         if not answered[-1]:
             break
-        said.append(connecting.receive(answered[-1][:-1]))
+        output.append(connecting.receive(answered[-1][:-1]))
     assert accepting.peer
     assert connecting.peer
-    return b"".join(answered), b"".join(said)
+    return b"".join(answered), b"".join(output)
 
 
 def forwarded(data: bytes) -> None:

@@ -252,9 +252,9 @@ def edits_of(data: bytes) -> list[Edit]:
     return [Edit(*fields) for fields in _EDIT.iter_unpack(data[:whole])]
 
 
-def random_edits(chance: random.Random) -> list[Edit]:
+def random_edits(rng: random.Random) -> list[Edit]:
     """Return one to six random edits."""
-    draw = chance.randrange
+    draw = rng.randrange
     return [
         Edit(draw(len(KINDS)), draw(LONGEST + 1), draw(LONGEST), draw(LONGEST))
         for _ in range(min(draw(1, 7), draw(1, 7)))

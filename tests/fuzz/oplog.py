@@ -66,9 +66,9 @@ def segment(data: bytes) -> None:
     opened = tried((CorruptData, StartError), lambda: log.open() or True)
     if damage is None:
         assert opened
-        kept = [op for ops in log.read(0) for op in ops]
-        assert kept == [one.entry for one in seen if isinstance(one, Logged)]
-        assert log.last.index == len(kept)
+        remaining = [op for ops in log.read(0) for op in ops]
+        assert remaining == [one.entry for one in seen if isinstance(one, Logged)]
+        assert log.last.index == len(remaining)
         assert [(one.torn, one.damage) for one in segment_reports(files)] == [(0, None)]
     else:
         assert 0 <= damage.offset <= len(data)

@@ -107,8 +107,8 @@ def snapshot_files(data: bytes, lengths: bool) -> bytes:
 def identity(data: bytes, lengths: bool) -> bytes:
     """Repair the checksum of the node's identity file."""
     _, found, rest = data.partition(b'"kept":')
-    kept = rest.strip().removesuffix(b"}")
-    return b'{"check":%d,"kept":%b}\n' % (zlib.crc32(kept), kept) if found else data
+    remaining = rest.strip().removesuffix(b"}")
+    return b'{"check":%d,"kept":%b}\n' % (zlib.crc32(remaining), remaining) if found else data
 
 
 def base(data: bytes, lengths: bool) -> bytes:

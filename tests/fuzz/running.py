@@ -94,10 +94,10 @@ def _guided(name: str, seconds: float, seed: int) -> None:
     seeds = seeds_of(name)
 
     def mutated(data: bytes, limit: int, number: int) -> bytes:
-        chance = random.Random(number)
-        if chance.random() < 0.5:
+        rng = random.Random(number)
+        if rng.random() < 0.5:
             return bytes(atheris.Mutate(data, limit))
-        return edited(data, random_edits(chance), seeds)[:limit]
+        return edited(data, random_edits(rng), seeds)[:limit]
 
     folder = CORPUS / name
     options = {
@@ -124,10 +124,10 @@ def blind(name: str, seconds: float, seed: int) -> int:
     from tests.fuzz.table import TARGETS
 
     target, seeds = TARGETS[name], seeds_of(name)
-    chance = random.Random(seed or None)
+    rng = random.Random(seed or None)
     until, tries = time.monotonic() + seconds, 0
     while time.monotonic() < until:
-        data = edited(chance.choice(seeds), random_edits(chance), seeds)
+        data = edited(rng.choice(seeds), random_edits(rng), seeds)
         began = time.monotonic()
         try:
             target.run(data)

@@ -64,7 +64,7 @@ _ROWS: Final = (
     Target("nundb", "files of NunDB", archive.files),
     Target("address", "addresses", texts.address),
     Target("setting", "settings", texts.setting),
-    Target("answer", "answers to the command line", texts.answer),
+    Target("answer", "answers to the command line", texts.response),
 )
 
 TARGETS: Final = {target.name: target for target in _ROWS}

@@ -79,8 +79,8 @@ def ways_to_cut(data: bytes) -> Iterator[list[bytes]]:
 
 def cut(data: bytes) -> list[bytes]:
     """Split ``data`` at pseudorandom offsets, which are always the same for the same data."""
-    chance = random.Random(crc32(data))
-    places = sorted(chance.randrange(len(data) + 1) for _ in range(chance.randrange(1, 8)))
+    rng = random.Random(crc32(data))
+    places = sorted(rng.randrange(len(data) + 1) for _ in range(rng.randrange(1, 8)))
     ends = [*places, len(data)]
     pieces = [data[start:end] for start, end in zip([0, *places], ends, strict=True)]
     return [piece for piece in pieces if piece]
@@ -88,8 +88,8 @@ def cut(data: bytes) -> list[bytes]:
 
 def bundle(*parts: bytes) -> bytes:
     """Combine several files into one input. Each file except the last gets a length prefix."""
-    *most, last = parts
-    return b"".join(len(part).to_bytes(4, "little") + part for part in most) + last
+    *maximum, last = parts
+    return b"".join(len(part).to_bytes(4, "little") + part for part in maximum) + last
 
 
 def unbundle(data: bytes, count: int) -> list[bytes]:

@@ -79,11 +79,11 @@ def survives(node: MemoryNode, data: bytes) -> None:
     """Check that a request gets a response other than 500, and that no exception is logged."""
     try:
         with nothing_fails():
-            answer, _ = wire.exchange(node, [data])
+            response, _ = wire.exchange(node, [data])
     except Exception as error:
         error.add_note(f"The request: {data[:300]!r}")
         raise
-    assert re.match(rb"HTTP/1\.1 (?!500)", answer), data[:300]
+    assert re.match(rb"HTTP/1\.1 (?!500)", response), data[:300]
 
 
 @routes
@@ -92,7 +92,7 @@ def test_hostile_header_values_cause_no_server_error(
 ) -> None:
     node = wire.http_node()
     for number, name in enumerate(HEADERS):
-        others = [one for one in headers if not one.startswith(name + b":")]
+        others = [header for header in headers if not header.startswith(name + b":")]
         # Vary the address, so that throttling of failed logins does not block later requests.
         others.append(b"X-Forwarded-For: 10.0.1.%d" % number)
         for value in VALUES:

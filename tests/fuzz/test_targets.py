@@ -48,8 +48,8 @@ def test_each_target_has_seeds_and_each_seed_a_target() -> None:
 @pytest.mark.parametrize("name", NAMES)
 def test_the_stored_valid_seeds_match_the_current_formats(name: str) -> None:
     """After a format has changed, regenerate the seeds with ``python -m tests.fuzz seeds``."""
-    kept = [path.read_bytes() for path in sorted((FOLDER / name).glob("valid-*"))]
-    assert kept == valid()[name]
+    saved = [path.read_bytes() for path in sorted((FOLDER / name).glob("valid-*"))]
+    assert saved == valid()[name]
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -128,10 +128,10 @@ def test_the_keep_command_saves_an_input_as_a_seed(
     found.write_bytes(b"some input")
     assert command_line.main(["try", "number", str(found)]) == 0
     assert command_line.main(["keep", "number", str(found)]) == 0
-    (kept,) = (tmp_path / "number").iterdir()
-    assert kept.name.startswith("found-")
-    assert kept.read_bytes() == b"some input"
-    assert str(kept) in capsys.readouterr().out
+    (saved,) = (tmp_path / "number").iterdir()
+    assert saved.name.startswith("found-")
+    assert saved.read_bytes() == b"some input"
+    assert str(saved) in capsys.readouterr().out
 
 
 def test_an_unknown_target_name_is_an_error() -> None:

@@ -85,7 +85,7 @@ class _Hashing:
         self.scrypt = scrypt
 
 
-def answer(data: bytes) -> None:
+def response(data: bytes) -> None:
     """Check that the CLI handles any server response without raising anything but ``CliError``."""
     text = data.decode("utf-8", "replace")
     for part in parts_of(text):
@@ -100,12 +100,14 @@ def answer(data: bytes) -> None:
         lambda: backup._commit(node, "1"),
         lambda: _Copy(node, "d", "t").read(None),
     ):
-        answers = [(200, data)]
+        responses = [(200, data)]
 
-        def exchange(*_: object, answers: list[tuple[int, bytes]] = answers) -> tuple[int, bytes]:
-            if not answers:
+        def exchange(
+            *_: object, responses: list[tuple[int, bytes]] = responses
+        ) -> tuple[int, bytes]:
+            if not responses:
                 raise TimeoutError
-            return answers.pop()
+            return responses.pop()
 
         with put(classic_client, exchange=exchange):
             tried(CliError, ask)

@@ -108,7 +108,7 @@ def _archive() -> bytes:
 def _snapshot() -> list[bytes]:
     """Return the manifest and the partition file of a snapshot."""
     files = MemoryFiles()
-    storage = DiskStorage(files, execute, chance=random.Random(1))
+    storage = DiskStorage(files, execute, rng=random.Random(1))
     header = SnapshotHeader(NUMBER, b"shop", b"newer", 9, EPOCH, 1, STAMP)
     writer = storage.begin(header, None)
     writer.write(0, [(b"v", 1, 3, STAMP, 1, NUMBER, b"k"), (b"", 0, 4, STAMP, 1, NUMBER, b"$$x")])
@@ -223,8 +223,8 @@ ROUTES: list[tuple[bytes, list[bytes], bytes]] = [
 def request(start: bytes, headers: list[bytes], body: bytes) -> bytes:
     """Make an HTTP request. ``Host`` and ``Content-Length`` are added unless they are given."""
     given = {header.partition(b":")[0] for header in headers}
-    usual = {b"Host": b"localhost", b"Content-Length": b"%d" % len(body)}
-    added = [b"%b: %b" % pair for pair in usual.items() if pair[0] not in given]
+    original = {b"Host": b"localhost", b"Content-Length": b"%d" % len(body)}
+    added = [b"%b: %b" % pair for pair in original.items() if pair[0] not in given]
     return b"\r\n".join([start + b" HTTP/1.1", *added, *headers, b"", body])
 
 

@@ -213,12 +213,12 @@ def exchange(node: MemoryNode, pieces: list[bytes]) -> tuple[bytes, bool]:
     for piece in pieces:
         client.deliver(piece)
     node.clock.advance(100)
-    answer, is_closed = _DATE.sub(b"", client.taken()), client.closed
+    response, is_closed = _DATE.sub(b"", client.taken()), client.closed
     client.close()
-    assert not answer or answer.startswith(b"HTTP/1.")
-    assert _SECRET not in answer
-    assert b"\r\nServer: Twisted" not in answer
-    return answer, is_closed
+    assert not response or response.startswith(b"HTTP/1.")
+    assert _SECRET not in response
+    assert b"\r\nServer: Twisted" not in response
+    return response, is_closed
 
 
 def http(data: bytes) -> None:
@@ -227,8 +227,8 @@ def http(data: bytes) -> None:
     with nothing_fails():
         for pieces in ([data], cut(data)):
             node = http_node()
-            answer, is_closed = exchange(node, pieces)
-            found.append((answer, is_closed, _state(node)))
+            response, is_closed = exchange(node, pieces)
+            found.append((response, is_closed, _state(node)))
     assert found[0] == found[1]
 
 

@@ -30,8 +30,8 @@ class AcknowledgedWrites:
 
     :ivar set_id: the id of the replica set that clients use. A node that has not joined it yet may
         be the primary of a replica set of its own.
-    :ivar kept: the writes that a majority has acknowledged, each with the highest epoch at the time
-        of the response.
+    :ivar saved: the writes that a majority has acknowledged, each with the highest epoch at the
+        time of the response.
     :ivar answered: all other acknowledged writes, in the same form.
     """
 
@@ -40,7 +40,7 @@ class AcknowledgedWrites:
         self._places: dict[bytes, set[bytes]] = {}
         self._highest = 0
         self.set_id = 0
-        self.kept: dict[bytes, int] = {}
+        self.saved: dict[bytes, int] = {}
         self.answered: dict[bytes, int] = {}
 
     def logged(self, record: Received, hashed: bytes, before: bytes) -> None:
@@ -65,7 +65,7 @@ class AcknowledgedWrites:
         """
         if value not in self._places:
             raise Violation(f"the write of {value!r} was answered, and is in no log")
-        (self.kept if majority else self.answered)[value] = self._highest
+        (self.saved if majority else self.answered)[value] = self._highest
 
     def check_primary(self, place: int, set_id: int, number: int, end: bytes) -> None:
         """Check that the log of a new primary has all writes that a majority acknowledged.
@@ -77,7 +77,7 @@ class AcknowledgedWrites:
         if set_id != self.set_id:
             return
         line = set(self._line(end))
-        for value, highest in self.kept.items():
+        for value, highest in self.saved.items():
             if highest < number and not self._places[value] & line:
                 raise Violation(
                     f"node {place}, primary of epoch {number}, lacks the write of {value!r}, which"
@@ -88,7 +88,7 @@ class AcknowledgedWrites:
     def lost(self, end: bytes) -> list[bytes]:
         """Return the acknowledged writes that are missing from the log whose hash is ``end``."""
         line = set(self._line(end))
-        values = {**self.kept, **self.answered}
+        values = {**self.saved, **self.answered}
         return [value for value in values if not self._places[value] & line]
 
     def _line(self, end: bytes) -> Iterator[bytes]:

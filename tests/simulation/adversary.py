@@ -53,9 +53,9 @@ class Adversary:
         class. A fault that is named twice happens twice as often.
     """
 
-    def __init__(self, cluster: Cluster, chance: random.Random, faults: Collection[str]) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, faults: Collection[str]) -> None:
         self._cluster = cluster
-        self._chance = chance
+        self._rng = rng
         self._network = cluster.network
         self._faults = sorted(faults)
         self._over = self._is_changing = False
@@ -85,17 +85,17 @@ class Adversary:
             self._cluster.clock.callLater(seconds, self._follow, steps)
 
     def _cause(self) -> Steps:
-        between, in_turn = self._chance.choice(BETWEEN), self._cluster.plan.in_turn
+        between, in_turn = self._rng.choice(BETWEEN), self._cluster.plan.in_turn
         while self._faults:
-            yield 0.5 if in_turn else self._chance.expovariate(1.0 / between)
-            steps = getattr(self, "do_" + self._chance.choice(self._faults).replace("-", "_"))()
+            yield 0.5 if in_turn else self._rng.expovariate(1.0 / between)
+            steps = getattr(self, "do_" + self._rng.choice(self._faults).replace("-", "_"))()
             if in_turn:
                 yield from steps or ()
             else:
                 self._follow(steps)
 
     def _up_to(self, seconds: float) -> float:
-        return self._chance.uniform(0.05, seconds)
+        return self._rng.uniform(0.05, seconds)
 
     def _restart(self, node: SimulatedNode, after: float) -> Steps:
         yield after
@@ -105,10 +105,10 @@ class Adversary:
         self._cluster.trace_line(f"FAULT {what}")
 
     def _node(self) -> SimulatedNode:
-        return self._chance.choice(self._cluster.living)
+        return self._rng.choice(self._cluster.living)
 
     def _two(self) -> tuple[int, int]:
-        one, other = self._chance.sample(self._cluster.places, 2)
+        one, other = self._rng.sample(self._cluster.places, 2)
         return one, other
 
     def _around(self, me: int) -> set[tuple[int, int]]:
@@ -147,7 +147,7 @@ class Adversary:
     def do_slow(self) -> Steps:
         """Delay the traffic between two nodes in one direction."""
         way, network = self._two(), self._network
-        low = self._chance.uniform(0.0, 0.3)
+        low = self._rng.uniform(0.0, 0.3)
         self._trace(f"slow {way[0]}>{way[1]} {low:.3f}")
         network.delays[way] = low, 2 * low
         yield self._up_to(5.0)
@@ -180,7 +180,7 @@ class Adversary:
             self._trace(f"pause {node.place}")
             process = node.process
             process.pause()
-            yield self._up_to(self._chance.choice(PAUSES))
+            yield self._up_to(self._rng.choice(PAUSES))
             process.resume()
 
     def do_crash(self) -> Steps:
@@ -190,7 +190,7 @@ class Adversary:
             plan = self._cluster.plan
             power = (
                 plan.config.durability == "disk" or plan.has_engine
-            ) and self._chance.random() < 0.5
+            ) and self._rng.random() < 0.5
             self._trace(f"{'power' if power else 'crash'} {node.place}")
             node.crash(power_lost=power)
             yield from self._restart(node, self._up_to(6.0))
@@ -213,7 +213,7 @@ class Adversary:
     def do_clock(self) -> None:
         """Move the wall clock of a node forward or back."""
         node = self._node()
-        node.wall_offset = self._chance.uniform(-60.0, 60.0)
+        node.wall_offset = self._rng.uniform(-60.0, 60.0)
         self._trace(f"clock {node.place} {node.wall_offset:.1f}")
 
     # -- failovers ---------------------------------------------------------------------------
@@ -235,7 +235,7 @@ class Adversary:
     def do_crash_ahead(self) -> Steps:
         """Kill the primary after one secondary, or all of them, have missed its last writes."""
         if primary := self._cluster.primary():
-            behind = self._chance.choice((primary, self._node(), self._node()))
+            behind = self._rng.choice((primary, self._node(), self._node()))
             self._network.cut |= (ways := self._around(behind.place))
             yield self._up_to(0.5)
             self._trace(f"crash {primary.place} after a cut of {sorted(ways)}")
@@ -261,7 +261,7 @@ class Adversary:
         """Fill the disk of a node for a while."""
         node = self._node()
         if node.disk.room is None:
-            node.disk.room = self._chance.randrange(200)
+            node.disk.room = self._rng.randrange(200)
             self._trace(f"full {node.place}")
             yield self._up_to(4.0)
             node.disk.room = None
@@ -270,7 +270,7 @@ class Adversary:
         """Make the writes or flushes of a node's disk fail, which ends its process."""
         node = self._node()
         if not node.disk.failing:
-            operation = self._chance.choice(("sync", "write"))
+            operation = self._rng.choice(("sync", "write"))
             self._trace(f"disk of {node.place} fails to {operation}")
             node.disk.failing[operation] = errno.EIO
             yield self._up_to(3.0)
@@ -286,11 +286,11 @@ class Adversary:
         nodes = self._cluster.living
         if not all(map(_has_all, nodes)) or self._cluster.primary() is None:
             return
-        node, behind = self._chance.sample(nodes, 2)
+        node, behind = self._rng.sample(nodes, 2)
         self._trace(f"copy {node.place}, cut off {behind.place}")
         node.copy_files()
         self._network.cut |= self._around(behind.place)
-        yield self._chance.uniform(0.2, 2.0)
+        yield self._rng.uniform(0.2, 2.0)
         self._restore(node, behind, (0.1, 0.5))
 
     def do_restore_voter(self) -> Steps:
@@ -321,7 +321,7 @@ class Adversary:
                 one.crash()
                 # Keep the up-to-date nodes down long enough that the restored node and the lagging
                 # node can attempt an election on their own.
-                seconds = self._chance.uniform(*(down if one is node else (3.0, 5.0)))
+                seconds = self._rng.uniform(*(down if one is node else (3.0, 5.0)))
                 self._follow(self._restart(one, seconds))
         node.restore_files()
 
@@ -347,12 +347,12 @@ class Adversary:
             # ``rate`` is the chance of a crash in each millisecond once the received state file
             # exists. With the high rate the node crashes almost at once. With the low rate it may
             # crash later, while it writes its first snapshots.
-            life, rate = node.lives, self._chance.choice((0.3, 0.005))
+            life, rate = node.lives, self._rng.choice((0.3, 0.005))
             for _ in range(400):
                 if not node.running or node.lives != life:
                     return
                 has_file = any(name.startswith(state_file.NAME) for name in node.disk.contents)
-                if has_file and self._chance.random() < rate:
+                if has_file and self._rng.random() < rate:
                     self._trace(f"crash {node.place}")
                     node.crash()
                     self._follow(self._restart(node, self._up_to(1.0)))
@@ -395,13 +395,13 @@ class Adversary:
         """
         cluster = self._cluster
         primaries = [node for node in cluster.living if node.shared.appender is not None]
-        alone = self._chance.choice([*primaries, self._node()]).place
+        alone = self._rng.choice([*primaries, self._node()]).place
         others = [node.node.replica_set for node in cluster.living if node.place != alone]
         self._trace(f"{alone} has only the engine")
         self._network.cut |= self._around(alone)
         yield PARTITION_SECONDS
-        for _ in range(self._chance.randrange(1, 8)):
-            if reasons := [why for one in others if (why := one.not_serving())]:
+        for _ in range(self._rng.randrange(1, 8)):
+            if reasons := [reason for one in others if (reason := one.not_serving())]:
                 raise Violation(f"the nodes that reach each other do not serve: {reasons[0]}")
             yield 0.5
         self._rejoin(self._around(alone))
@@ -410,7 +410,7 @@ class Adversary:
     def do_engine_loses(self) -> Steps:
         """Randomly drop some of the calls to the log engine, and some of its responses and
         notifications."""
-        self._engine.loss = self._chance.choice((0.01, 0.05, 0.3))
+        self._engine.loss = self._rng.choice((0.01, 0.05, 0.3))
         self._trace(f"engine loses {self._engine.loss}")
         yield self._up_to(4.0)
         self._engine.loss = 0.0
@@ -418,7 +418,7 @@ class Adversary:
     def do_engine_slow(self) -> Steps:
         """Delay the calls to the log engine, so that they are reordered or arrive after their
         timeout."""
-        self._engine.delay = 0.0, self._chance.choice((0.05, 0.5, 2 * CALL_SECONDS))
+        self._engine.delay = 0.0, self._rng.choice((0.05, 0.5, 2 * CALL_SECONDS))
         self._trace(f"engine slow {self._engine.delay[1]}")
         yield self._up_to(3.0)
         self._engine.delay = ENGINE_DELAY
@@ -441,7 +441,7 @@ class Adversary:
         entries, place = self._entries, self._node().place
         self._engine.cut.add(place)
         yield self._up_to(0.5)
-        number = entries.last - self._chance.randrange(4)
+        number = entries.last - self._rng.randrange(4)
         self._trace(f"engine hides {number} of {entries.last}, which {place} may lack")
         entries.hidden.add(number)
         self._engine.cut.discard(place)
@@ -451,11 +451,11 @@ class Adversary:
     def do_engine_forgets(self) -> Steps:
         """Make the log engine lose its last entries. Sometimes also replace a node with an empty
         one, which has never seen those entries."""
-        count = self._chance.choice((1, 2, 5, 20))
+        count = self._rng.choice((1, 2, 5, 20))
         self._trace(f"engine forgets {count} of {self._entries.last}")
         self._cluster.invariants.is_set_back = True
         self._entries.forget(count)
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             yield from self.do_lose_disk()
 
     def do_lose_disk(self) -> Steps:
@@ -479,8 +479,8 @@ class Adversary:
     def do_join(self) -> Steps:
         """Start a new node, which is configured with the addresses of the others."""
         cluster = self._cluster
-        most = cluster.plan.nodes + cluster.plan.readers + cluster.plan.spare
-        if len(cluster.nodes) < most and not self._is_changing:
+        maximum = cluster.plan.nodes + cluster.plan.readers + cluster.plan.spare
+        if len(cluster.nodes) < maximum and not self._is_changing:
             node = cluster.add([node.address for node in cluster.living if not node.is_reader])
             self._trace(f"join {node.place}")
             yield from self._add(node, 0.0)
@@ -489,12 +489,12 @@ class Adversary:
         """Destroy a member with its disk, and start a new node at its address."""
         if not self._is_settled() or any(map(_may_lack_data, self._cluster.living)):
             return
-        old = self._chance.choice(self._cluster.members())
+        old = self._rng.choice(self._cluster.members())
         self._trace(f"replace {old.place}")
         if old.running:
             old.crash()
         if not old.stopping:
-            yield from self._add(self._cluster.replace(old), self._chance.uniform(0.0, 3.0))
+            yield from self._add(self._cluster.replace(old), self._rng.uniform(0.0, 3.0))
 
     def _add(self, node: SimulatedNode, after: float) -> Steps:
         self._is_changing = True
@@ -511,7 +511,7 @@ class Adversary:
         primary, members = self._cluster.primary(), self._cluster.members()
         if primary is None or not self._is_settled() or len(members) < 4:
             return
-        node = self._chance.choice([one for one in members if one is not primary])
+        node = self._rng.choice([member for member in members if member is not primary])
         self._trace(f"leave {node.place}")
         node.asked_to_leave = self._is_changing = True
         commands = f"auth {USER} {PASSWORD}", f"leave {node.address}"
@@ -520,7 +520,7 @@ class Adversary:
         self._is_changing = False
         # Shut the node down for good only if ``leave`` was acknowledged. Otherwise the node may
         # still be a member.
-        if request.answers[2:] == ["ok \n"]:
+        if request.responses[2:] == ["ok \n"]:
             self._cluster.trace_line(f"left {node.place}")
             yield 0.5
             if node.running and not node.stopping:

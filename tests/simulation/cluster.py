@@ -63,23 +63,21 @@ class Cluster:
             BUSY * (1 + plan.crowd // 10) * (plan.start_seconds + plan.seconds + plan.rest)
         )
         self._traced = traced
-        self.network = Network(
-            self.clock, self.chance("network"), self.trace_line if traced else None
-        )
+        self.network = Network(self.clock, self.rng("network"), self.trace_line if traced else None)
         self.nodes: list[SimulatedNode] = []
         self.engine: MemoryEngine | None = None
         self.invariants = Invariants(self.nodes)
         if plan.has_engine:
-            self.engine = MemoryEngine(self.clock, self.chance("engine"))
+            self.engine = MemoryEngine(self.clock, self.rng("engine"))
             self.invariants = EngineInvariants(self.nodes, self.engine.log(plan.config.set_name))
         self.former: list[SimulatedNode] = []
-        told = [address_of(place) for place in range(1, plan.nodes + 1)]
+        seed_addresses = [address_of(place) for place in range(1, plan.nodes + 1)]
         for _ in range(plan.nodes):
-            self.add(told)
+            self.add(seed_addresses)
         for _ in range(plan.readers):
-            self.add(told)
+            self.add(seed_addresses)
 
-    def chance(self, name: str) -> random.Random:
+    def rng(self, name: str) -> random.Random:
         """Return a separate random generator for one component of the simulation, so that a change
         to one component does not change the random numbers of the others."""
         return random.Random(f"{self.seed} {name}")
@@ -96,12 +94,12 @@ class Cluster:
         """All nodes, running or not, except those that were shut down for good."""
         return [node for node in self.nodes if not node.gone]
 
-    def add(self, told: list[str]) -> SimulatedNode:
+    def add(self, seed_addresses: list[str]) -> SimulatedNode:
         """Add a node, which is not started yet.
 
-        :param told: the addresses of the replica set in the node's configuration.
+        :param seed_addresses: the addresses of the replica set in the node's configuration.
         """
-        node = self._make(len(self.nodes) + 1, told)
+        node = self._make(len(self.nodes) + 1, seed_addresses)
         self.nodes.append(node)
         return node
 
@@ -109,32 +107,32 @@ class Cluster:
         """Replace a stopped node with a new one that has an empty disk."""
         old.gone = True
         self.former.append(old)
-        told = [address_of(place) for place in self.places if place != old.place]
-        new = self._make(old.place, told, old.generation + 1)
+        seed_addresses = [address_of(place) for place in self.places if place != old.place]
+        new = self._make(old.place, seed_addresses, old.generation + 1)
         self.nodes[old.place - 1] = new
         return new
 
-    def _make(self, place: int, told: list[str], generation: int = 0) -> SimulatedNode:
+    def _make(self, place: int, seed_addresses: list[str], generation: int = 0) -> SimulatedNode:
         def process() -> Process:
             return Process(self.clock, lambda: self._step(node))
 
         if self.engine is not None:
             # With an external log engine, nodes discover each other through the engine, so they
             # need no configured addresses.
-            told = []
+            seed_addresses = []
         config = replace(
             self.plan.config,
-            replicate_addresses=tuple(told),
+            replicate_addresses=tuple(seed_addresses),
             external_address=address_of(place),
-            silence_timeout_ms=self.chance("silence").choice(self.plan.silence_timeouts_ms),
+            silence_timeout_ms=self.rng("silence").choice(self.plan.silence_timeouts_ms),
         )
         if self.plan.nodes < place <= self.plan.nodes + self.plan.readers:
             # Give a reader (a read-only node) the addresses of only two members. It has to discover
             # the others, because either of the two may later leave the replica set.
-            known = told[place % 2 :][:2]
+            known = seed_addresses[place % 2 :][:2]
             config = replace(config, role="reader", replicate_addresses=tuple(known))
-        chance = self.chance(f"node {place}.{generation}")
-        node = SimulatedNode(place, config, self.network, chance, process, self.engine)
+        rng = self.rng(f"node {place}.{generation}")
+        node = SimulatedNode(place, config, self.network, rng, process, self.engine)
         if self.plan.replay is not None:
             node.limits = replace(node.limits, replay=self.plan.replay)
         node.generation = generation
@@ -170,14 +168,14 @@ class Cluster:
         handling of overload would never be tested: its scheduler would never use up a time slice,
         no client would count as expensive, and no change notifications would be merged.
         """
-        chance, now = self.chance(f"work {node.place} {self.clock.seconds()}"), 0.0
-        long_steps = chance.choice(LONG_STEPS)
+        rng, now = self.rng(f"work {node.place} {self.clock.seconds()}"), 0.0
+        long_steps = rng.choice(LONG_STEPS)
 
         def seconds() -> float:
             nonlocal now
             # The scheduler's time may run ahead of the clock, but only by a few steps.
-            is_long = chance.random() < long_steps and now < self.clock.now + MAX_AHEAD
-            now = max(now, self.clock.now) + (chance.uniform(0.0, LONG_STEP) if is_long else 0.0)
+            is_long = rng.random() < long_steps and now < self.clock.now + MAX_AHEAD
+            now = max(now, self.clock.now) + (rng.uniform(0.0, LONG_STEP) if is_long else 0.0)
             return now
 
         node.node.pipeline.scheduler.seconds = seconds
@@ -185,7 +183,7 @@ class Cluster:
     def _shorten_requests(self, node: SimulatedNode) -> None:
         """Make some nodes run only the first few calls of each forwarded request, as a busy primary
         does. The remaining calls go back to the queue of their client's session."""
-        if self.plan.bursts and self.chance(f"requests {node.place} {node.lives}").random() < 0.5:
+        if self.plan.bursts and self.rng(f"requests {node.place} {node.lives}").random() < 0.5:
             services = (node.member if self.engine is None else node.shared).services
             limits = replace(node.limits, output_high_water=SHORT_RESULTS)
             services.forwarding._executor._limits = limits
@@ -223,7 +221,7 @@ class Cluster:
             return
         self.invariants.check(node)
         if self._traced and (self.engine is not None or not node.is_reader):
-            said = f"node {node.place} {node.role()}"
-            if said != node.said:
-                node.said = said
-                self.trace_line(said)
+            output = f"node {node.place} {node.role()}"
+            if output != node.said:
+                node.said = output
+                self.trace_line(output)

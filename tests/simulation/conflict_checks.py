@@ -126,8 +126,8 @@ def check_decided(
         if op[DATABASE_ID] == database.number and op[KIND] != CREATE_DATABASE:
             decisions.take(op)
     decisions.end()
-    for key, told in decisions.keys.items():
+    for key, decision in decisions.keys.items():
         entry = database.find(key)
         held = (b"", -1) if entry is None else (entry[VALUE] or b"", entry[VERSION])
-        if held != (told.value, told.version):
-            raise Violation(f"{key!r} is {held}, and {told} in the log")
+        if held != (decision.value, decision.version):
+            raise Violation(f"{key!r} is {held}, and {decision} in the log")

@@ -105,7 +105,7 @@ class Invariants:
         seen, primary = self._seen[node.place], node.member.primary
         if node.is_reader:
             self._check_reader(node)
-        elif seen.role != (role := (node.machine.state, node.machine.number)):
+        elif seen.role != (role := (node.machine.state, node.machine.epoch_number)):
             seen.role = role
             if node.machine.state is State.PRIMARY:
                 self._check_new_primary(node)
@@ -151,7 +151,7 @@ class Invariants:
                 )
 
     def _check_new_primary(self, node: SimulatedNode) -> None:
-        number = node.machine.number
+        number = node.machine.epoch_number
         set_id = node.member.peers.set_id
         first = self._primaries.setdefault((set_id, number), node.node_id)
         if first != node.node_id:
@@ -247,8 +247,8 @@ class Invariants:
             return f"primaries: {serving}"
         ends = {node.place: node.oplog.last for node in nodes}
         if len(set(ends.values())) != 1:
-            told = {place: (end.epoch.number, end.index) for place, end in ends.items()}
-            return f"logs end at {told}"
+            reported = {place: (end.epoch.number, end.index) for place, end in ends.items()}
+            return f"logs end at {reported}"
         sums = {
             one.place: checksum(one.node.catalogue, one.node.pipeline.journal.index)
             for one in nodes

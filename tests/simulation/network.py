@@ -120,7 +120,7 @@ class SimulatedTransport(MemoryTransport):
 class Network:
     """All connections of a run.
 
-    :param chance: the random generator for the delays.
+    :param rng: the random generator for the delays.
     :param trace: called with each line of the trace; None without a trace.
     :ivar ends: the open sides of all connections.
     :ivar cut: pairs of host numbers; no data gets from the first host to the second.
@@ -130,7 +130,7 @@ class Network:
     """
 
     def __init__(
-        self, clock: HeapClock, chance: random.Random, trace: Callable[[str], None] | None = None
+        self, clock: HeapClock, rng: random.Random, trace: Callable[[str], None] | None = None
     ) -> None:
         self.clock = clock
         self.cut: set[tuple[int, int]] = set()
@@ -138,7 +138,7 @@ class Network:
         self.rates: dict[tuple[int, int], float] = {}
         self.unreliable: set[frozenset[int]] = set()
         self.usual = USUAL
-        self._chance = chance
+        self._rng = rng
         self._trace = trace
         self.ends: dict[SimulatedTransport, None] = {}
         self._listening: dict[str, tuple[int, Process, Callable[[], Any]]] = {}
@@ -177,7 +177,7 @@ class Network:
             process.callLater(delay, _fail, connected, ConnectionRefusedError())
             return connected
         there = listener[0]
-        if frozenset((place, there)) in self.unreliable and self._chance.random() < 0.5:
+        if frozenset((place, there)) in self.unreliable and self._rng.random() < 0.5:
             process.callLater(self._delay(place, there), _fail, connected, ConnectionRefusedError())
             return connected
         if {(place, there), (there, place)} & self.cut:
@@ -195,10 +195,10 @@ class Network:
                 self.ends[end] = None
             other.run(lambda: ends[1].made(accept()))
             if frozenset((place, there)) in self.unreliable:
-                self.clock.callLater(self._chance.uniform(*BROKEN), self._break, ends[0])
-            process.callLater(self._delay(there, place), answered, ends[0])
+                self.clock.callLater(self._rng.uniform(*BROKEN), self._break, ends[0])
+            process.callLater(self._delay(there, place), on_response, ends[0])
 
-        def answered(end: SimulatedTransport) -> None:
+        def on_response(end: SimulatedTransport) -> None:
             if connected.called:
                 end.finish()
                 return
@@ -240,8 +240,8 @@ class Network:
             other.process.run(other.arrive, data)
 
     def _delay(self, sender: int, receiver: int) -> float:
-        least, most = self.delays.get((sender, receiver), self.usual)
-        return least + (most - least) * self._chance.random()
+        minimum, maximum = self.delays.get((sender, receiver), self.usual)
+        return minimum + (maximum - minimum) * self._rng.random()
 
     # -- faults ------------------------------------------------------------------------------
 
@@ -259,7 +259,7 @@ class Network:
         for end in list(self.ends):
             for side in (end, end.other):
                 if side.under_way and side.under_way[0][0] <= self.clock.seconds():
-                    self.clock.callLater(self._chance.uniform(0.0, 0.3), self._flow, side)
+                    self.clock.callLater(self._rng.uniform(0.0, 0.3), self._flow, side)
 
     def _break(self, end: SimulatedTransport) -> None:
         for side in (end, end.other):

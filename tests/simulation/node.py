@@ -117,7 +117,7 @@ class SimulatedNode:
         place: int,
         config: NodeConfig,
         network: Network,
-        chance: random.Random,
+        rng: random.Random,
         make_process: Callable[[], Process],
         engine: MemoryEngine | None = None,
     ) -> None:
@@ -146,7 +146,7 @@ class SimulatedNode:
         self._boots = 1
         self._starts = False
         self._network = network
-        self._chance = chance
+        self._rng = rng
         self._make_process = make_process
 
     @property
@@ -179,7 +179,7 @@ class SimulatedNode:
         """Describe the node's role in the replica set, for the trace."""
         if self.engine is None:
             election = self.machine
-            return f"{election.state.name} {election.number} of {election.primary}"
+            return f"{election.state.name} {election.epoch_number} of {election.primary}"
         why_not = self.node.replica_set.not_serving()
         role = "FOLLOWER" if self.shared.appender is None else "PRIMARY"
         return f"{role} {self.shared.peers.number} {why_not or 'serves'}"
@@ -197,7 +197,7 @@ class SimulatedNode:
         def work() -> None:
             execute(function, *arguments).chainDeferred(done)
 
-        self.process.callLater(self._chance.uniform(*FLUSH), work)
+        self.process.callLater(self._rng.uniform(*FLUSH), work)
         return done
 
     # -- life cycle --------------------------------------------------------------------------
@@ -206,7 +206,7 @@ class SimulatedNode:
         """Start a process with the existing files."""
         self.process = self._make_process()
         self.lives += 1
-        identity = Identity(self.identity_files, self._chance)
+        identity = Identity(self.identity_files, self._rng)
         if self.lives == 1:
             identity.node_id = self.node_id
             identity.write()
@@ -254,7 +254,7 @@ class SimulatedNode:
         # Seed these random bytes differently at each start, because a linked database derives from
         # them the id that marks its writes, and that id must not repeat.
         secrets = random.Random(f"secrets {self.place} {self.lives}")
-        storage = DiskStorage(self.disk, self._in_thread, chance=names)
+        storage = DiskStorage(self.disk, self._in_thread, rng=names)
         oplog.open()
         storage.open()
         started = int(self.wall() * 1000.0)
@@ -274,7 +274,7 @@ class SimulatedNode:
     def _make_replicas(self, identity: Identity) -> None:
         process = self.process
         world = World(
-            self._chance,
+            self._rng,
             lambda address: SimulatedEndpoint(self._network, self.place, process, address),
             f"boot {self._boots}",
             lambda: _KEY,
@@ -306,11 +306,11 @@ class SimulatedNode:
 
     def restore_files(self) -> None:
         """Restore the node's files from the copy of :meth:`copy_files`, while the node is down."""
-        made = self.identity_files.made
+        created = self.identity_files.made
         self.identity_files, self.disk = self._older
         # Give the restored files a new creation time, as a real copy has. That is how a node
         # notices that it was restored.
-        self.identity_files.made = made + 1
+        self.identity_files.made = created + 1
 
     def terminate(self, ended: Callable[[], None]) -> None:
         """Stop gracefully, as after SIGTERM. A primary first hands its role over.

@@ -71,7 +71,7 @@ class Plan:
         primary does.
     :ivar replay: the bytes of log after which a snapshot is due; None for the usual limit. With an
         engine, a checkpoint is due after a quarter of that.
-    :ivar loses_answers: whether saved responses expire so soon that a retry may find none.
+    :ivar loses_responses: whether saved responses expire so soon that a retry may find none.
     """
 
     nodes: int = 3
@@ -97,7 +97,7 @@ class Plan:
     silence_timeouts_ms: tuple[int, ...] = (1_000, 2_000, NodeConfig().silence_timeout_ms)
     faults: tuple[str, ...] = USUAL_FAULTS
     replay: int | None = None
-    loses_answers: bool = False
+    loses_responses: bool = False
 
     @property
     def has_engine(self) -> bool:

@@ -103,7 +103,7 @@ class Run:
             )
         finally:
             globalLogPublisher.removeObserver(observer)
-        outcome.operations = sum(o.answer is not None for o in self.history.operations)
+        outcome.operations = sum(o.response is not None for o in self.history.operations)
         outcome.events = self.cluster.events
         return outcome
 
@@ -120,7 +120,7 @@ class Run:
         self._start_nodes()
         self._create_databases()
         self._start_clients()
-        Adversary(cluster, cluster.chance("adversary"), plan.faults).run(plan.seconds)
+        Adversary(cluster, cluster.rng("adversary"), plan.faults).run(plan.seconds)
         self.clock.advance(2.0)
         self._stop_clients()
         if cluster.invariants.is_set_back:
@@ -142,7 +142,7 @@ class Run:
         self._record_compared()
         self._check_lost_writes()
         if self.arbiters:
-            given = {value: to for one in self.arbiters for value, to in one.given.items()}
+            given = {value: to for arbiter in self.arbiters for value, to in arbiter.given.items()}
             node = cluster.members()[0]
             check_decided(node, cluster.invariants.operations_of(node), CONFLICT_DATABASE, given)
         self._read_all()
@@ -151,17 +151,17 @@ class Run:
 
     def _start_nodes(self) -> None:
         cluster, plan = self.cluster, self.plan
-        chance = cluster.chance("start")
+        rng = cluster.rng("start")
         nodes = list(cluster.nodes)
         if plan.start_faults:
-            chance.shuffle(nodes)
+            rng.shuffle(nodes)
         due = 0.0
         for node in nodes:
             self.clock.callLater(due, cluster.restart, node)
-            due += chance.uniform(*plan.apart)
+            due += rng.uniform(*plan.apart)
         self.clock.advance(due)
         if plan.start_faults:
-            adversary = Adversary(cluster, cluster.chance("start adversary"), plan.start_faults)
+            adversary = Adversary(cluster, cluster.rng("start adversary"), plan.start_faults)
             adversary.run(plan.start_seconds)
         self._until(self._is_formed, "not formed")
 
@@ -207,11 +207,11 @@ class Run:
         end = self.clock.seconds() + self.plan.rest
         while True:
             primary = self.cluster.primary()
-            why = "no primary" if primary is None else obstacle(primary)
-            if why is None:
+            reason = "no primary" if primary is None else obstacle(primary)
+            if reason is None:
                 return
             if self.clock.seconds() >= end:
-                raise Violation(f"{otherwise}: {why}")
+                raise Violation(f"{otherwise}: {reason}")
             self.clock.advance(0.1)
 
     def _is_formed(self, primary: SimulatedNode) -> str | None:
@@ -241,9 +241,9 @@ class Run:
         if invariants.counts.is_recounting(invariants.end_of(primary)):
             return "a recount is not finished"
         for page in self.pages:
-            why = page.unfinished(content)
-            if why is not None:
-                return why
+            reason = page.unfinished(content)
+            if reason is not None:
+                return reason
         for page in self.pages:
             page.check_counts(content)
         return None
@@ -271,7 +271,7 @@ class Run:
         for page in self.pages:
             page.is_writing = False
         for arbiter in self.arbiters:
-            arbiter.always_answers = True
+            arbiter.always_responds = True
         if self.arbiters:
             self._until(self._are_decided, "not decided")
         if self.pages:
@@ -291,9 +291,9 @@ class Run:
         lost = promises.lost(cluster.invariants.end_of(cluster.members()[0]))
         if not lost:
             return
-        kept = values_in_tails(node.disk for node in [*cluster.nodes, *cluster.former])
+        saved = values_in_tails(node.disk for node in [*cluster.nodes, *cluster.former])
         for value in lost:
-            if value in promises.kept or value not in kept:
+            if value in promises.saved or value not in saved:
                 raise Violation(f"the write of {value!r} was answered, and is lost")
         self.outcome.lost = len(lost)
 
@@ -307,15 +307,19 @@ class Run:
         primary = self.cluster.primary()
         replica_set = None if primary is None else primary.node.replica_set
         if replica_set is not None:
-            others = [one for one in replica_set.view().replicas if one.member and not one.is_self]
+            others = [
+                replica
+                for replica in replica_set.view().replicas
+                if replica.member and not replica.is_self
+            ]
             self.outcome.compared = min((one.agreed or 0 for one in others), default=0)
 
     def _read_all(self) -> None:
         keys = sorted({operation.key for operation in self.history.operations})
         for key in keys:
             read = self.history.call(0, GET_SAFE, key)
-            *_, answer = self._ask_primary(f"use-db {DATABASE} {TOKEN}", read.command())
-            self.history.close(read, answer)
+            *_, response = self._ask_primary(f"use-db {DATABASE} {TOKEN}", read.command())
+            self.history.close(read, response)
 
     def _stop(self) -> None:
         nodes = [node for node in self.cluster.nodes if node.running]

@@ -60,7 +60,7 @@ class States:
         if "*" in patterns:
             return content
         if patterns not in self._matching:
-            prefixes = tuple(one[:-1] for one in patterns if one.endswith("*"))
+            prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith("*"))
             keys = [key for key in self._keys if key in patterns or key.startswith(prefixes)]
             self._matching[patterns] = keys
         return {key: content[key] for key in self._matching[patterns] if key in content}

@@ -35,7 +35,7 @@ HELD = [write(b"old", 1), conflict(FIRST, b"old"), write(b"old", IN_RESOLUTION)]
 DECIDED = [decision(FIRST, b"mine!"), write(b"mine!", 2)]
 
 
-def told(*ops: LogEntry) -> Decisions:
+def decisions_of(*ops: LogEntry) -> Decisions:
     decisions = Decisions(GIVEN)
     for op in ops:
         decisions.take(op)
@@ -44,13 +44,13 @@ def told(*ops: LogEntry) -> Decisions:
 
 
 def test_a_resolved_conflict_leaves_the_decided_value() -> None:
-    decisions = told(*HELD, *DECIDED)
+    decisions = decisions_of(*HELD, *DECIDED)
     assert decisions.conflicts == 1
     assert (decisions.keys[b"k"].value, decisions.keys[b"k"].version) == (b"mine!", 2)
 
 
 def test_two_queued_conflicts_leave_the_value_of_the_second_decision() -> None:
-    decisions = told(
+    decisions = decisions_of(
         *HELD,
         conflict(SECOND, FIRST),
         decision(FIRST, b"mine!"),
@@ -63,7 +63,7 @@ def test_two_queued_conflicts_leave_the_value_of_the_second_decision() -> None:
 
 
 def test_a_resolved_conflict_may_be_removed() -> None:
-    assert told(*HELD, *DECIDED, gone(FIRST)).conflicts == 1
+    assert decisions_of(*HELD, *DECIDED, gone(FIRST)).conflicts == 1
 
 
 @pytest.mark.parametrize(
@@ -85,4 +85,4 @@ def test_a_log_that_breaks_a_conflict_rule_raises_a_violation(
     ops: list[LogEntry], why: str
 ) -> None:
     with pytest.raises(Violation, match=why):
-        told(*ops)
+        decisions_of(*ops)

@@ -21,13 +21,13 @@ from tests.simulation.linearizability.history import (
     REMOVE,
     SET,
     SET_SAFE,
-    Answer,
     Fate,
     History,
     Operation,
+    Response,
     from_lines,
     merge,
-    read_answer,
+    read_response,
 )
 from tests.simulation.linearizability.key_model import NOTHING, State, perform
 from tests.simulation.linearizability.search import Verdict, check
@@ -35,7 +35,7 @@ from tests.simulation.linearizability.search import Verdict, check
 PASS, FAIL, UNKNOWN = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE, Verdict.UNKNOWN
 
 
-def told(*lines: str) -> History:
+def parse_history(*lines: str) -> History:
     """Build a history from lines like ``1 set k 5`` (client 1 calls) and ``1 ok`` (its response).
 
     The responses are ``ok``, ``conflict``, ``not numeric``, ``value V``, ``version N V`` (V is
@@ -60,9 +60,9 @@ def told(*lines: str) -> History:
             value = None if rest[-1] == "-" else rest[-1].encode()
             version = int(rest[0]) if word == "version" else 0
             name = "value" if word == "value" else "value-version"
-            history.close_with(operation, Answer(name, value, version))
+            history.close_with(operation, Response(name, value, version))
         else:
-            history.close_with(operation, Answer(" ".join([word, *rest])))
+            history.close_with(operation, Response(" ".join([word, *rest])))
     return history
 
 
@@ -229,18 +229,18 @@ BAD = {
 
 @pytest.mark.parametrize("name", GOOD)
 def test_a_linearizable_history_passes(name: str) -> None:
-    assert check(told(*GOOD[name])).verdict is PASS
+    assert check(parse_history(*GOOD[name])).verdict is PASS
 
 
 @pytest.mark.parametrize("name", BAD)
 def test_a_history_that_is_not_linearizable_fails(name: str) -> None:
-    report = check(told(*BAD[name]))
+    report = check(parse_history(*BAD[name]))
     assert report.verdict is FAIL
     assert "this cannot have been answered" in str(report)
 
 
 def test_an_explanation_names_the_impossible_response_and_the_operations_before_it() -> None:
-    history = told(
+    history = parse_history(
         "1 set k a",
         "1 ok",
         "9 set k z",
@@ -265,7 +265,7 @@ def test_an_explanation_names_the_impossible_response_and_the_operations_before_
 
 def test_an_explanation_shows_only_the_end_of_a_long_history() -> None:
     lines = [line for _ in range(100) for line in ("1 set k a", "1 ok")]
-    report = check(told(*lines, "1 get k", "1 value b"))
+    report = check(parse_history(*lines, "1 get k", "1 value b"))
     assert "    (92 before)" in str(report).splitlines()
     assert len(str(report).splitlines()) == 14
 
@@ -295,8 +295,8 @@ def _in_time(order: Sequence[Operation]) -> bool:
 def _explains(order: Sequence[Operation]) -> bool:
     state = NOTHING
     for operation in order:
-        state, answer = perform(state, operation)
-        if operation.answer not in (None, answer):
+        state, response = perform(state, operation)
+        if operation.response not in (None, response):
             return False
     return True
 
@@ -345,41 +345,41 @@ class Execution:
     some of its responses are lost."""
 
     def __init__(self, seed: int, size: int, keys: int, clients: int, lost: float) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.history = History()
         self.states = dict[bytes, State]()
-        flying = dict[int, tuple[Operation, Answer | Fate | None]]()
+        flying = dict[int, tuple[Operation, Response | Fate | None]]()
         while len(self.history.operations) < size or flying:
-            client = self.chance.randrange(clients)
+            client = self.rng.randrange(clients)
             if client not in flying:
                 if len(self.history.operations) < size:
                     flying[client] = self.call(client, keys), None
                 continue
-            operation, answer = flying[client]
-            if answer is None:
+            operation, response = flying[client]
+            if response is None:
                 flying[client] = operation, self.serve(operation, lost)
                 continue
             del flying[client]
-            if isinstance(answer, Fate):
-                self.history.close_without(operation, answer)
+            if isinstance(response, Fate):
+                self.history.close_without(operation, response)
             else:
-                self.history.close_with(operation, answer)
+                self.history.close_with(operation, response)
 
     def call(self, client: int, keys: int) -> Operation:
-        chance = self.chance
-        kind = chance.choice(KINDS if chance.random() < 0.5 else (SET, GET, GET_SAFE))
-        key = b"k%d" % chance.randrange(keys)
-        if kind == INCREMENT or chance.random() < 0.1:
+        rng = self.rng
+        kind = rng.choice(KINDS if rng.random() < 0.5 else (SET, GET, GET_SAFE))
+        key = b"k%d" % rng.randrange(keys)
+        if kind == INCREMENT or rng.random() < 0.1:
             key = b"n" + key
         value = b"%d" % len(self.history.operations)
-        return self.history.call(client, kind, key, value, chance.randrange(-1, 9))
+        return self.history.call(client, kind, key, value, rng.randrange(-1, 9))
 
-    def serve(self, operation: Operation, lost: float) -> Answer | Fate:
-        known = operation.kind in READS or self.chance.random() >= lost
-        state, answer = perform(self.states.get(operation.key, NOTHING), operation)
-        if known or self.chance.random() < 0.5:
+    def serve(self, operation: Operation, lost: float) -> Response | Fate:
+        known = operation.kind in READS or self.rng.random() >= lost
+        state, response = perform(self.states.get(operation.key, NOTHING), operation)
+        if known or self.rng.random() < 0.5:
             self.states[operation.key] = state
-        return answer if known else Fate.UNKNOWN
+        return response if known else Fate.UNKNOWN
 
 
 @given(st.integers(0, 1 << 30), st.integers(1, 120), st.integers(1, 3), st.integers(1, 8))
@@ -395,10 +395,10 @@ def test_one_impossible_response_in_a_real_execution_fails(
 ) -> None:
     execution = Execution(seed, size, keys, clients, lost=0.05)
     operations = execution.history.operations
-    answered = [operation for operation in operations if operation.answer is not None]
-    spoiled = execution.chance.choice(answered or [execution.history.call(99, GET, b"k")])
+    answered = [operation for operation in operations if operation.response is not None]
+    spoiled = execution.rng.choice(answered or [execution.history.call(99, GET, b"k")])
     word = "value-version" if spoiled.kind == GET_SAFE else "value"
-    spoiled.answer = Answer(word, b"never written", 3)
+    spoiled.response = Response(word, b"never written", 3)
     spoiled.fate, spoiled.closed = Fate.ANSWERED, min(spoiled.closed, 1e9)
     report = check(execution.history)
     assert report.verdict is FAIL
@@ -417,7 +417,7 @@ def test_a_silently_dropped_write_is_detected_by_the_next_read(
     write = history.call(1, SET, b"k0", b"lost")
     history.close_with(write, DONE)
     history.close_with(
-        history.call(2, GET, b"k0"), Answer("value", execution.states.get(b"k0", NOTHING)[0])
+        history.call(2, GET, b"k0"), Response("value", execution.states.get(b"k0", NOTHING)[0])
     )
     assert check(history).verdict is FAIL
 
@@ -436,7 +436,7 @@ def test_a_search_that_exceeds_its_step_limit_has_the_verdict_unknown() -> None:
     assert report.given_up
     assert "given up" in str(report)
     # A failure on another key takes precedence over the unknown verdict.
-    history.close_with(history.call(1, GET, b"z"), Answer("value", b"1"))
+    history.close_with(history.call(1, GET, b"z"), Response("value", b"1"))
     assert check(history, steps=150).verdict is FAIL
 
 
@@ -445,8 +445,8 @@ def test_a_valid_history_with_many_writes_of_unknown_outcome_passes() -> None:
     for number in range(40):
         history.close_without(history.call(number, SET, b"k", b"u%d" % number), Fate.UNKNOWN)
     for number in range(0, 40, 3):
-        answer = Answer("value", b"u%d" % number)
-        history.close_with(history.call(99, GET, b"k"), answer)
+        response = Response("value", b"u%d" % number)
+        history.close_with(history.call(99, GET, b"k"), response)
     assert check(history).verdict is PASS
 
 
@@ -457,15 +457,15 @@ def test_a_valid_history_with_many_writes_of_unknown_outcome_passes() -> None:
 def test_a_real_node_responds_as_the_key_model_predicts() -> None:
     node = MemoryNode()
     client = node.admin("create-db d t", "use-db d t")
-    chance = random.Random(5)
+    rng = random.Random(5)
     history = History()
     for number in range(3_000):
-        kind = chance.choice(KINDS)
-        value = b"%d" % number if chance.random() < 0.6 else b"text"
-        operation = history.call(1, kind, b"k", value, chance.randrange(-3, 8))
+        kind = rng.choice(KINDS)
+        value = b"%d" % number if rng.random() < 0.6 else b"text"
+        operation = history.call(1, kind, b"k", value, rng.randrange(-3, 8))
         history.close(operation, client.ask(operation.command()))
     assert check(history).verdict is PASS
-    assert {operation.answer and operation.answer.word for operation in history.operations} == {
+    assert {operation.response and operation.response.word for operation in history.operations} == {
         "ok",
         "value",
         "value-version",
@@ -475,28 +475,28 @@ def test_a_real_node_responds_as_the_key_model_predicts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "text", "answer"),
+    ("kind", "text", "response"),
     [
         (SET, "ok \n", DONE),
-        (GET, "value a b \nok \n", Answer("value", b"a b ")),
-        (GET, "value <Empty>\nok \n", Answer("value", None)),
-        (GET, "value \nok \n", Answer("value", b"")),
-        (GET_SAFE, "value-version 3 x\nok \n", Answer("value-version", b"x", 3)),
-        (SET_SAFE, "error Invalid version! \n", Answer("conflict")),
-        (INCREMENT, "error Key is not numeric \n", Answer("not numeric")),
+        (GET, "value a b \nok \n", Response("value", b"a b ")),
+        (GET, "value <Empty>\nok \n", Response("value", None)),
+        (GET, "value \nok \n", Response("value", b"")),
+        (GET_SAFE, "value-version 3 x\nok \n", Response("value-version", b"x", 3)),
+        (SET_SAFE, "error Invalid version! \n", Response("conflict")),
+        (INCREMENT, "error Key is not numeric \n", Response("not numeric")),
         (SET, "error outcome unknown: no primary answered \n", Fate.UNKNOWN),
         (SET, "error no primary \n", Fate.REFUSED),
         (REMOVE, "error storage unavailable: full \n", Fate.REFUSED),
     ],
 )
-def test_the_text_of_a_response_is_parsed(kind: str, text: str, answer: Answer | Fate) -> None:
-    assert read_answer(kind, text) == answer
+def test_the_text_of_a_response_is_parsed(kind: str, text: str, response: Response | Fate) -> None:
+    assert read_response(kind, text) == response
 
 
 @pytest.mark.parametrize("text", ["", "ok", "error something else \n", "pong\nok \n"])
 def test_an_unexpected_response_is_an_error(text: str) -> None:
     with pytest.raises(ValueError, match="was answered"):
-        read_answer(SET, text)
+        read_response(SET, text)
 
 
 def test_closing_an_operation_twice_is_an_error() -> None:

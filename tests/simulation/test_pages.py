@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from nuntwist.pipeline import response_expiry as answer_expiry
+from nuntwist.pipeline import response_expiry
 from tests.simulation.plan import PLANS
 from tests.simulation.run import Run
 
@@ -26,12 +26,12 @@ def test_a_run_with_all_kinds_of_clients_resumes_watches_and_compares_them() -> 
 def test_no_write_runs_twice_when_saved_responses_expire_before_the_retry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(answer_expiry, "KEEP_SECONDS", 0.0)
-    monkeypatch.setattr(answer_expiry, "CHECK_SECONDS", 0.05)
-    plan = replace(PLANS["pages"], seconds=4.0, writers=0, loses_answers=True)
+    monkeypatch.setattr(response_expiry, "KEEP_SECONDS", 0.0)
+    monkeypatch.setattr(response_expiry, "CHECK_SECONDS", 0.05)
+    plan = replace(PLANS["pages"], seconds=4.0, writers=0, loses_responses=True)
     for seed in range(1, 21):
         run = Run(seed, plan)
         assert run.run().failure is None
-        if any(page.answers_lost for page in run.pages):
+        if any(page.responses_lost for page in run.pages):
             return
     pytest.fail("no retry came after its answer had expired")

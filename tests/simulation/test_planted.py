@@ -28,7 +28,7 @@ from nuntwist.cluster.bully.election.states import State
 from nuntwist.cluster.bully.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.cluster.bully.replication.receiver import LogReceiver
 from nuntwist.cluster.bully.replication.sender import last_index
-from nuntwist.cluster.forwarding.executor import Answer, Executor
+from nuntwist.cluster.forwarding.executor import Executor, Response
 from nuntwist.cluster.forwarding.requests import Forward
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.read_index import ReadIndex
@@ -47,7 +47,7 @@ from nuntwist.interfaces import IOplog, Received
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
-from nuntwist.pipeline.idempotency import SavedAnswers
+from nuntwist.pipeline.idempotency import SavedResponses
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Operation
@@ -94,7 +94,7 @@ def handlers() -> dict[type, Any]:
     return dict(bully.HANDLERS)
 
 
-def epoch_not_kept(patch: Patch) -> None:
+def epoch_not_saved(patch: Patch) -> None:
     """Planted bug: a node does not store its vote on disk, so after a restart it votes again in the
     same epoch."""
 
@@ -109,9 +109,9 @@ def never_step_down(patch: Patch) -> None:
 
     def heard(self: Bully, sender: int, message: Any, now: float) -> None:
         if self.state is not State.PRIMARY:
-            usual(self, sender, message, now)
+            original(self, sender, message, now)
 
-    usual = Bully._on_heartbeat
+    original = Bully._on_heartbeat
     deaf = {Victory: heard, Heartbeat: heard, StaleEpoch: lambda self, sender, stale, now: None}
     patch.setattr("nuntwist.cluster.bully.election.bully.HANDLERS", {**handlers(), **deaf})
     patch.setattr(Bully, "_is_cut_off", lambda self, now: False)
@@ -132,10 +132,10 @@ def elect_by_half(patch: Patch) -> None:
 def serve_too_long(patch: Patch) -> None:
     """Planted bug: the primary's lease lasts too long, so the primary still serves when the other
     members may already elect a new one."""
-    usual = Lease.until
+    original = Lease.until
 
     def until(self: Lease, others: Any, needed: int) -> float:
-        return usual(self, others, needed) + 0.8
+        return original(self, others, needed) + 0.8
 
     patch.setattr(Lease, "until", until)
 
@@ -153,15 +153,15 @@ def acknowledge_before_append(patch: Patch) -> None:
             return
         before = held.pop(self, None)
         if before is not None:
-            usual(self, before)
+            original(self, before)
         if self.in_sync and re.search(rb"10\d\.\d", message.data):
             held[self] = message
             last = last_index(message.data)
             self._send(AppendReply(self._number, last, last))
         else:
-            usual(self, message)
+            original(self, message)
 
-    usual = LogReceiver.records
+    original = LogReceiver.records
     patch.setattr(LogReceiver, "records", records)
 
 
@@ -187,9 +187,9 @@ def cut_below(patch: Patch) -> None:
     """Planted bug: a secondary truncates its log three entries before the point of divergence."""
 
     def cut(self: LogReceiver, message: Truncate) -> None:
-        usual(self, structs.replace(message, index=max(0, message.index - 3)))
+        original(self, structs.replace(message, index=max(0, message.index - 3)))
 
-    usual = LogReceiver.cut
+    original = LogReceiver.cut
     patch.setattr(LogReceiver, "cut", cut)
 
 
@@ -197,7 +197,7 @@ def forget_the_tail(patch: Patch) -> None:
     """Planted bug: operations that are rolled back are not saved in a file."""
 
     def copy_nothing(files: Files, segments: Sequence[Segment], index: int, name: str) -> int:
-        return next(one for one in segments if one.last > index).span(index)[0]
+        return next(segment for segment in segments if segment.last > index).span(index)[0]
 
     patch.setattr("nuntwist.storage.oplog.log.copy_tail", copy_nothing)
 
@@ -206,10 +206,10 @@ def apply_before_commit(patch: Patch) -> None:
     """Planted bug: a secondary applies records when they arrive, before they are committed."""
 
     def follow(self: Replica, records: Sequence[Received]) -> None:
-        usual(self, records)
+        original(self, records)
         self._apply(self.last.index)
 
-    usual = Replica.follow
+    original = Replica.follow
     patch.setattr(Replica, "follow", follow)
 
 
@@ -218,10 +218,10 @@ def apply_all_at_the_start(patch: Patch) -> None:
     Only a standalone node may do that."""
 
     def init(self: Recovery, *arguments: Any) -> None:
-        usual(self, *arguments)
+        original(self, *arguments)
         self._held_to = self._oplog.last.index
 
-    usual = Recovery.__init__
+    original = Recovery.__init__
     patch.setattr(Recovery, "__init__", init)
 
 
@@ -237,14 +237,14 @@ def trust_half_a_full_sync(patch: Patch) -> None:
 def forward_twice(patch: Patch) -> None:
     """Planted bug: the primary runs each forwarded write twice."""
 
-    def run(self: Executor, sender: str, message: Forward, answer: Answer) -> None:
-        usual(self, sender, message, answer)
+    def run(self: Executor, sender: str, message: Forward, response: Response) -> None:
+        original(self, sender, message, response)
         if message.session:
-            usual(self, sender, message, answer)
+            original(self, sender, message, response)
 
-    usual = Executor.run
+    original = Executor.run
     patch.setattr(Executor, "run", run)
-    patch.setattr(SavedAnswers, "add", lambda self, *args: None)
+    patch.setattr(SavedResponses, "add", lambda self, *args: None)
 
 
 def reveal_before_commit(patch: Patch) -> None:
@@ -266,10 +266,10 @@ def rewired(patch: Patch, wrap: Callable[[TcpProtocol, Write], Write]) -> None:
     """Wrap the function that writes to each TCP client, so that a fault can change the output."""
 
     def begin(self: TcpProtocol) -> None:
-        usual(self)
+        original(self)
         self.session.write = wrap(self, self.session.write)
 
-    usual = TcpProtocol._begin
+    original = TcpProtocol._begin
     patch.setattr(TcpProtocol, "_begin", begin)
 
 
@@ -305,9 +305,9 @@ def reply_to_another(patch: Patch) -> None:
             elif place not in held:
                 held[place] = write, data
             else:
-                other, answer = held.pop(place)
+                other, response = held.pop(place)
                 other(data)
-                write(answer)
+                write(response)
 
         return swapped
 
@@ -326,23 +326,23 @@ def forget_what_waits_for_room(patch: Patch) -> None:
 def count_what_is_decided(patch: Patch) -> None:
     """Planted bug: a resolved conflict still counts against an arbiter's limit of open
     conflicts."""
-    usual = Arbitration._conflict_changed
+    original = Arbitration._conflict_changed
 
     def changed(self: Arbitration, database: Any, op: LogEntry) -> None:
         if op[KEY] not in database.resolved:
-            usual(self, database, op)
+            original(self, database, op)
 
     patch.setattr(Arbitration, "_conflict_changed", changed)
 
 
 def decide_what_is_decided(patch: Patch) -> None:
     """Planted bug: an arbiter's decision is applied even if the conflict is already resolved."""
-    usual = Conflicts.resolve
+    original = Conflicts.resolve
 
-    @wraps(usual)
+    @wraps(original)
     def resolve(self: Any, client: Any, *arguments: Any) -> Any:
         try:
-            return usual(self, client, *arguments)
+            return original(self, client, *arguments)
         except CommandError:
             _, _, key, version, value = arguments
             self.writer.state.change(client.identity.database, SET, key, value, version + 1)
@@ -353,12 +353,12 @@ def decide_what_is_decided(patch: Patch) -> None:
 
 def forget_the_version_before(patch: Patch) -> None:
     """Planted bug: a conflict does not record the version that its key had before."""
-    usual = StateMachine.change
+    original = StateMachine.change
 
     def change(self: StateMachine, database: Any, kind: int, key: bytes, *rest: Any) -> Any:
         if rest and (rest[0] or b"").startswith(b"resolve "):
             rest = rest[0], 0
-        return usual(self, database, kind, key, *rest)
+        return original(self, database, kind, key, *rest)
 
     patch.setattr(StateMachine, "change", change)
 
@@ -396,15 +396,15 @@ def compare_no_epochs(patch: Patch) -> None:
 def run_writes_in_any_order(patch: Patch) -> None:
     """Planted bug: a numbered write runs although an earlier write of its session may still
     arrive."""
-    patch.setattr(SavedAnswers, "follows", lambda *_: True)
+    patch.setattr(SavedResponses, "follows", lambda *_: True)
 
 
 def send_a_page_twice(patch: Patch) -> None:
     """Planted bug: a message with changes is sent again after the next one."""
-    usual, last = Notifications.changes, dict[Any, bytes]()
+    original, last = Notifications.changes, dict[Any, bytes]()
 
     def changes(self: Notifications, scope: ReadScope, *arguments: Any) -> bytes:
-        text, before = usual(self, scope, *arguments), last.get((self, scope), b"")
+        text, before = original(self, scope, *arguments), last.get((self, scope), b"")
         last[self, scope] = text
         return text + before
 
@@ -422,18 +422,18 @@ def split_a_transaction(patch: Patch) -> None:
     def write(self: Page, method: str, **params: Any) -> None:
         parts = [{"operations": [one]} for one in params.get("operations", ())]
         for part in parts or [params]:
-            usual(self, method, **part)
+            original(self, method, **part)
 
-    usual = Page._write
+    original = Page._write
     patch.setattr(Page, "_write", write)
 
 
 def leave_a_window_short(patch: Patch) -> None:
     """Planted bug: the result of a live query is not refilled after a key has left it."""
-    usual = Selection.names
+    original = Selection.names
 
     def names(self: Selection, limit: int, after: bytes | None = None) -> list[bytes]:
-        return usual(self, limit) if after is None else []
+        return original(self, limit) if after is None else []
 
     patch.setattr(Selection, "names", names)
 
@@ -441,10 +441,10 @@ def leave_a_window_short(patch: Patch) -> None:
 def overlook_the_last_of_a_window(patch: Patch) -> None:
     """Planted bug: when a live query has as many results as its limit allows, it misses writes to
     the last key of the result."""
-    usual = Window._fill
+    original = Window._fill
 
     def fill(self: Window, before: dict[bytes, int]) -> None:
-        usual(self, before)
+        original(self, before)
         if len(self._names) == self._query.limit:
             if self._query.reverse:
                 self._low += b"\x00"
@@ -456,22 +456,24 @@ def overlook_the_last_of_a_window(patch: Patch) -> None:
 
 def keep_removed_keys_in_index(patch: Patch) -> None:
     """Planted bug: a removed key stays in the key index."""
-    usual = KeyIndex.on_change
+    original = KeyIndex.on_change
 
     def note(self: KeyIndex, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         if new is not None and new[VALUE] is not None:
-            usual(self, key, old, new)
+            original(self, key, old, new)
 
     patch.setattr(KeyIndex, "on_change", note)
 
 
-def answer_queries_locally(patch: Patch) -> None:
+def run_queries_locally(patch: Patch) -> None:
     """Planted bug: the read concern applies only to operations on one key, so queries may be
     stale."""
-    usual = WriteConcerns.holds
+    original = WriteConcerns.holds
 
     def holds(self: WriteConcerns, client: Session, operation: Operation) -> bool:
-        return usual(self, client, operation) and (operation.writes or operation.right is not None)
+        return original(self, client, operation) and (
+            operation.writes or operation.right is not None
+        )
 
     patch.setattr(WriteConcerns, "holds", holds)
 
@@ -479,20 +481,20 @@ def answer_queries_locally(patch: Patch) -> None:
 def take_calls_for_texts(patch: Patch) -> None:
     """Planted bug: forwarded calls that were put back into a session's queue reach the fast path
     for text commands, which cannot handle call objects."""
-    usual = Pipeline._run
+    original = Pipeline._run
 
     def run(self: Pipeline, client: Session, lines: Any, at: int, plain: bool) -> bool:
-        return usual(self, client, list(lines), at, plain)
+        return original(self, client, list(lines), at, plain)
 
     patch.setattr(Pipeline, "_run", run)
 
 
 def leave_a_timer(patch: Patch) -> None:
     """Planted bug: each node leaves a timer behind that is never cancelled."""
-    usual = Run._read_all
+    original = Run._read_all
 
     def read_all(self: Run) -> None:
-        usual(self)
+        original(self)
         for node in self.cluster.nodes:
             node.process.callLater(1e6, lambda: None)
 
@@ -502,13 +504,13 @@ def leave_a_timer(patch: Patch) -> None:
 # -- a replica set whose log is in an external engine ----------------------------------------------
 
 
-def answer_before_the_engine(patch: Patch) -> None:
+def respond_before_the_engine(patch: Patch) -> None:
     """Planted bug: a primary commits what it has logged before the external log engine has
     acknowledged it."""
-    usual = Appender._written
+    original = Appender._written
 
     def written(self: Appender, first: int, last: int, data: bytes) -> None:
-        usual(self, first, last, data)
+        original(self, first, last, data)
         self._clock.callLater(0.0, self._follower._replica.commit, last)
 
     patch.setattr(Appender, "_written", written)
@@ -517,20 +519,20 @@ def answer_before_the_engine(patch: Patch) -> None:
 def append_without_a_condition(patch: Patch) -> None:
     """Planted bug: the log engine appends without checking the expected position, so a deposed
     primary can still write."""
-    usual = StoredLog.append
-    patch.setattr(StoredLog, "append", lambda self, after, data: usual(self, self.last, data))
+    original = StoredLog.append
+    patch.setattr(StoredLog, "append", lambda self, after, data: original(self, self.last, data))
 
 
 def skip_a_hole(patch: Patch) -> None:
     """Planted bug: a follower skips an entry that is missing in the log engine, and continues with
     the next one."""
-    usual = Follower._take
+    original = Follower._take
 
     def take(self: Follower, number: int, data: bytes) -> bool:
         entry = decode(data, Entry)
         assert entry is not None
         self.number, self._checksum = number - 1, entry.previous
-        return usual(self, number, data)
+        return original(self, number, data)
 
     patch.setattr(Follower, "_take", take)
 
@@ -538,14 +540,14 @@ def skip_a_hole(patch: Patch) -> None:
 def go_back_with_the_engine(patch: Patch) -> None:
     """Planted bug: when the log engine has lost entries, a node moves its own position back to the
     engine's last entry."""
-    usual = Follower.step
+    original = Follower.step
 
     async def step(self: Follower) -> None:
         last = await self._log.last()
         if last is not None and last[0] < self.number:
             self.number = self.known = last[0]
             self.head, self._checksum = decode(last[1], Entry), checksum_of(last[1])
-        await usual(self)
+        await original(self)
 
     patch.setattr(Follower, "step", step)
 
@@ -562,10 +564,10 @@ def leave_the_role_to_a_minority(patch: Patch) -> None:
 def number_a_repeated_write_anew(patch: Patch) -> None:
     """Planted bug: the client retries a write with a new sequence number, so the node cannot
     recognize the retry and runs the write twice."""
-    usual = Requests.lost
+    original = Requests.lost
 
     def lost(self: Requests, reason: str) -> None:
-        usual(self, reason)
+        original(self, reason)
         for request in self:
             request.once = 0
 
@@ -575,8 +577,8 @@ def number_a_repeated_write_anew(patch: Patch) -> None:
 def overlook_a_reset(patch: Patch) -> None:
     """Planted bug: when the node restarts a watch and sends all of its keys again, the client keeps
     old keys that no longer exist."""
-    usual = Watch.begin
-    patch.setattr(Watch, "begin", lambda self, reset, sent: usual(self, False, sent))
+    original = Watch.begin
+    patch.setattr(Watch, "begin", lambda self, reset, sent: original(self, False, sent))
 
 
 def plan(*faults: str, base: str = "usual", seconds: float = 3.0, **more: Any) -> Plan:
@@ -598,7 +600,7 @@ PARTED = "not alike: logs end at"
 
 CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (rank_without_the_log, LACKS, AHEAD),
-    (epoch_not_kept, "has two primaries", plan("crash-in-election", seconds=4.0)),
+    (epoch_not_saved, "has two primaries", plan("crash-in-election", seconds=4.0)),
     (never_step_down, PARTED, DEPOSE),
     (serve_after_the_lease, BOTH_SERVE, DEPOSE),
     (elect_by_half, f"{LACKS}|is primary", DEPOSE),
@@ -635,7 +637,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (leave_a_window_short, "has a wrong window", PAGES),
     (overlook_the_last_of_a_window, "has a wrong window", PAGES),
     (keep_removed_keys_in_index, "keys are not in order", replace(QUIET, rest=3.0)),
-    (answer_queries_locally, "got a stale answer", plan("slow", base="pages", query_readers=3)),
+    (run_queries_locally, "got a stale answer", plan("slow", base="pages", query_readers=3)),
     (
         take_calls_for_texts,
         "'Call' is not (a container or )?iterable",  # Python 3.14 has the longer text.
@@ -644,13 +646,13 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (leave_a_timer, "delayed calls are left", QUIET),
     (number_a_repeated_write_anew, r"too often|after \d+ increments", replace(PAGES, pages=10)),
     (overlook_a_reset, "sees other values", plan("depose", base="pages-primary")),
-    (answer_before_the_engine, "which the engine lacks", plan(base="engine", seconds=0.5)),
+    (respond_before_the_engine, "which the engine lacks", plan(base="engine", seconds=0.5)),
     (
         append_without_a_condition,
         "does not continue",
         plan("cut-off-primary", base="engine", seconds=2.0),
     ),
-    (answer_queries_locally, "got a stale answer", plan(base="engine-pages", seconds=1.0)),
+    (run_queries_locally, "got a stale answer", plan(base="engine-pages", seconds=1.0)),
     (skip_a_hole, "has left its set", plan("engine-hole", base="engine", seconds=1.5)),
     (go_back_with_the_engine, "leads from", plan("engine-forgets", base="engine", seconds=1.0)),
     (
@@ -668,12 +670,12 @@ without_the_fault = cache(simulate)
     ("fault", "failure", "made"), CASES, ids=[one[0].__name__ for one in CASES]
 )
 def test_a_planted_fault_is_found(fault: Callable[[Patch], None], failure: str, made: Plan) -> None:
-    said = []
+    output = []
     for seed in SEEDS:
         with Patch.context() as patch:
             fault(patch)
-            said.append(simulate(seed, made).failure or "")
-        if re.search(failure, said[-1]):
+            output.append(simulate(seed, made).failure or "")
+        if re.search(failure, output[-1]):
             assert without_the_fault(seed, made).failure is None
             return
-    pytest.fail(f"no seed has found it: {set(said)}")
+    pytest.fail(f"no seed has found it: {set(output)}")

@@ -324,7 +324,7 @@ def test_without_faults_every_operation_gets_a_response() -> None:
     # Only a client's last operation may lack a response, because the client was stopped.
     last = {operation.client: operation for operation in outcome.history.operations}
     for operation in outcome.history.operations:
-        assert operation.answer is not None or operation is last[operation.client]
+        assert operation.response is not None or operation is last[operation.client]
 
 
 def test_an_unknown_fault_name_is_an_error() -> None:
@@ -433,16 +433,16 @@ def test_a_failing_seed_is_printed_with_the_command_that_replays_it(
     monkeypatch.setattr("tests.simulation.invariants.Invariants.unlike", never)
     words = ["--seconds", "4", "--share", "0.5", "--faults", "crash"]
     assert main(["--seeds", "1", "--start", "6", *words]) == 1
-    told = capsys.readouterr().out.splitlines()
-    assert told[0].startswith(f"seed 6 of plan {plan_of(6)} FAILED: at ")
-    assert told[-1].startswith("1 seeds, 1 failed")
-    again = told[1].strip().removeprefix(f"again: {PROGRAM} ")
+    output = capsys.readouterr().out.splitlines()
+    assert output[0].startswith(f"seed 6 of plan {plan_of(6)} FAILED: at ")
+    assert output[-1].startswith("1 seeds, 1 failed")
+    again = output[1].strip().removeprefix(f"again: {PROGRAM} ")
     asked = "--seconds 4.0 --share 0.5 --faults crash"
     assert again == f"--seed 6 --plan {plan_of(6)} {asked} --trace"
     file = tmp_path / "history"
     assert main([*shlex.split(again), "--history", str(file)]) == 1
     lines = capsys.readouterr().out.splitlines()
-    assert lines[-2:] == told[:2]
+    assert lines[-2:] == output[:2]
     assert any(line.endswith("HEAL") for line in lines)
     assert check(from_lines(file.read_text())).verdict is Verdict.LINEARIZABLE
 

@@ -32,11 +32,11 @@ def a_node_that_returns_deposes_no_primary() -> bool:
 
 def without_pre_vote(patch: Patch) -> None:
     def enter(self: Bully, now: float, event: Event) -> Event | None:
-        if self.state is State.CHECKING and self._may_win():
+        if self.state is State.PRE_CANDIDATE and self._may_win():
             return Event.AGREED
-        return usual(self, now, event)
+        return original(self, now, event)
 
-    usual = Bully._enter
+    original = Bully._enter
     patch.setattr(Bully, "_enter", enter)
 
 

@@ -13,7 +13,7 @@ import pytest
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.writes.plan import NODE
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.pipeline.idempotency import SavedAnswers
+from nuntwist.pipeline.idempotency import SavedResponses
 from nuntwist.sessions.guards import Guard
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan
@@ -31,9 +31,9 @@ def test_a_run_with_rules_exercises_counts_secrets_and_refusals() -> None:
     assert run.run().failure is None
     visitors = [page for page in run.pages if isinstance(page, Visitor)]
     assert run.cluster.invariants.counts.checked > 50
-    assert sum(one.refused for one in visitors) > 10
-    assert sum(one.secrets_seen for one in visitors) > 3
-    assert all(one.windows_checked > 10 for one in visitors)
+    assert sum(visitor.refused for visitor in visitors) > 10
+    assert sum(visitor.secrets_seen for visitor in visitors) > 3
+    assert all(visitor.windows_checked > 10 for visitor in visitors)
 
 
 def count_no_expiries(patch: Patch) -> None:
@@ -70,7 +70,7 @@ def overlook_a_removal(patch: Patch) -> None:
 
 def run_writes_in_any_order(patch: Patch) -> None:
     """Planted bug: a numbered write does not wait for the previous write of its session."""
-    patch.setattr(SavedAnswers, "follows", lambda *_: True)
+    patch.setattr(SavedResponses, "follows", lambda *_: True)
 
 
 @pytest.mark.parametrize(
@@ -84,12 +84,12 @@ def run_writes_in_any_order(patch: Patch) -> None:
     ],
 )
 def test_a_planted_fault_is_found(fault: Callable[[Patch], None], failure: str, plan: Plan) -> None:
-    said = []
+    output = []
     for seed in range(1, 41):
         with Patch.context() as patch:
             fault(patch)
-            said.append(simulate(seed, plan).failure or "")
-        if re.search(failure, said[-1]):
+            output.append(simulate(seed, plan).failure or "")
+        if re.search(failure, output[-1]):
             assert simulate(seed, plan).failure is None
             return
-    pytest.fail(f"no seed has found it: {set(said)}")
+    pytest.fail(f"no seed has found it: {set(output)}")

@@ -100,8 +100,10 @@ def shapes_of(types: Iterable[type]) -> Shapes:
 
     def members(info: Any) -> list[str]:
         if isinstance(info, inspect.EnumType):
-            return sorted(repr(one.value) for one in info.cls)
-        return [f"{one.encode_name}: {describe(one.type)}{_default(one)}" for one in info.fields]
+            return sorted(repr(cl.value) for cl in info.cls)
+        return [
+            f"{field.encode_name}: {describe(field.type)}{_default(field)}" for field in info.fields
+        ]
 
     for one in types:
         describe(inspect.type_info(one))
@@ -135,8 +137,8 @@ def breaking_changes(old: Shapes, new: Shapes) -> list[str]:
             if " tagged " in shape[0]:
                 found.append(f"{name} is a new message")
             continue
-        kept, added = shape[: len(old[name])], shape[len(old[name]) :]
-        if kept != old[name]:
+        retained, added = shape[: len(old[name])], shape[len(old[name]) :]
+        if retained != old[name]:
             found.append(f"{name} has changed")
         elif added and not shape[0].startswith(_EXTENSIBLE):
             found.append(f"{name} cannot be extended")

@@ -60,22 +60,22 @@ class TestCommands:
     def test_tcp_requests_predict_the_size_of_their_responses(self) -> None:
         tcp = NunTcp()
         assert tcp.set(KEY, VALUE) == Request(b"set %b %b\n" % (KEY, VALUE), 1, len(b"ok \n"))
-        answer = b"value %b\nok \n" % VALUE
-        assert tcp.get(KEY) == Request(b"get %b\n" % KEY, answer.count(b"\n"), len(answer))
+        response = b"value %b\nok \n" % VALUE
+        assert tcp.get(KEY) == Request(b"get %b\n" % KEY, response.count(b"\n"), len(response))
         assert tcp.ping() == Request(b"ping\n", 2, len(b"pong\nok \n"))
 
     def test_keys_requests_predict_the_size_of_their_responses(self) -> None:
-        answer = b"keys ,%b,%b\nok \n" % (KEY, KEY)
-        everything = answer.replace(b"\nok", b",$connections\nok")
+        response = b"keys ,%b,%b\nok \n" % (KEY, KEY)
+        everything = response.replace(b"\nok", b",$connections\nok")
         assert NunTcp().keys(b"", 2) == Request(b"keys\n", 2, len(everything))
-        assert NunTcp().keys(b"key:", 2) == Request(b"keys key:*\n", 2, len(answer))
+        assert NunTcp().keys(b"key:", 2) == Request(b"keys key:*\n", 2, len(response))
 
     def test_redis_requests_predict_the_size_of_their_responses(self) -> None:
         redis = Redis()
         wanted = b"*3\r\n$3\r\nSET\r\n$16\r\n%b\r\n$20\r\n%b\r\n" % (KEY, VALUE)
         assert redis.set(KEY, VALUE) == Request(wanted, 1, len(b"+OK\r\n"))
-        answer = b"$20\r\n%b\r\n" % VALUE
-        assert redis.get(KEY) == Request(resp(b"GET", KEY), 2, len(answer))
+        response = b"$20\r\n%b\r\n" % VALUE
+        assert redis.get(KEY) == Request(resp(b"GET", KEY), 2, len(response))
         listed = b"*2\r\n" + 2 * (b"$16\r\n%b\r\n" % KEY)
         assert redis.keys(b"key:", 2) == Request(
             b"*2\r\n$4\r\nKEYS\r\n$5\r\nkey:*\r\n", listed.count(b"\n"), len(listed)
@@ -86,8 +86,8 @@ class TestCommands:
         assert unmask(request.data) == (0x81, b"set %b %b" % (KEY, VALUE), b"")
         assert (request.newlines, request.size) == (1, len(b"\x81\x04ok \n"))
         read = NunWebSocket(random.Random(1)).get(KEY)
-        answer = b"\x81\x1bvalue %b\n\x81\x04ok \n" % VALUE
-        assert (read.newlines, read.size) == (answer.count(b"\n"), len(answer))
+        response = b"\x81\x1bvalue %b\n\x81\x04ok \n" % VALUE
+        assert (read.newlines, read.size) == (response.count(b"\n"), len(response))
 
 
 class TestFrames:
@@ -107,22 +107,22 @@ class TestFrames:
 
 class TestRings:
     def test_each_batch_has_as_many_commands_as_the_pipeline_depth(self) -> None:
-        made = sets_in_order(NunTcp(), 3, 10, 6)
-        assert len(made.batches) == 2
-        assert made.batches[1].splitlines() == [
+        created = sets_in_order(NunTcp(), 3, 10, 6)
+        assert len(created.batches) == 2
+        assert created.batches[1].splitlines() == [
             b"set %b %b" % (key_of(at), value_of(at)) for at in (13, 14, 15)
         ]
-        assert (made.depth, made.newlines, made.size) == (3, 3, 12)
+        assert (created.depth, created.newlines, created.size) == (3, 3, 12)
 
     def test_an_incomplete_last_batch_is_left_out(self) -> None:
         assert len(sets_in_order(NunTcp(), 4, 0, 11).batches) == 2
 
     def test_random_commands_stay_in_the_key_space_and_repeat_with_the_seed(self) -> None:
         allowed = {key_of(at) for at in range(5)}
-        made = random_gets(NunTcp(), 2, 5, 100, random.Random(3))
-        named = {line[4:] for batch in made.batches for line in batch.splitlines()}
+        created = random_gets(NunTcp(), 2, 5, 100, random.Random(3))
+        named = {line[4:] for batch in created.batches for line in batch.splitlines()}
         assert named == allowed
-        assert made == random_gets(NunTcp(), 2, 5, 100, random.Random(3))
+        assert created == random_gets(NunTcp(), 2, 5, 100, random.Random(3))
         one, two = (random_sets(Redis(), 2, 5, 100, random.Random(seed)) for seed in (1, 2))
         assert one.batches != two.batches
 
@@ -172,8 +172,8 @@ class TestFigures:
         assert Row("restart-killed", "", "s", Side([1.0]), Side([2.0])).reached is None
 
     def test_samples_are_summarised_by_their_medians(self) -> None:
-        made = side([Sample(10.0, 0.9, 0.5), Sample(30.0, 1.0, 0.1), Sample(20.0, 0.95, 0.2)])
-        assert (made.figure, made.cpu, made.generator) == (20.0, 0.95, 0.2)
+        created = side([Sample(10.0, 0.9, 0.5), Sample(30.0, 1.0, 0.1), Sample(20.0, 0.95, 0.2)])
+        assert (created.figure, created.cpu, created.generator) == (20.0, 0.95, 0.2)
 
 
 class TestCheck:
@@ -276,9 +276,9 @@ class TestCommandLine:
         assert "error:" in capsys.readouterr().err
 
     def test_settings_can_be_changed_one_by_one(self) -> None:
-        made = command_line.settings_of(command_line.parse(["--quick", "--rounds", "7"]))
-        assert made.rounds == 7
-        assert made.keys == QUICK.keys
+        created = command_line.settings_of(command_line.parse(["--quick", "--rounds", "7"]))
+        assert created.rounds == 7
+        assert created.keys == QUICK.keys
         assert command_line.settings_of(command_line.parse([])) == Settings()
 
     def test_a_part_that_fails_keeps_its_rows_and_does_not_stop_the_next(self) -> None:
@@ -295,15 +295,17 @@ class TestReplicaSets:
     def test_a_wait_follows_every_batch_of_redis(self) -> None:
         plain = random_sets(Redis(), 2, 10, 8, random.Random(1))
         waiting = with_wait(plain)
-        answer = b"+OK\r\n+OK\r\n:1\r\n"
-        assert waiting.newlines == answer.count(b"\n")
-        assert waiting.size == len(answer)
+        response = b"+OK\r\n+OK\r\n:1\r\n"
+        assert waiting.newlines == response.count(b"\n")
+        assert waiting.size == len(response)
         wait = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$4\r\n5000\r\n"
         assert waiting.batches == [batch + wait for batch in plain.batches]
 
     def test_failovers_are_reported_as_minimum_median_p90_and_worst(self) -> None:
-        told = {row.name: row.ours.figure for row in failover.rows([0.1 * n for n in range(1, 21)])}
-        assert told == {
+        reported = {
+            row.name: row.ours.figure for row in failover.rows([0.1 * n for n in range(1, 21)])
+        }
+        assert reported == {
             "failover-median": pytest.approx(1.05),
             "failover-least": pytest.approx(0.1),
             "failover-p90": pytest.approx(1.8),
@@ -313,22 +315,22 @@ class TestReplicaSets:
     def test_a_node_follows_only_as_a_connected_member_that_is_up_to_date(self) -> None:
         ahead = {"set_id": "s", "epoch": 2, "last": 9, "primary": "a:1"}
         member = {"address": "b:1", "member": True, "connected": True}
-        leads = _Told("a:1", {**ahead, "replicas": [member]})
-        assert sets.follows(leads.node, _Told("b:1", ahead).node)
+        leads = _Reported("a:1", {**ahead, "replicas": [member]})
+        assert sets.follows(leads.node, _Reported("b:1", ahead).node)
         # The secondary is queried later, so concurrent writes may put it ahead.
-        assert sets.follows(leads.node, _Told("b:1", {**ahead, "last": 10}).node)
-        assert not sets.follows(leads.node, _Told("b:1", {**ahead, "last": 8}).node)
-        assert not sets.follows(leads.node, _Told("b:1", {**ahead, "epoch": 1}).node)
-        assert not sets.follows(leads.node, _Told("c:1", ahead).node)
-        apart = _Told("a:1", {**ahead, "replicas": [{**member, "connected": False}]})
-        assert not sets.follows(apart.node, _Told("b:1", ahead).node)
+        assert sets.follows(leads.node, _Reported("b:1", {**ahead, "last": 10}).node)
+        assert not sets.follows(leads.node, _Reported("b:1", {**ahead, "last": 8}).node)
+        assert not sets.follows(leads.node, _Reported("b:1", {**ahead, "epoch": 1}).node)
+        assert not sets.follows(leads.node, _Reported("c:1", ahead).node)
+        apart = _Reported("a:1", {**ahead, "replicas": [{**member, "connected": False}]})
+        assert not sets.follows(apart.node, _Reported("b:1", ahead).node)
 
     def test_the_primary_is_the_node_that_all_members_name(self) -> None:
-        nodes = [_Told(name, {"primary": "b:1"}).node for name in ("a:1", "b:1")]
+        nodes = [_Reported(name, {"primary": "b:1"}).node for name in ("a:1", "b:1")]
         assert sets.primary_of(nodes) is nodes[1]
 
 
-class _Told:
+class _Reported:
     """A fake node that reports a given state."""
 
     def __init__(self, address: str, state: dict[str, Any]) -> None:
@@ -383,14 +385,14 @@ class TestCounted:
 
 
 class TestProbe:
-    @pytest.mark.parametrize("answer", [b"error refused\n", b""])
-    def test_a_refused_or_disconnected_probe_fails_the_measurement(self, answer: bytes) -> None:
+    @pytest.mark.parametrize("response", [b"error refused\n", b""])
+    def test_a_refused_or_disconnected_probe_fails_the_measurement(self, response: bytes) -> None:
         ours, theirs = socket.socketpair()
 
         def serve() -> None:
             with theirs:
                 theirs.recv(65536)
-                theirs.sendall(answer)
+                theirs.sendall(response)
 
         server = threading.Thread(target=serve)
         server.start()

@@ -22,7 +22,7 @@ from nuntwist.links.exchange import MAX_SITES, SILENCE_SECONDS
 from nuntwist.links.messages import MAX_CHUNK
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.operations.admin.links import MAX_URLS
-from nuntwist.operations.reads import MAX_ANSWER, MAX_LISTED
+from nuntwist.operations.reads import MAX_LISTED, MAX_RESPONSE
 from nuntwist.protocol.calls.call import Needs
 from nuntwist.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.protocol.classic.commands import BY_WORD, TABLE
@@ -113,7 +113,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
     page = (ROOT / "docs/reference/settings.md").read_text()
     rows = page.partition("## Fixed limits")[2]
     limits, rules = Limits(), PolicySettings()
-    told = (
+    documented = (
         f"| a key | {limits.key >> 10} KiB |",
         f"| {limits.watches:,} keys; for a visitor {limits.visitor_watches:,} |",
         f"| {OUTPUT_LIMIT >> 20} MiB, or four times `NUN_MAX_LINE` |",
@@ -126,7 +126,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
         f"| silence on a link | {SILENCE_SECONDS:g} s |",
         f"`majority` | {TIMEOUT_MS // 1000} s |",
     )
-    assert [text for text in told if text not in rows] == []
+    assert [text for text in documented if text not in rows] == []
 
 
 def test_the_limits_of_queries_are_those_of_the_code() -> None:
@@ -136,7 +136,7 @@ def test_the_limits_of_queries_are_those_of_the_code() -> None:
         f"| {limits.indexes:,}, with {limits.index_total >> 20} MiB in total, and {OF_KEY} that",
         f"| {WORK:,} keys in {IDLE_SECONDS / 60:g} minutes for an address or a user",
     )
-    own = (f"| {MAX_LISTED:,} keys", f"{MAX_ANSWER >> 10} KiB", f"{MAX_STRING:,} bytes")
+    own = (f"| {MAX_LISTED:,} keys", f"{MAX_RESPONSE >> 10} KiB", f"{MAX_STRING:,} bytes")
     assert f"count as up to {SMALL_WORK:,} have" in guide
     settings = (ROOT / "docs/reference/settings.md").read_text()
     assert [text for text in both if text not in settings] == []
@@ -158,10 +158,10 @@ def test_the_documented_classic_sessions_match_the_node(part: int, least: int) -
         came, *exchanges = re.split(r"^> ", lines, flags=re.MULTILINE)
         assert client.received() == came
         for exchange in exchanges:
-            command, answer = exchange.split("\n", 1)
+            command, response = exchange.split("\n", 1)
             # The document omits trailing spaces, except on a line that has nothing else.
-            got = re.sub(r"(?<=.) +$", "", str(client.ask(command)), flags=re.MULTILINE)
-            assert got == re.sub(r"(?<=.) +$", "", answer, flags=re.MULTILINE), command
+            received = re.sub(r"(?<=.) +$", "", str(client.ask(command)), flags=re.MULTILINE)
+            assert received == re.sub(r"(?<=.) +$", "", response, flags=re.MULTILINE), command
 
 
 @pages
@@ -296,11 +296,11 @@ def test_responses_have_the_forms_that_the_command_table_lists() -> None:
         "ping",
         *others,
     ):
-        answers = generate.code(BY_WORD[command.split()[0].encode()].answer.split("|"))
+        responses = generate.code(BY_WORD[command.split()[0].encode()].response.split("|"))
         *messages, closing = client.ask(command)
         assert CLOSING.fullmatch(closing), command
-        assert len(messages) == bool(answers), command
-        assert all(fits(message, forms(answers)) for message in messages), command
+        assert len(messages) == bool(responses), command
+        assert all(fits(message, forms(responses)) for message in messages), command
 
 
 def test_events_have_the_forms_that_the_reference_lists() -> None:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from nuntwist.access.rules.templates import KeyForm
 from nuntwist.base.log_entry import INDEX, STAMP, VALUE
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import parsed
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import SORTING, CommandError
@@ -63,7 +63,7 @@ def as_state(value: object) -> State:
     return value if isinstance(value, int | float) else None
 
 
-def state_of(database: Database, wanted: bytes, path: Path) -> State:
+def state_of(database: StoredDatabase, wanted: bytes, path: Path) -> State:
     """Return the current value of a key's field, in the form that conditions compare. If ``path``
     is empty, return ``EXISTS`` if the key (or any key of the pattern) exists, and otherwise None.
 

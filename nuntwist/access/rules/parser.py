@@ -38,7 +38,7 @@ from nuntwist.access.rules.lookups import MAX_STRING, FieldTest, as_state
 from nuntwist.access.rules.schema_keywords import ignored_part
 from nuntwist.access.rules.schemas import Schema, compile_schema
 from nuntwist.access.rules.templates import ME, NO_VARIABLES, KeyForm, Template
-from nuntwist.database.database import RULES_KEY, Database
+from nuntwist.database.database import RULES_KEY, StoredDatabase
 from nuntwist.database.json_values import is_json, parsed
 from nuntwist.database.queries.query import MAX_WHERE
 from nuntwist.errors import CommandError
@@ -63,7 +63,7 @@ _Value = TypeVar("_Value")
 _logger = Logger()
 
 
-def rules_of(database: Database) -> Rules | None:
+def rules_of(database: StoredDatabase) -> Rules | None:
     """Return the rules of a database; None if it has none. They are parsed at their first use."""
     stored = database.rules
     if not isinstance(stored, bytes):
@@ -101,7 +101,7 @@ def rules_of(database: Database) -> Rules | None:
     return rules
 
 
-def text_of(database: Database) -> str | None:
+def text_of(database: StoredDatabase) -> str | None:
     """Return the text of a database's rules as it was set; None if it has none."""
     stored = database.value(RULES_KEY)
     return None if stored is None else str(json.loads(stored))
@@ -439,8 +439,8 @@ def _conditions_without_key(value: object) -> tuple[Condition, ...]:
     try:
         return _conditions(NO_VARIABLES, "", False, value)
     except ValueError as error:
-        why = str(error).replace("the template has no variable", "this setting has no variable")
-        raise ValueError(why) from None
+        reason = str(error).replace("the template has no variable", "this setting has no variable")
+        raise ValueError(reason) from None
 
 
 def _conditions_for_all(value: object) -> tuple[Condition, ...]:

@@ -105,8 +105,8 @@ class TokenBuckets:
             return costs
         name, wait = lack
         what = "a user may write" if name == upload else f'the rate for "{rule.template.text}" is'
-        why = f"{what} {costs[name][0].text}"
-        error = rule_error(rule, "call", why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+        reason = f"{what} {costs[name][0].text}"
+        error = rule_error(rule, "call", reason, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
         raise CommandError(error)
 
     def spend_writes(
@@ -146,13 +146,13 @@ class TokenBuckets:
         rule = next((candidate for its, candidate in names.items() if its == name), None)
         what = "a user may write" if rule is None else f'the rate for "{rule.template.text}" is'
         rate, amount = costs[name]
-        why = f"{what} {rate.text}"
+        reason = f"{what} {rate.text}"
         about = rule or next(iter(counts))
         if wait is not None:
             raise CommandError(
-                rule_error(about, action, why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+                rule_error(about, action, reason, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
             )
         unit = "bytes" if rule is None else "such keys"
-        why += f", so one request cannot write {amount:,} {unit}: the limit is {rate.amount:,}"
-        error = rule_error(about, action, why, ErrorKind.TOO_LARGE)
+        reason += f", so one request cannot write {amount:,} {unit}: the limit is {rate.amount:,}"
+        error = rule_error(about, action, reason, ErrorKind.TOO_LARGE)
         raise CommandError(structs.replace(error, code=NEVER_FITS))

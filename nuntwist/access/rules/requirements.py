@@ -12,7 +12,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.access.rules.definitions import KeyRule, Requirement, Rules
 from nuntwist.access.rules.expressions import MAX_STEPS, EvaluationError, OverBudgetError, Scope
 from nuntwist.access.rules.visitor_policy import rule_error
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import parsed, stored_text
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
@@ -37,11 +37,11 @@ def listed_claims(rules: Rules, claims: Mapping[str, Any]) -> bytes:
     try:
         text = stored_text({name: claims[name] for name in rules.claims if name in claims})
     except (ValueError, RecursionError):
-        why = b"a claim that the rules list is not a valid value"
-        raise CommandError(why, ErrorKind.UNAUTHORIZED) from None
+        reason = b"a claim that the rules list is not a valid value"
+        raise CommandError(reason, ErrorKind.UNAUTHORIZED) from None
     if len(text) > MAX_CLAIMS_BYTES:
-        why = b"the claims that the rules list may have %d bytes" % MAX_CLAIMS_BYTES
-        raise CommandError(why, ErrorKind.UNAUTHORIZED)
+        reason = b"the claims that the rules list may have %d bytes" % MAX_CLAIMS_BYTES
+        raise CommandError(reason, ErrorKind.UNAUTHORIZED)
     return text
 
 
@@ -68,7 +68,7 @@ class RequirementChecker(Scope):
 
     def __init__(
         self,
-        database: Database,
+        database: StoredDatabase,
         principal: Principal,
         now: float,
         max_decoded: int,
@@ -178,7 +178,7 @@ class RequirementChecker(Scope):
 
 
 def count_removable(
-    database: Database,
+    database: StoredDatabase,
     principal: Principal,
     rules: Rules,
     keys: Sequence[bytes],

@@ -134,8 +134,8 @@ class _Search:
             return
         types &= self._types(schema)
         for keyword in schema:
-            if why := self._fault(schema, keyword, types):
-                yield f"at {place or '/'}, {keyword} would be ignored: {why}"
+            if reason := self._fault(schema, keyword, types):
+                yield f"at {place or '/'}, {keyword} would be ignored: {reason}"
         for word in _MISPLACED:
             if isinstance(schema.get("properties", {}).get(word), bool):
                 yield f"{place}/properties/{word} would name a field: put it beside properties"

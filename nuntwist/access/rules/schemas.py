@@ -78,8 +78,8 @@ class Schema:
         except jsonschema_rs.ValidationError as error:
             for keyword, many in _UNIONS.items():
                 if error.message.startswith(f'{{"not":{{"{keyword}":'):
-                    why = f"it is not valid under {many} of the schemas listed in '{keyword}'"
-                    return _pointer(error), why
+                    reason = f"it is not valid under {many} of the schemas listed in '{keyword}'"
+                    return _pointer(error), reason
             return _pointer(error), error.message
         return None
 
@@ -120,10 +120,10 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
     except TypeError:
         raise ValueError("JSON has no dates or times: put them in quotes") from None
     except jsonschema_rs.ValidationError as error:
-        why = f"at {_pointer(error) or '/'}, {error.message}"
+        reason = f"at {_pointer(error) or '/'}, {error.message}"
         if error.instance_path[-1:] == ["pattern"]:
-            why += " without look-around and back-references"
-        raise ValueError(f"this is not a valid JSON Schema: {why}") from None
+            reason += " without look-around and back-references"
+        raise ValueError(f"this is not a valid JSON Schema: {reason}") from None
 
 
 def _pointer(error: jsonschema_rs.ValidationError) -> str:

@@ -21,7 +21,7 @@ from nuntwist.access.rules.field_paths import (
 )
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import parsed, plain_field, without_strings
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
@@ -113,8 +113,8 @@ def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
 
 
 def _too_long(rule: KeyRule, action: str) -> CommandError:
-    why = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
-    return CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+    reason = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
+    return CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE))
 
 
 class Meter:
@@ -149,8 +149,8 @@ class Meter:
                 self._steps += _MERGING_STEPS * objects if held is not None and text is sent else 0
                 self._steps += rule.schema.steps(parts, structure) if rule.schema else 0
         if self._steps > STEPS_PER_BYTE * max(rule.max_bytes, DEFAULT_MAX_BYTES):
-            why = f'it would take too long to check this for "{rule.template.text}": send less'
-            raise CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+            reason = f'it would take too long to check this for "{rule.template.text}": send less'
+            raise CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE))
 
 
 def _least_stored(sent: bytes) -> int:
@@ -174,7 +174,7 @@ def _own_size(rule: KeyRule, text: bytes) -> int:
 
 def with_fields(
     rule: KeyRule,
-    database: Database,
+    database: StoredDatabase,
     key: bytes,
     text: bytes,
     old: LogEntry | None,
@@ -203,10 +203,10 @@ def with_fields(
         # A value that was written before the rules were set has no creation time, so use the time
         # of its last write.
         first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
-        kept = plain_field(before, rule.created)
+        saved = plain_field(before, rule.created)
         given = plain_field(text, rule.created) if is_back_end else None
         fields[rule.created] = next(
-            candidate for candidate in (given, kept, first) if type(candidate) is int
+            candidate for candidate in (given, saved, first) if type(candidate) is int
         )
     if rule.updated is not None:
         given = plain_field(text, rule.updated) if is_back_end else None
@@ -232,7 +232,7 @@ def _update_time(path: str, given: object, old: LogEntry | None, now: float) -> 
     return stored if type(stored) is int else stamp_milliseconds(old[STAMP])
 
 
-def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
+def recounted(rule: KeyRule, database: StoredDatabase, key: bytes) -> bytes | None:
     """Return a key's value with its count fields (such as a number of votes) brought up to date;
     None if the value needs no update or is not a JSON object."""
     text = database.value(key)
@@ -242,7 +242,7 @@ def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
     return None if counted is text else counted
 
 
-def with_counts(rule: KeyRule, database: Database, key: bytes, text: bytes) -> bytes:
+def with_counts(rule: KeyRule, database: StoredDatabase, key: bytes, text: bytes) -> bytes:
     """Return a key's JSON text with its count fields (such as a number of votes) brought up to
     date. If they are already current, or the text is not a JSON object, return the same bytes
     object."""
@@ -266,7 +266,7 @@ def without_counts(rule: KeyRule, text: bytes) -> bytes:
     return without_paths(text, rule.counts) if isinstance(parsed(text), dict) else text
 
 
-def _counts(rule: KeyRule, database: Database, key: bytes) -> dict[str, int]:
+def _counts(rule: KeyRule, database: StoredDatabase, key: bytes) -> dict[str, int]:
     segments = key.split(b"/")
     count = database.key_index.count
     return {

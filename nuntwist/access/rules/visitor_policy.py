@@ -15,7 +15,7 @@ from nuntwist.access.rules.lookups import Lookup, state_of
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.templates import NO_VARIABLES
 from nuntwist.base.log_entry import INDEX
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import plain_field
 from nuntwist.database.queries.query import Query
 from nuntwist.database.ranges import Ranges, intersection, matched_by
@@ -69,8 +69,8 @@ def refuse_unbounded(rule: KeyRule, action: str) -> None:
     :raise CommandError: if the time to validate a value against the rule's schema has no bound.
     """
     if rule.schema is not None and rule.schema.unbounded:
-        why = f'the schema for "{rule.template.text}" is too costly: see the server log'
-        raise CommandError(rule_error(rule, action, why))
+        reason = f'the schema for "{rule.template.text}" is too costly: see the server log'
+        raise CommandError(rule_error(rule, action, reason))
 
 
 class VisitorPolicy(Policy):
@@ -89,7 +89,7 @@ class VisitorPolicy(Policy):
     __slots__ = ("built_from", "database", "looked_up", "principal", "rules", "since", "text")
     admin = False
 
-    def __init__(self, database: Database, principal: Principal) -> None:
+    def __init__(self, database: StoredDatabase, principal: Principal) -> None:
         self.built_from = rules = rules_of(database)
         self.rules = rules if rules is not None and rules.digest == principal.rules else NO_RULES
         self.database = database
@@ -98,7 +98,7 @@ class VisitorPolicy(Policy):
         self.looked_up: dict[Lookup, bool] | None = None
         self.since: int | None = None
 
-    def is_current_for(self, database: Database) -> bool:
+    def is_current_for(self, database: StoredDatabase) -> bool:
         """Whether this policy is still valid: it was created for ``database``, and the rules of
         that database have not changed since."""
         return database is self.database and database.rules is self.built_from
@@ -300,15 +300,17 @@ class VisitorPolicy(Policy):
         # slash, so that visitors cannot make the node build an index for every possible prefix.
         if query.pattern != b"*" and not query.pattern.endswith(b"/*"):
             option = "where" if query.where else "order_by"
-            why = f"with `{option}`, the pattern of a visitor ends in /*"
-            raise CommandError(rule_error(reached[0], "list", why))
+            reason = f"with `{option}`, the pattern of a visitor ends in /*"
+            raise CommandError(rule_error(reached[0], "list", reason))
         for rule in reached:
             if query.where and query.where not in rule.where:
-                why = f'the rules for "{rule.template.text}" do not list the fields of this `where`'
-                raise CommandError(rule_error(rule, "list", why))
+                reason = (
+                    f'the rules for "{rule.template.text}" do not list the fields of this `where`'
+                )
+                raise CommandError(rule_error(rule, "list", reason))
             if query.field is not None and query.field not in rule.order_by:
-                why = f'the rules for "{rule.template.text}" do not list this `order_by`'
-                raise CommandError(rule_error(rule, "list", why))
+                reason = f'the rules for "{rule.template.text}" do not list this `order_by`'
+                raise CommandError(rule_error(rule, "list", reason))
 
     # -- writes --------------------------------------------------------------------------------
 
@@ -328,8 +330,8 @@ class VisitorPolicy(Policy):
         """
         rule = self.rules.functions.get(name.decode())
         if rule is None:
-            why = f"the rules have no [functions.{shorten(name).decode()}]"
-            raise CommandError(rule_error(None, "call", why))
+            reason = f"the rules have no [functions.{shorten(name).decode()}]"
+            raise CommandError(rule_error(None, "call", reason))
         if self.principal.user is None:
             raise CommandError(rule_error(rule, "call", "only a user can call a function: sign in"))
         if not self.allowing(rule, "call", ()):
@@ -377,10 +379,10 @@ class VisitorPolicy(Policy):
             # The rule allows only ephemeral keys. A write that leaves an existing key ephemeral,
             # such as a merge, satisfies that too.
             lifetime = self.database.lifetimes.of(self.database.find(key))
-            is_kept = attempt.keeps_lifetime and lifetime is not None and lifetime.owner
-            if not (is_kept and self.allowing(rule, "read", segments)):
-                why = f'the rules for "{rule.template.text}" allow only ephemeral keys'
-                raise CommandError(rule_error(rule, "write", why))
+            is_saved = attempt.keeps_lifetime and lifetime is not None and lifetime.owner
+            if not (is_saved and self.allowing(rule, "read", segments)):
+                reason = f'the rules for "{rule.template.text}" allow only ephemeral keys'
+                raise CommandError(rule_error(rule, "write", reason))
         return error is None
 
     def check_template(self, key: bytes, action: str) -> KeyRule:

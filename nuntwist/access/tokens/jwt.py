@@ -261,22 +261,24 @@ class SigningKeys:
         include a symmetric secret."""
         return self._secrets.seal(keys.text) if keys.secret else succeed(keys.text)
 
-    def keys(self, kept: bytes, name: bytes) -> Deferred[Keys | None]:
+    def keys(self, stored_keys: bytes, name: bytes) -> Deferred[Keys | None]:
         """Decrypt and parse a database's stored signing keys. The Deferred fires with the keys, or
         with None if this node cannot read them.
 
         :param name: the name of the database, for the error message.
         """
-        read: Any = succeed if kept.startswith(_PLAIN) else self._secrets.unseal
-        return self._known.get(kept, lambda: read(kept).addCallback(self._parse, kept, name))
+        read: Any = succeed if stored_keys.startswith(_PLAIN) else self._secrets.unseal
+        return self._known.get(
+            stored_keys, lambda: read(stored_keys).addCallback(self._parse, stored_keys, name)
+        )
 
-    def _parse(self, text: bytes | None, kept: bytes, name: bytes) -> Keys | None:
+    def _parse(self, text: bytes | None, stored_keys: bytes, name: bytes) -> Keys | None:
         # A newer release may have stored keys that this one cannot parse.
         with contextlib.suppress(CommandError):
             keys = keys_from(text or b"")
             # Reject an unencrypted secret: set-signing-keys never stores one, and a backup would
             # reveal it.
-            if not (keys.secret and kept.startswith(_PLAIN)):
+            if not (keys.secret and stored_keys.startswith(_PLAIN)):
                 return keys
         self._logger.error(
             "the signing keys of the database {name} cannot be used, so its signed tokens are"

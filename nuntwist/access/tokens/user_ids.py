@@ -18,7 +18,7 @@ from typing import Final
 
 from nuntwist.access.rules.definitions import ANONYMOUS
 from nuntwist.access.rules.templates import MAX_SEGMENT
-from nuntwist.database.database import ANONYMOUS_KEY, Database
+from nuntwist.database.database import ANONYMOUS_KEY, StoredDatabase
 
 _TOKEN: Final = re.compile(rb"anon\.([0-9a-f]{32})\.[0-9a-f]{32}")
 _SAVED_KEY: Final = re.compile(rb"(?:[0-9a-f]{2})+")
@@ -54,7 +54,7 @@ def anonymous_user(secret: bytes) -> bytes:
     return ANONYMOUS + sha256(secret).hexdigest()[:24].encode()
 
 
-def proof_keys(database: Database) -> list[bytes]:
+def proof_keys(database: StoredDatabase) -> list[bytes]:
     """Return the HMAC keys that verify a database's anonymous tokens. The first key also signs new
     tokens."""
     # Always accept the current hash of the database's token as a key, because a node that still
@@ -64,7 +64,7 @@ def proof_keys(database: Database) -> list[bytes]:
     return [bytes.fromhex(saved.decode()), *keys] if _SAVED_KEY.fullmatch(saved) else keys
 
 
-def proof_key_to_save(database: Database) -> bytes | None:
+def proof_key_to_save(database: StoredDatabase) -> bytes | None:
     """Return the HMAC key to store in ``ANONYMOUS_KEY`` before the database's token changes, so
     that existing anonymous tokens still verify. Return None if a key is already stored, or if the
     database has never had visitors (end users)."""

@@ -16,7 +16,7 @@ MAX_RUNNING: Final = 16
 """The maximum number of jobs of one database that run at the same time."""
 SLICE_JOBS: Final = 500
 """The number of jobs that are queued, become due or expire in one step."""
-REMEMBERED_PAYERS: Final = 1_000
+REMEMBERED_ADDRESSES: Final = 1_000
 """The number of client addresses for which the queue remembers when it last started one of their
 jobs."""
 
@@ -28,8 +28,8 @@ class QueuedJob(NamedTuple):
     :ivar log_index: the log index of the entry that has stored the job.
     :ivar key: the key in which the job is stored.
     :ivar name: the name of its function.
-    :ivar payer: the IP address of the end user whose call has scheduled the job; empty for all
-        other jobs.
+    :ivar charged_address: the IP address of the end user whose call has scheduled the job; empty
+        for all other jobs.
     :ivar runs_alone: whether no other job may run beside it.
     """
 
@@ -37,12 +37,12 @@ class QueuedJob(NamedTuple):
     log_index: int
     key: bytes
     name: str
-    payer: str
+    charged_address: str
     runs_alone: bool
 
 
 _Lane: TypeAlias = OrderedDict[bytes, QueuedJob]
-"""The due jobs that share one function and one payer (the client address that scheduled them), by
+"""The due jobs that share one function and one client address, by
 key, in the order in which they became due."""
 
 
@@ -56,10 +56,10 @@ class JobQueue:
         self.isolated = _Lane()
         self._by_key: dict[bytes, QueuedJob] = {}
         self._not_due = SortedList[QueuedJob]()
-        # The due jobs, by function name and then by payer (the client address that scheduled them).
-        # A payer moves to the end when one of its jobs starts, which gives a round robin.
+        # The due jobs, by function name and then by the client address that scheduled them.
+        # An address moves to the end when one of its jobs starts, which gives a round robin.
         self._lanes: dict[str, OrderedDict[str, _Lane]] = {}
-        self._last_turn = Recent[str, int](REMEMBERED_PAYERS)
+        self._last_turn = Recent[str, int](REMEMBERED_ADDRESSES)
         self._turns = count(1)
 
     def add(self, job: QueuedJob) -> None:
@@ -78,9 +78,9 @@ class JobQueue:
             del self.isolated[key]
         else:
             lanes = self._lanes[job.name]
-            del lanes[job.payer][key]
-            if not lanes[job.payer]:
-                del lanes[job.payer]
+            del lanes[job.charged_address][key]
+            if not lanes[job.charged_address]:
+                del lanes[job.charged_address]
 
     def advance(self, now: int) -> int | None:
         """Make up to ``SLICE_JOBS`` of the jobs that are due at a time eligible to start.
@@ -95,38 +95,45 @@ class JobQueue:
                 self.isolated[job.key] = job
             else:
                 lanes = self._lanes.setdefault(job.name, OrderedDict())
-                lanes.setdefault(job.payer, _Lane())[job.key] = job
+                lanes.setdefault(job.charged_address, _Lane())[job.key] = job
         return self._not_due[0].due if self._not_due else None
 
-    def choose(self, payers: Collection[str], may_start: Callable[[str], bool]) -> QueuedJob | None:
+    def choose(
+        self, charged_addresses: Collection[str], may_start: Callable[[str], bool]
+    ) -> QueuedJob | None:
         """Return the job that should start next; None if none can start. The caller removes it.
 
-        A job's payer is the client address that scheduled it. The payer with the fewest running
+        The client address with the fewest running
         jobs goes first; among equals, the one that was served least recently does. An address gets
         another slot only while it holds fewer slots than are free, so it leaves at least half of
         the slots to others, however long its jobs take.
 
-        :param payers: the payer of each running job.
+        :param charged_addresses: the address of each running job.
         :param may_start: returns whether the function with a name may have another run.
         """
-        free_slots = MAX_RUNNING - len(payers)
+        free_slots = MAX_RUNNING - len(charged_addresses)
         if free_slots <= 0:
             return None
-        running = Counter(payers)
+        running = Counter(charged_addresses)
         candidates = [
             next(iter(lane.values()))
             for name, lanes in self._lanes.items()
             if lanes and may_start(name)
             # Fewer than MAX_RUNNING jobs are running, so at least one of the first MAX_RUNNING
-            # payers has no running job. The later payers therefore need not be examined.
-            for payer, lane in islice(lanes.items(), MAX_RUNNING)
-            if not payer or running[payer] < free_slots
+            # addresses has no running job. The later ones therefore need not be examined.
+            for charged_address, lane in islice(lanes.items(), MAX_RUNNING)
+            if not charged_address or running[charged_address] < free_slots
         ]
         if not candidates:
             return None
         chosen = min(
-            candidates, key=lambda job: (running[job.payer], self._last_turn.get(job.payer, 0), job)
+            candidates,
+            key=lambda job: (
+                running[job.charged_address],
+                self._last_turn.get(job.charged_address, 0),
+                job,
+            ),
         )
-        self._lanes[chosen.name].move_to_end(chosen.payer)
-        self._last_turn[chosen.payer] = next(self._turns)
+        self._lanes[chosen.name].move_to_end(chosen.charged_address)
+        self._last_turn[chosen.charged_address] = next(self._turns)
         return chosen

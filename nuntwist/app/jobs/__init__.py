@@ -2,8 +2,8 @@
 
 A *job* is a stored request to call an ``@app.job`` function, and a *run* is one attempt at it.
 Jobs are internal keys, so the log, snapshots and replication treat them like any other data. The
-*payer* of a job is the IP address of the end user whose call has scheduled it, perhaps through
-other jobs.
+*charged address* of a job is the IP address of the end user whose call has scheduled it, perhaps
+through other jobs.
 
 - ``definitions``   a declared job and its options
 - ``records``       the stored form of a job, and its limits

@@ -12,7 +12,7 @@ from typing import NamedTuple, get_args
 from nuntwist.app.application import App
 from nuntwist.app.jobs import records
 from nuntwist.base.log_entry import INDEX, LogEntry
-from nuntwist.database.database import JOBS_HELD_KEY, Database
+from nuntwist.database.database import JOBS_HELD_KEY, StoredDatabase
 from nuntwist.database.jobs import DueJob, Header, JobGroup, header_of
 from nuntwist.errors import CommandError
 from nuntwist.protocol.calls.results import JobState
@@ -43,7 +43,9 @@ class Mismatch(NamedTuple):
     reason: str
 
 
-def state_of(app: App | None, database: Database, entry: LogEntry, header: Header) -> JobState:
+def state_of(
+    app: App | None, database: StoredDatabase, entry: LogEntry, header: Header
+) -> JobState:
     """Return the state of a stored job. ``app`` is the application that this node has for the job's
     database, or None if it has none."""
     if not header.has_failed and records.is_held(database, entry, header):
@@ -60,7 +62,7 @@ def _state_unless_held(app: App | None, group: JobGroup) -> JobState:
 
 
 def jobs_by_state(
-    app: App | None, database: Database
+    app: App | None, database: StoredDatabase
 ) -> Iterator[tuple[JobState, JobGroup, Sequence[DueJob]]]:
     """Yield all jobs of a database in lists, each with one state and sorted by due time."""
     marker = database.find(JOBS_HELD_KEY)
@@ -74,7 +76,7 @@ def jobs_by_state(
             yield state, group, [job for job in jobs if job[1] >= restored_at]
 
 
-def summarize(app: App | None, database: Database, now: int) -> JobSummary:
+def summarize(app: App | None, database: StoredDatabase, now: int) -> JobSummary:
     """Count the jobs of a database.
 
     :param now: the wall time, in milliseconds since 1970.

@@ -28,7 +28,7 @@ from nuntwist.app.jobs.runner import Isolation, Runner
 from nuntwist.app.signatures.function import Function
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import JOB_PREFIX, Database
+from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import CommandError, ErrorKind, counted, shorten
 from nuntwist.operations.common import selected, shown
@@ -127,7 +127,7 @@ class Jobs:
             if database.jobs:
                 self._scheduler.work(self._log_mismatches(database))
 
-    def _log_mismatches(self, database: Database) -> Iterator[None]:
+    def _log_mismatches(self, database: StoredDatabase) -> Iterator[None]:
         """Log the stored jobs that this node cannot run. This yields before each job, so that
         requests are served meanwhile."""
         app = self._apps.get(database.name)
@@ -291,10 +291,10 @@ class Jobs:
         if (runner := self._runners.get(database.name)) is not None:
             runner.cancel(entry)
 
-    def _state(self, database: Database, entry: LogEntry, header: Header) -> JobState:
+    def _state(self, database: StoredDatabase, entry: LogEntry, header: Header) -> JobState:
         return state_of(self._apps.get(database.name), database, entry, header)
 
-    def _view(self, database: Database, entry: LogEntry, full_args: bool) -> JobView:
+    def _view(self, database: StoredDatabase, entry: LogEntry, full_args: bool) -> JobView:
         header = header_of(entry)
         limit = records.MAX_ARGUMENT_BYTES if full_args else SHOWN_ARGUMENTS
         return JobView(
@@ -325,7 +325,7 @@ def _parameters_of(function: Function) -> dict[str, bool]:
     return {field.name: field.required for field in structs.fields(function.arguments.struct)}
 
 
-def _stored(database: Database, job_id: bytes) -> LogEntry:
+def _stored(database: StoredDatabase, job_id: bytes) -> LogEntry:
     entry = records.find(database, job_id)
     if entry is None:
         raise CommandError(b"there is no such job: " + shorten(job_id), ErrorKind.NOT_FOUND)

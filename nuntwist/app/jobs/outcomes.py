@@ -14,7 +14,7 @@ from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
@@ -60,7 +60,7 @@ class Outcomes:
         """Return the wall time, in milliseconds since 1970."""
         return int(self._writer.clock.wall() * 1000.0)
 
-    def schedule_first(self, database: Database, job: Job) -> None:
+    def schedule_first(self, database: StoredDatabase, job: Job) -> None:
         """Store the first run of a repeating job."""
         header = Header(name=job.name, due=self.now(), repeats=True)
         if job.cron is not None:
@@ -69,7 +69,7 @@ class Outcomes:
             )
         self._writer.decide(database, records.new_key(), header.encode(b"{}"))
 
-    def started(self, database: Database, entry: LogEntry) -> LogEntry:
+    def started(self, database: StoredDatabase, entry: LogEntry) -> LogEntry:
         """Record that a run begins, and return the new entry of its job."""
         header = header_of(entry)
         # Jobs stored by release 1.2.0 have no count of runs, only one of failed attempts, so use
@@ -79,7 +79,7 @@ class Outcomes:
         self._store(database, entry, header)
         return database.jobs[entry[KEY]]
 
-    def released(self, database: Database, entry: LogEntry) -> None:
+    def released(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Record that a run was cancelled by a graceful shutdown or step-down. The job runs again,
         and this does not count as a failed attempt."""
         header = header_of(entry)
@@ -91,7 +91,7 @@ class Outcomes:
         )
         self._store(database, entry, structs.replace(header, is_started=False))
 
-    def interrupted(self, database: Database, entry: LogEntry) -> None:
+    def interrupted(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Record that a run was interrupted: an earlier primary started it, but never stored its
         outcome."""
         header = header_of(entry)
@@ -118,7 +118,7 @@ class Outcomes:
         )
         self._store(database, entry, header.due_in(delay, self.now()))
 
-    def predecessor_interrupted(self, database: Database, entry: LogEntry) -> None:
+    def predecessor_interrupted(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Record that the run which scheduled a job was interrupted on an earlier primary."""
         header = header_of(entry)
         header = structs.replace(header, predecessor="", interruptions=header.interruptions + 1)
@@ -135,12 +135,14 @@ class Outcomes:
         delayed = header.due_in(2**header.interruptions, self.now())
         self._store(database, entry, delayed if delayed.due > header.due else header)
 
-    def predecessor_ended(self, database: Database, entry: LogEntry) -> None:
+    def predecessor_ended(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Record that the run which scheduled a job has ended without a crash."""
         header = structs.replace(header_of(entry), predecessor="", interruptions=0)
         self._store(database, entry, header)
 
-    def ended(self, database: Database, entry: LogEntry, job: Job, failure: Failure | None) -> None:
+    def ended(
+        self, database: StoredDatabase, entry: LogEntry, job: Job, failure: Failure | None
+    ) -> None:
         """Store the outcome of a run, unless its job was replaced or cancelled meanwhile."""
         is_current = database.jobs.get(entry[KEY]) is entry
         header = header_of(entry)
@@ -167,7 +169,7 @@ class Outcomes:
             self._log(header, failure, "it will run again")
             self._store(database, entry, header.due_in(2**header.attempts, self.now()))
 
-    def expire_failed(self, database: Database) -> None:
+    def expire_failed(self, database: StoredDatabase) -> None:
         """Remove up to ``SLICE_JOBS`` of the jobs that failed over ``FAILED_DAYS`` ago. A repeating
         job stays, because its removal would start the repetition again."""
         cutoff = self.now() - FAILED_DAYS * 86_400_000
@@ -188,7 +190,7 @@ class Outcomes:
                     name=name,
                 )
 
-    def _repeat(self, database: Database, entry: LogEntry, header: Header, job: Job) -> None:
+    def _repeat(self, database: StoredDatabase, entry: LogEntry, header: Header, job: Job) -> None:
         header = structs.replace(header, runs=0).due_in(job.every or 0, self.now())
         if job.cron is not None:
             # If the clock was set back during the run, the job must not be scheduled for the same
@@ -200,7 +202,7 @@ class Outcomes:
         self._writer.decide(database, entry[KEY], None)
         self._writer.decide(database, records.new_key(), header.encode(b"{}"))
 
-    def _fail(self, database: Database, entry: LogEntry, header: Header, why: str) -> None:
+    def _fail(self, database: StoredDatabase, entry: LogEntry, header: Header, why: str) -> None:
         self._counters.jobs_failed += 1
         _logger.error(
             "the job {name} ({id}) has failed, because {why}; retry or discard it with nun-db jobs",
@@ -214,7 +216,7 @@ class Outcomes:
         if failure is not None:
             self._calls.failed(header.name, failure, effect=effect, kind="job")
 
-    def _store(self, database: Database, entry: LogEntry, header: Header) -> None:
+    def _store(self, database: StoredDatabase, entry: LogEntry, header: Header) -> None:
         self._writer.decide(database, entry[KEY], header.encode(records.arguments_of(entry)))
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from nuntwist.base.limits import VISITOR_PERCENT
 from nuntwist.base.log_entry import INDEX, VALUE, LogEntry
-from nuntwist.database.database import JOB_PREFIX, JOBS_HELD_KEY, Database
+from nuntwist.database.database import JOB_PREFIX, JOBS_HELD_KEY, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import Error, ErrorKind, UsageError
 
@@ -72,7 +72,7 @@ def id_of(key: bytes, header: Header) -> str:
     return f"{stored}-{header.nonce}" if header.nonce else stored
 
 
-def find(database: Database, job_id: bytes) -> LogEntry | None:
+def find(database: StoredDatabase, job_id: bytes) -> LogEntry | None:
     """Return the job with an id; None if there is none."""
     key = JOB_PREFIX + job_id.partition(b"-")[0]
     entry = database.jobs.get(key)
@@ -85,7 +85,7 @@ def arguments_of(entry: LogEntry) -> bytes:
     return (entry[VALUE] or b"").partition(b"\t")[2]
 
 
-def is_held(database: Database, entry: LogEntry, header: Header) -> bool:
+def is_held(database: StoredDatabase, entry: LogEntry, header: Header) -> bool:
     """Whether a job is held: it came from a restore, and does not run until the admin retries it. A
     repeating job is never held."""
     marker = database.find(JOBS_HELD_KEY)

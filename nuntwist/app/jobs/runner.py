@@ -30,7 +30,7 @@ from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import JOB_PREFIX, Database
+from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import DueJob, Header, header_of
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
@@ -96,7 +96,7 @@ class Runner:
         self._scheduler = scheduler
         self.running: dict[bytes, Run] = {}
         # The database whose jobs are queued; None if the queue must be rebuilt.
-        self._database: Database | None = None
+        self._database: StoredDatabase | None = None
         self._queue = JobQueue()
         # The stored jobs that are not queued yet, earliest first. They are queued in slices, so
         # that a new primary with many jobs serves its clients and peers meanwhile.
@@ -147,7 +147,7 @@ class Runner:
 
     # -- the queue -----------------------------------------------------------------------------
 
-    def _on_change(self, database: Database, entry: LogEntry) -> None:
+    def _on_change(self, database: StoredDatabase, entry: LogEntry) -> None:
         if database is self._database:
             self._note_successor(entry)
             self._enqueue(database, entry)
@@ -164,7 +164,7 @@ class Runner:
                 if run.id == predecessor:
                     run.successors.add(entry[KEY])
 
-    def _enqueue(self, database: Database, entry: LogEntry) -> None:
+    def _enqueue(self, database: StoredDatabase, entry: LogEntry) -> None:
         key = entry[KEY]
         self._queue.remove(key)
         if entry[VALUE] is None or key in self.running:
@@ -176,7 +176,9 @@ class Runner:
         if not records.is_held(database, entry, header):
             due = self._due(header, job)
             alone = runs_alone(header)
-            self._queue.add(QueuedJob(due, entry[INDEX], key, job.name, header.payer, alone))
+            self._queue.add(
+                QueuedJob(due, entry[INDEX], key, job.name, header.charged_address, alone)
+            )
 
     def _due(self, header: Header, job: Job) -> int:
         """Return when a job is due. Its stored time may be too late, because the clock was set back
@@ -191,11 +193,11 @@ class Runner:
             due = job.cron.next_after(now)
         return due
 
-    def _fill_queue(self, database: Database) -> None:
+    def _fill_queue(self, database: StoredDatabase) -> None:
         self._queue = JobQueue()
         self._unqueued = merge(*(list(jobs) for jobs in database.jobs.groups.values()))
 
-    def _load(self, database: Database) -> None:
+    def _load(self, database: StoredDatabase) -> None:
         """Record the runs that an earlier primary has left unfinished, keep exactly one job for
         each repeating function, and queue the jobs."""
         self._database = None
@@ -310,7 +312,7 @@ class Runner:
             if entry is not None and header_of(entry).predecessor == run.id:
                 self._outcomes.predecessor_ended(database, entry)
 
-    def _update_queue(self, database: Database) -> None:
+    def _update_queue(self, database: StoredDatabase) -> None:
         offset = self._clock.wall() - self._clock.seconds()
         if database is not self._database:
             self._load(database)
@@ -326,7 +328,7 @@ class Runner:
         if (next_due := self._queue.advance(now)) is not None:
             self._wake(max(0, next_due - now) / 1000.0)
 
-    def _store_starts(self, database: Database) -> None:
+    def _store_starts(self, database: StoredDatabase) -> None:
         """Record the start of as many due jobs as the concurrency limits allow. These log entries
         are committed together, before any of the jobs is called."""
         isolation = self._isolation
@@ -348,9 +350,11 @@ class Runner:
             has_room = job.concurrency is None or runs_by_name[name] < job.concurrency
             return has_room and self._threads.may_start(thread_name(job))
 
-        return self._queue.choose([run.header.payer for run in self.running.values()], may_start)
+        return self._queue.choose(
+            [run.header.charged_address for run in self.running.values()], may_start
+        )
 
-    def _store_start(self, database: Database, queued: QueuedJob) -> None:
+    def _store_start(self, database: StoredDatabase, queued: QueuedJob) -> None:
         entry = self._outcomes.started(database, database.jobs[queued.key])
         self.running[queued.key] = Run(entry, self._jobs[queued.name], self._threads, self._wake)
 
@@ -367,7 +371,7 @@ class Runner:
                 requests=self._requests,
                 name=self._name,
                 clock=self._clock,
-                payer=waiting.header.payer,
+                charged_address=waiting.header.charged_address,
                 job_run=JobRun(waiting.id, waiting.job.name, waiting.header.interruptions),
                 is_open=self._is_current,
                 scheduler=self._scheduler,

@@ -247,7 +247,7 @@ class Routes:
             requests=self._requests,
             name=call.endpoint.database,
             clock=self._clock,
-            payer=call.address,
+            charged_address=call.address,
         )
         db = Database(call.driver, self._threads.call_from_thread, job_id="", attempt=1)
         work = partial(_call_function, call, db)

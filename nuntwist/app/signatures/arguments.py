@@ -93,12 +93,12 @@ class Arguments:
             for name in self.adapters:
                 arguments[name] = self._validate(name, arguments[name])
         except LimitExceeded as error:
-            why = f"the arguments of {self._name} are too large: {error}"
-            raise CommandError(why.encode(), ErrorKind.TOO_LARGE) from None
+            reason = f"the arguments of {self._name} are too large: {error}"
+            raise CommandError(reason.encode(), ErrorKind.TOO_LARGE) from None
         except (MsgspecError, ValueError, RecursionError) as error:
-            why = str(error).replace(f"`str` matching regex {_ID_PATTERN!r}", _AN_ID)
-            why = shorten(why.encode(), _MAX_REASON).decode()
-            raise wrong_parameters(f"wrong arguments for {self._name}: {why}") from None
+            reason = str(error).replace(f"`str` matching regex {_ID_PATTERN!r}", _AN_ID)
+            reason = shorten(reason.encode(), _MAX_REASON).decode()
+            raise wrong_parameters(f"wrong arguments for {self._name}: {reason}") from None
         return arguments
 
     def encode(self, arguments: Mapping[str, object], is_limited: bool = False) -> bytes:

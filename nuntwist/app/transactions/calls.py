@@ -70,12 +70,12 @@ class Functions:
         self, session: Session, policy: VisitorPolicy, rule: KeyRule, arguments: bytes
     ) -> Written | Error:
         buckets = self._writer.buckets
-        is_too_long = len(arguments) > (most := min(rule.max_bytes, policy.rules.upload.amount))
-        size = most if is_too_long else len(arguments)
+        is_too_long = len(arguments) > (maximum := min(rule.max_bytes, policy.rules.upload.amount))
+        size = maximum if is_too_long else len(arguments)
         costs = buckets.spend_call(policy, rule, size)
         if is_too_long:
-            why = f'the rules for "{rule.template.text}" allow {most} bytes of arguments'
-            return rule_error(rule, "call", why, ErrorKind.TOO_LARGE)
+            reason = f'the rules for "{rule.template.text}" allow {maximum} bytes of arguments'
+            return rule_error(rule, "call", reason, ErrorKind.TOO_LARGE)
         result = self._run(session, self._find(session, rule.template.text), arguments)
         if isinstance(result, Error) and result.retry:
             # The client will retry this call, so refund its rate limits to charge it only once.

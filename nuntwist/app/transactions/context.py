@@ -280,8 +280,8 @@ class Context:
             self._staged.abort(records.ARGUMENTS_TOO_LONG)
         stored_key = records.new_key() if key is None else records.storage_key(key)
         nonce = "" if key is None else token_hex(8)
-        payer = self._staged.author.payer
-        header = Header(name=name, due=0, payer=payer, key=key, nonce=nonce)
+        charged_address = self._staged.author.charged_address
+        header = Header(name=name, due=0, charged_address=charged_address, key=key, nonce=nonce)
         run = self._staged.job_run
         if run is not None and run.name == name:
             header = header.scheduled_by(run.job_id, run.interruptions)
@@ -308,7 +308,7 @@ class Context:
 
     def _reserve_job(self, stored_key: bytes) -> None:
         """Count a job towards the limits of the database and of the caller's address."""
-        address = self._staged.author.payer
+        address = self._staged.author.charged_address
         replaced_address = self._address_of_job(stored_key)
         if replaced_address == address:
             return
@@ -327,9 +327,9 @@ class Context:
     def _address_of_job(self, stored_key: bytes) -> str | None:
         """Return the address that has scheduled a job: empty for a back end, None without a job."""
         if (write := self._staged.writes.get(stored_key)) is not None:
-            return None if write.value is None else self._staged.author.payer
+            return None if write.value is None else self._staged.author.charged_address
         entry = self._database.jobs.get(stored_key)
-        return None if entry is None else header_of(entry).payer
+        return None if entry is None else header_of(entry).charged_address
 
     def _single_key(self, key: str, instead: str) -> bytes:
         if key.endswith("/*") and not self._is_command:
@@ -422,8 +422,8 @@ class Context:
         self._read_bytes += size
         if self._read_keys > MAX_READS:
             self._exceed(f"read {MAX_READS:,} keys")
-        if self._read_bytes > (most := MAX_READ_LINES * self._reads.limits.line):
-            self._exceed(f"read {most:,} bytes")
+        if self._read_bytes > (maximum := MAX_READ_LINES * self._reads.limits.line):
+            self._exceed(f"read {maximum:,} bytes")
 
     def _exceed(self, limit: str) -> NoReturn:
         text = f"a function may {limit} in one call: use a limit, or leave the work to a job"

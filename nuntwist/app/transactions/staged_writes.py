@@ -138,5 +138,5 @@ class StagedWrites:
         rule = policy.rules.of_key(key)
         if rule is None or "path" not in (error.details or {}) or policy.allows(Action.READ, key):
             return error
-        why = f'the value breaks the rules for "{rule.template.text}"; only its readers see how'
-        return rule_error(rule, "write", why, error.kind)
+        reason = f'the value breaks the rules for "{rule.template.text}"; only its readers see how'
+        return rule_error(rule, "write", reason, error.kind)

@@ -44,7 +44,7 @@ def replay(node: RemoteNode, file: str) -> int:
     node that receives them. Only the last entry of each key is written, and only if the key has not
     changed since. Removals are not replayed. The exit status is 1 if any entry was not written.
     """
-    answers: Counter[str] = Counter()
+    responses: Counter[str] = Counter()
     latest = _latest(os.path.expanduser(file))
     commands = (
         _command(entry, latest.get((number, LIFETIME_PREFIX + key)))
@@ -53,12 +53,12 @@ def replay(node: RemoteNode, file: str) -> int:
     )
     with interruptible("Interrupted; some entries may have been written."):
         for batch in batches(commands, REPLAYED_AT_ONCE):
-            answers.update(map(first_line, parts_of(node.send(";".join(batch)))))
-    say(f"{answers['empty']} of {answers.total()} keys were written")
-    del answers["empty"]
-    for reason, count in answers.most_common():
+            responses.update(map(first_line, parts_of(node.send(";".join(batch)))))
+    say(f"{responses['empty']} of {responses.total()} keys were written")
+    del responses["empty"]
+    for reason, count in responses.most_common():
         say(f"{count} not written: {reason}")
-    return int(bool(answers))
+    return int(bool(responses))
 
 
 def _latest(path: str) -> dict[tuple[int, bytes], LogEntry]:

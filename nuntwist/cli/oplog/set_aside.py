@@ -134,8 +134,8 @@ def _write_admin(
     for block in () if intact is None else _blocks(files, intact):
         # $admin has one key for each database, and the log index of that key's entry is the
         # database's id. Drop the keys of the omitted databases.
-        if kept := [entry for entry in block if entry[INDEX] not in without]:
-            writer.write(0, kept)
+        if remaining := [entry for entry in block if entry[INDEX] not in without]:
+            writer.write(0, remaining)
     failures: list[Failure] = []
     writer.commit().addErrback(failures.append)
     if failures:

@@ -50,15 +50,15 @@ def keep_unchanged(key: str, stored: Raw, base: Raw, new: Raw, kind: Any) -> Raw
         # is stored in upper case. The merge then keeps the stored field as an unknown one, and its
         # old value may override the update.
         if not _decodes_as(key, text, new, kind) and _is_stable(key, new, kind):
-            why = f"the update of {key} would be lost, because its type renames a stored field"
-            raise Invalid(f"{why}; use `set` with `if_version`", {"key": key})
+            reason = f"the update of {key} would be lost, because its type renames a stored field"
+            raise Invalid(f"{reason}; use `set` with `if_version`", {"key": key})
     before, after = (Counter(_numbers(source)) for source in (stored, text))
     added = after - before
     for number in before - after:
         rounded = json.encode(float(number))
         if rounded in added and _exact(rounded) != _exact(number):
-            why = f"the update of {key} would round the number {number.decode()}; use `merge`"
-            raise Invalid(why, {"key": key})
+            reason = f"the update of {key} would round the number {number.decode()}; use `merge`"
+            raise Invalid(reason, {"key": key})
     return text
 
 
@@ -137,8 +137,10 @@ def _merge_items(key: str, stored: list[Raw], base: list[Raw], new: list[Raw]) -
     for place in left:
         others = moved.get(bytes(base[place]), set()) - {bytes(stored[place])}
         if any(_exact(other) != _exact(stored[place]) for other in others):
-            why = f"the update of {key} cannot tell apart two items of a list that decode equally"
-            raise Invalid(why, {"key": key})
+            reason = (
+                f"the update of {key} cannot tell apart two items of a list that decode equally"
+            )
+            raise Invalid(reason, {"key": key})
     for place, origin in _resemblances(base, new, left, origins):
         if place not in origins and origin in left:
             origins[place] = origin

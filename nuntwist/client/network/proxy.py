@@ -16,7 +16,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 from nuntwist.client.errors import Invalid
 
-MAX_ANSWER: Final = 1 << 16
+MAX_RESPONSE: Final = 1 << 16
 """The maximum size of a proxy's status line and headers, in bytes."""
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 _END: Final = re.compile(rb"\r?\n\r?\n")
@@ -36,15 +36,15 @@ class Proxy:
     def __str__(self) -> str:
         return f"the proxy {_authority(self.host, self.port)}"
 
-    def is_open(self, answer: bytes) -> bool:
+    def is_open(self, response: bytes) -> bool:
         """Whether the bytes received so far grant the tunnel; False if more are needed.
 
         :raise OSError: if the proxy refuses the tunnel.
         """
-        end = _END.search(answer)
-        if end is None and len(answer) <= MAX_ANSWER:
+        end = _END.search(response)
+        if end is None and len(response) <= MAX_RESPONSE:
             return False
-        status = _STATUS.match(answer)
+        status = _STATUS.match(response)
         if end is None or status is None:
             raise OSError("it does not respond in HTTP")
         if not status[1].startswith(b"2"):

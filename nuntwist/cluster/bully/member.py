@@ -40,7 +40,7 @@ from nuntwist.cluster.peers.table import PeerConnection, SetOptions
 from nuntwist.cluster.services import Parts, Services
 from nuntwist.interfaces import IElectionKind
 
-_CHANCE_BITS: Final = 20
+_RANDOM_BITS: Final = 20
 """The number of random bits that follow the start time in the id of a process. They distinguish two
 processes that start in the same millisecond."""
 
@@ -68,14 +68,14 @@ class Member:
         options: SetOptions,
         kind: IElectionKind,
         clock: IClock,
-        chance: random.Random,
+        rng: random.Random,
         connector: Connector,
     ) -> None:
         replica = parts.replica
         scheduler = parts.pipeline.scheduler
         oplog = replica.journal.oplog
         started = replica.info.process_id
-        self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
+        self.run = started << _RANDOM_BITS | rng.getrandbits(_RANDOM_BITS)
         self.running = self.withdrawn = False
         kind = READER if options.is_reader else kind
         self.replica = replica
@@ -87,7 +87,7 @@ class Member:
             peers=peers,
             identity=identity,
             oplog=oplog,
-            chance=chance,
+            rng=rng,
             started=started,
             updated=self.update,
             on_failed=self._fail,

@@ -272,4 +272,4 @@ def _role(hello: Hello) -> str:
         return "Reader"
     if hello.serves:
         return "Primary"
-    return "Secoundary" if hello.number and hello.member else "StartingUp"
+    return "Secoundary" if hello.epoch_number and hello.member else "StartingUp"

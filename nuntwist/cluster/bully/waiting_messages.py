@@ -34,7 +34,7 @@ class WaitingMessages:
         self._discovery = discovery
         self._delay = DELAY * max(1.0, voter.peers.options.timing.election_timeout)
         self._since: float | None = None
-        self._told_at: float | None = None
+        self._reported_at: float | None = None
 
     def tick(self) -> None:
         """Log a message, if one is due."""
@@ -42,15 +42,15 @@ class WaitingMessages:
         now = self._peers.clock.seconds()
         reason = self.reason()
         if reason is None:
-            if self._told_at is not None and peers.primary is not None:
+            if self._reported_at is not None and peers.primary is not None:
                 primary = peers.names(peers.primary)
                 self._logger.info("the primary is {primary}: writes are accepted", primary=primary)
-            self._since = self._told_at = None
+            self._since = self._reported_at = None
             return
         self._since = now if self._since is None else self._since
-        is_new = self._told_at is None or now >= self._told_at + AGAIN_SECONDS
+        is_new = self._reported_at is None or now >= self._reported_at + AGAIN_SECONDS
         if is_new and now >= self._since + self._delay:
-            self._told_at = now
+            self._reported_at = now
             is_down = peers.is_member and peers.primary is None
             level = LogLevel.error if is_down else LogLevel.warn
             self._logger.emit(level, "{reason}", reason=reason)

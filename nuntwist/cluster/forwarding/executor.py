@@ -31,17 +31,17 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, Details, Error, ErrorKind, NuntwistError
 from nuntwist.pipeline.dispatch import Dispatcher, error_of
-from nuntwist.pipeline.idempotency import IdempotencyTable, SavedAnswers, encode_results
+from nuntwist.pipeline.idempotency import IdempotencyTable, SavedResponses, encode_results
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.session import GONE, Session
 
-Answer = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
+Response = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
 """Sends the response to a request: the sender's id in the idempotency table, the log index that the
 results depend on, the results, and the microseconds that each call has taken."""
-KEPT_REFUSAL_BYTES: Final = 8 << 10
+SAVED_REFUSAL_BYTES: Final = 8 << 10
 """The maximum bytes of full error responses that are stored in the log, per forwarded request, for
 the refused writes of visitors (untrusted end users). Only errors that carry application data are
 stored in full; all others, and those over this limit, are shortened."""
@@ -84,11 +84,12 @@ class Executor:
             session.status.close()
         self._waiting.clear()
 
-    def run(self, sender: str, message: Forward, answer: Answer) -> None:
+    def run(self, sender: str, message: Forward, respond: Response) -> None:
         """Run a request. If it has run before, send its stored results instead.
 
         :param sender: the address of the forwarding node, for messages.
-        :param answer: called once, now or later; not at all if this node stops being primary first.
+        :param respond: called once, now or later; not at all if this node stops being primary
+            first.
         """
         journal = self._journal
         admin = self._catalogue.admin
@@ -96,37 +97,37 @@ class Executor:
         number = message.request
         if session == 0:
             try:
-                self._idempotency.keep(admin, session := journal.index + 1, SavedAnswers(1, {}))
+                self._idempotency.keep(admin, session := journal.index + 1, SavedResponses(1, {}))
             except CommandError as error:
                 # A primary that is stepping down sends no response, so the sender asks the next
                 # one.
                 if journal.not_primary is None:
-                    answer(0, 0, (error.error,), ())
+                    respond(0, 0, (error.error,), ())
                 return
-            answer(session, journal.index, (), ())
+            respond(session, journal.index, (), ())
             return
-        kept = self._idempotency.find(admin, session)
-        if kept is None:
-            answer(0, journal.index, (), ())
-        elif number in kept.answers:
-            answer(session, journal.index, kept.results(number), ())
-        elif number >= kept.lowest and (session, number) not in self._waiting:
+        saved = self._idempotency.find(admin, session)
+        if saved is None:
+            respond(0, journal.index, (), ())
+        elif number in saved.responses:
+            respond(session, journal.index, saved.results(number), ())
+        elif number >= saved.lowest and (session, number) not in self._waiting:
             before = journal.index
             try:
-                self._run(sender, message, answer)
+                self._run(sender, message, respond)
             except Exception as error:
                 # If the exception came after a change, exit the process: the result of the change
                 # is not stored, so the sender's retry would apply it twice.
                 journal.interrupted(error, since=before)
                 raise
 
-    def _run(self, sender: str, message: Forward, answer: Answer) -> None:
+    def _run(self, sender: str, message: Forward, response: Response) -> None:
         sessions: dict[ClientIdentity, Session] = {}
         results: list[WriteResult] = []
         to_keep: list[WriteResult] = []
         spent: list[int] = []
         changes_before = self._journal.index - self._journal.barriers
-        refusal_room = KEPT_REFUSAL_BYTES
+        refusal_room = SAVED_REFUSAL_BYTES
         room = self._limits.output_high_water
         now = self._scheduler.seconds()
         deadline = now + (1 if message.is_heavy else REQUEST_TURNS) * self._limits.turn_seconds
@@ -138,20 +139,20 @@ class Executor:
             call = self._checker.decode(data, len(message.items) == 1)
             outcome = NOT_KNOWN if call is None else self._outcome(session, call)
             if isinstance(outcome, Deferred):
-                self._wait(session, outcome, message, answer)
+                self._wait(session, outcome, message, response)
                 return
             results.append(outcome)
             if session.identity.principal.is_visitor and isinstance(outcome, Error):
                 refusal_room -= len(outcome.message) + len(outcome.data) if outcome.data else 0
-                is_kept = outcome.data and refusal_room >= 0
-                to_keep.append(outcome if is_kept else _abridged(outcome))
+                is_saved = outcome.data and refusal_room >= 0
+                to_keep.append(outcome if is_saved else _abridged(outcome))
             else:
                 to_keep.append(outcome)
             room -= _size(outcome)
             began, now = now, self._scheduler.seconds()
             spent.append(round((now - began) * 1e6))
         has_changed = self._journal.index - self._journal.barriers > changes_before
-        self._answer(message, answer, results, to_keep if has_changed else (), spent)
+        self._respond(message, response, results, to_keep if has_changed else (), spent)
 
     def _outcome(self, session: Session, call: Call) -> Any:
         """Run one call, and return its result. An unexpected exception fails only this call, so
@@ -165,26 +166,26 @@ class Executor:
             return error_of(Failure())
 
     def _wait(
-        self, session: Session, outcome: Deferred[WriteResult], message: Forward, answer: Answer
+        self, session: Session, outcome: Deferred[WriteResult], message: Forward, response: Response
     ) -> None:
         place = message.session, message.request
 
-        def answered(result: WriteResult) -> None:
+        def on_response(result: WriteResult) -> None:
             # This runs in the same reactor iteration as the change, so the change and its stored
             # result are logged atomically.
             if not session.status.closed:
                 self._waiting.pop(place, None)
-                self._answer(
-                    message, answer, (result,), () if isinstance(result, Error) else (result,)
+                self._respond(
+                    message, response, (result,), () if isinstance(result, Error) else (result,)
                 )
 
         self._waiting[place] = session
-        outcome.addErrback(error_of).addCallback(answered)
+        outcome.addErrback(error_of).addCallback(on_response)
 
-    def _answer(
+    def _respond(
         self,
         message: Forward,
-        answer: Answer,
+        respond: Response,
         results: Sequence[WriteResult],
         to_keep: Sequence[WriteResult],
         microseconds: Sequence[int] = (),
@@ -193,11 +194,11 @@ class Executor:
         table stores them; it is empty if the request has changed nothing."""
         if to_keep:
             admin = self._catalogue.admin
-            kept = self._idempotency.find(admin, message.session) or SavedAnswers(1, {})
-            kept.add(message.request, message.lowest, encode_results(to_keep))
-            self._idempotency.keep(admin, message.session, kept)
+            saved = self._idempotency.find(admin, message.session) or SavedResponses(1, {})
+            saved.add(message.request, message.lowest, encode_results(to_keep))
+            self._idempotency.keep(admin, message.session, saved)
         self._scheduler.open_turn()
-        answer(message.session, self._journal.index, tuple(results), tuple(microseconds))
+        respond(message.session, self._journal.index, tuple(results), tuple(microseconds))
 
     def _session_of(self, sender: str, identity: ClientIdentity) -> Session:
         database = identity.database

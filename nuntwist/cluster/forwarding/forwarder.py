@@ -58,7 +58,7 @@ from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.input import ForwardedCommands, Requests
 from nuntwist.sessions.session import Session
 
-NOT_KEPT: Final = outcome_unknown(b"the primary does not know this node any more")
+NOT_SAVED: Final = outcome_unknown(b"the primary does not know this node any more")
 RESTORE_THERE: Final = (
     b"restore on the primary, whose TCP address is %b: run nun-db --host with the HTTP address of"
     b" that node"
@@ -95,7 +95,7 @@ class _Entry(NamedTuple):
     blocking: bool
 
 
-_Answer: TypeAlias = tuple[_Entry, WriteResult]
+_Response: TypeAlias = tuple[_Entry, WriteResult]
 
 
 @dataclass(slots=True, eq=False)
@@ -408,19 +408,19 @@ class Forwarder(WriteForwarder):
         if outcome.session == 0:
             refused = [entry for entries in self._queue.values() for entry in entries]
             self._queue.clear()
-            self._answer([(entry, outcome.results[0]) for entry in refused])
+            self._respond([(entry, outcome.results[0]) for entry in refused])
         self.start()
 
     def _end_session(self) -> None:
         """Fail all sent requests with "outcome unknown": the primary has dropped this node from its
         idempotency table, so a repeated request could run twice."""
         self._session = 0
-        failed: list[_Answer] = []
+        failed: list[_Response] = []
         for request in self._requests.values():
             request.drop_outcome()
-            failed += [(entry, NOT_KEPT) for entry in request.entries]
+            failed += [(entry, NOT_SAVED) for entry in request.entries]
         self._requests.clear()
-        self._answer(failed)
+        self._respond(failed)
 
     def _are_met(self, request: _Open) -> bool:
         """Whether the request satisfies the write concerns of all its clients: its changes are
@@ -435,11 +435,11 @@ class Forwarder(WriteForwarder):
     def _done(self, number: int, request: _Open, results: Sequence[WriteResult]) -> None:
         request.drop_outcome()
         del self._requests[number]
-        answers = list(zip(request.entries, results, strict=False))
-        served = {entry.session for entry, _ in answers}
+        responses = list(zip(request.entries, results, strict=False))
+        served = {entry.session for entry, _ in responses}
         first: dict[Session, list[_Entry]] = {}
         returned: dict[Session, list[Call]] = {}
-        for entry in request.entries[len(answers) :]:
+        for entry in request.entries[len(responses) :]:
             if entry.session in served:
                 # The primary ran only the earlier calls of this session. Put this call back into
                 # the session's unprocessed input, where it waits until the session is scheduled
@@ -455,7 +455,7 @@ class Forwarder(WriteForwarder):
             # Sessions that had none of their calls run go to the front of the queue, so that they
             # do not starve.
             self._queue = first | self._queue
-        self._answer(answers)
+        self._respond(responses)
 
     def _expire(self, number: int, outcome: Outcome, milliseconds: int) -> None:
         """Respond to a request whose changes were not applied or committed within the timeout."""
@@ -475,17 +475,17 @@ class Forwarder(WriteForwarder):
         if (forwards := entry.session.input.forwards) is not None:
             forwards.remove(entry.size)
 
-    def _answer(self, answers: Sequence[_Answer]) -> None:
+    def _respond(self, responses: Sequence[_Response]) -> None:
         """Send clients their responses, and forward what they have sent meanwhile."""
         batches = self._pipeline.batches
         counters = self._pipeline.counters
         sessions: dict[Session, None] = {}
-        for entry, result in answers:
+        for entry, result in responses:
             self._forget(entry)
             sessions[entry.session] = None
             counters.note_command(entry.call.name)
             if not entry.session.status.closed:
-                batches.answer(entry.session, entry.call, result)
+                batches.respond(entry.session, entry.call, result)
         batches.commit()
         waiting, self._without_room = self._without_room, {}
         for session in sessions:
@@ -510,7 +510,7 @@ class Forwarder(WriteForwarder):
         now = self._clock.seconds()
         obstacle = self._obstacle()
         unknown = outcome_unknown(b"no primary answered" if obstacle is None else obstacle.message)
-        failed: list[_Answer] = []
+        failed: list[_Response] = []
         for number, request in tuple(self._requests.items()):
             if now >= self._due(request.entries[-1]):
                 failed += [(entry, unknown) for entry in request.entries]
@@ -521,7 +521,7 @@ class Forwarder(WriteForwarder):
                 break
             del self._queue[session]
             failed += [(entry, obstacle or NO_PRIMARY) for entry in entries]
-        self._answer(failed)
+        self._respond(failed)
         self._set_timer()
 
     def _set_timer(self) -> None:

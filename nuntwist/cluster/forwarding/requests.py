@@ -179,5 +179,5 @@ def identity_of(session: Session) -> ClientIdentity:
         principal=identity.principal,
         name=identity.name,
         owner=identity.owner,
-        address=identity.payer,
+        address=identity.charged_address,
     )

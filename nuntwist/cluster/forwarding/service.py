@@ -59,7 +59,7 @@ class ForwardingService:
         wait = WAIT_TIMEOUTS * peers.options.timing.election_timeout
         self.forwarder = Forwarder(pipeline, clock, wait, self._obstacle)
         peers.handlers[Forward] = self._received
-        peers.handlers[Outcome] = self._answered
+        peers.handlers[Outcome] = self._on_response
 
     def follow(self) -> None:
         """Redirect the forwarding after a change of the primary. The new primary may be this node,
@@ -113,14 +113,14 @@ class ForwardingService:
 
     def _run(self, sender: int, connection: PeerConnection | None, message: Forward) -> None:
         peers = self._peers
-        number = message.number
+        number = message.epoch_number
         # Drop a request from an earlier epoch or from a connection that has since been lost. Its
         # sender repeats it.
         is_current = connection is peers.connections.get(sender) and number == peers.number
         if peers.in_sync_with != peers.me or not is_current:
             return
 
-        def answer(
+        def respond(
             session: int, index: int, results: tuple[WriteResult, ...], spent: tuple[int, ...]
         ) -> None:
             pause = self._account_for(sender, message.is_heavy, sum(spent) / 1e6)
@@ -132,7 +132,7 @@ class ForwardingService:
             # The request was corrupted. Its sender repeats it after reconnecting.
             peers.connections[sender].close()
         else:
-            self._executor.run(peers.address_of(sender), request, answer)
+            self._executor.run(peers.address_of(sender), request, respond)
 
     def _account_for(self, sender: int, is_heavy: bool, seconds: float) -> int:
         """Charge the CPU time of a low-priority request to the node that sent it. Return the
@@ -150,6 +150,6 @@ class ForwardingService:
         scheduler.charge(account, seconds)
         return round(scheduler.pause_of(account) * 1e6)
 
-    def _answered(self, sender: int, message: Outcome) -> None:
-        if sender == self._peers.in_sync_with and message.number == self._peers.number:
+    def _on_response(self, sender: int, message: Outcome) -> None:
+        if sender == self._peers.in_sync_with and message.epoch_number == self._peers.number:
             self.forwarder.outcome(message)

@@ -85,14 +85,14 @@ class Installer:
         counters = self.counters
         try:
             self.journal.oplog.replace(position, staged.put_in_place)
-            told = self.swap.run(staged)
+            notified = self.swap.run(staged)
         except OSError:
             raise  # The state's file could not be renamed, so nothing has changed.
         except Exception as error:
             self.journal.interrupted(error)
             raise
         counters.full_syncs += 1
-        counters.full_sync_changed_watches += told
+        counters.full_sync_changed_watches += notified
         if lost and common is not None:
             counters.tails_cut += 1
             counters.entries_cut += lost
@@ -100,7 +100,7 @@ class Installer:
             "full sync installed, up to log entry {index}; {told} watched keys had another value"
             " before",
             index=position.index,
-            told=told,
+            notified=notified,
         )
         on_installed()
         await self.snapshots.discard_all()

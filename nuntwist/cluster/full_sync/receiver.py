@@ -111,7 +111,7 @@ class SyncReceiver:
         :raise CorruptData: if the data is damaged, so the connection must be closed. The next one
             starts a new full sync.
         """
-        if message.number != self._number or self._installs:
+        if message.epoch_number != self._number or self._installs:
             return
         try:
             if isinstance(message, SyncNeeded):

@@ -56,7 +56,7 @@ def whole_state(catalogue: Catalogue, journal: Journal, number: int) -> tuple[Sy
     databases = [database for _, database in sorted(catalogue.by_id.items())]
     ends = tuple((database.number, database.last_index) for database in databases)
     begin = SyncBegin(
-        number=number, position=journal.oplog.last, stamp=journal.stamps.last, databases=ends
+        epoch_number=number, position=journal.oplog.last, stamp=journal.stamps.last, databases=ends
     )
     return begin, Backup(catalogue, journal, databases, for_member=True)
 
@@ -128,11 +128,11 @@ class SyncSender:
 
     def requested(self, node: int, message: SyncRequest) -> None:
         """Begin to send the state to a node, and abort an earlier transfer to that node."""
-        if message.number != self.epoch():
+        if message.epoch_number != self.epoch():
             return
         self.end(node)
         self.commit()
-        begin, backup = whole_state(self.catalogue, self.journal, message.number)
+        begin, backup = whole_state(self.catalogue, self.journal, message.epoch_number)
         timer = self.clock.callLater(TIMEOUT, self._expired, node)
         transfer = self._transfers[node] = _Transfer(backup, timer)
         steps = self._steps(node, transfer, begin)
@@ -155,13 +155,13 @@ class SyncSender:
             data = transfer.backup.read(PIECE)
             transfer.all_sent = len(data) < PIECE
             transfer.in_flight += len(data)
-            self.send(node, SyncData(begin.number, data))
+            self.send(node, SyncData(begin.epoch_number, data))
             yield None
 
     def acknowledged(self, node: int, message: SyncAck) -> None:
         """Count a piece as acknowledged, so that the next one can be sent."""
         transfer = self._transfers.get(node)
-        if transfer is None or message.number != self.epoch():
+        if transfer is None or message.epoch_number != self.epoch():
             return
         transfer.in_flight -= message.size
         transfer.timer.reset(TIMEOUT)

@@ -20,7 +20,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
-from nuntwist.database.database import CONNECTIONS_KEY, Database
+from nuntwist.database.database import CONNECTIONS_KEY, StoredDatabase
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.revocation import Access
 from nuntwist.sessions.lifecycle import Connections
@@ -50,7 +50,7 @@ class StateSwap:
         :return: the number of such keys.
         """
         visible = self._journal.visible
-        pairs: list[tuple[Database, Database]] = []
+        pairs: list[tuple[StoredDatabase, StoredDatabase]] = []
 
         def tell() -> int:
             # Recheck access rights before sending events, because the new state may forbid some
@@ -67,7 +67,7 @@ class StateSwap:
 
         return self._batches.replace_state(replace)
 
-    def _replace(self, staged: StateLoader) -> list[tuple[Database, Database]]:
+    def _replace(self, staged: StateLoader) -> list[tuple[StoredDatabase, StoredDatabase]]:
         """Swap in the new state.
 
         :return: each database that exists in both states, paired with its old content.
@@ -108,20 +108,22 @@ class StateSwap:
         self._indexes.sort_all(catalogue)
         return pairs
 
-    def _tell(self, database: Database, before: Database, visible: int) -> int:
-        told = 0
+    def _tell(self, database: StoredDatabase, before: StoredDatabase, visible: int) -> int:
+        notified = 0
         last = self._journal.index
         for key in tuple(database.watchers):
             old = before.find(key)
             new = database.find(key)
             if differ(old, new) or (old is not None and old[INDEX] > visible):
-                told += 1
+                notified += 1
                 gone: LogEntry = (None, -1, last, 0, REMOVE, database.number, key)
                 self._batches.notify(database, new or gone)
-        return told
+        return notified
 
 
-def is_same(admin: Database, coming: Database, old: Database, new: Database | None) -> bool:
+def is_same(
+    admin: StoredDatabase, coming: StoredDatabase, old: StoredDatabase, new: StoredDatabase | None
+) -> bool:
     """Whether a database is the same one in both states. Equal ids do not prove that: an id is the
     log index of the entry that created the database, and a divergent log may have created another
     database at that index."""

@@ -106,7 +106,7 @@ class PeerProtocol(Protocol):
     accepted = True
     heard = _made_at = _sent_at = 0.0
     _line = b""
-    _has_answered = _is_settled = _has_ended = False
+    _has_responded = _is_settled = _has_ended = False
 
     def __post_init__(self) -> None:
         self.connecting = self.handshake.connecting
@@ -141,7 +141,7 @@ class PeerProtocol(Protocol):
         self._has_ended = True
         self._clear_timer()
         if not self._is_settled:
-            self.accepted = self._has_answered or not reason.check(ConnectionDone, ConnectionLost)
+            self.accepted = self._has_responded or not reason.check(ConnectionDone, ConnectionLost)
             # Include the reason, because nothing else reveals a TLS failure.
             more = "" if reason.check(ConnectionDone) else f" ({error_text(reason)})"
             self._settle(f"{CLOSED}{more}")
@@ -154,7 +154,7 @@ class PeerProtocol(Protocol):
 
     def _read_handshake(self, data: bytes) -> bytes:
         """Read lines of the handshake; return the bytes after its end."""
-        self._has_answered = True
+        self._has_responded = True
         data = self._line + data
         while self.peer is None and not self._has_ended:
             line, end, rest = data.partition(b"\n")
@@ -178,13 +178,13 @@ class PeerProtocol(Protocol):
             self.transport.write(b"refused %b\n" % TOO_MANY_FAILURES.encode())
             self.drop(TOO_MANY_FAILURES)
             return
-        answer = handshake.receive(line)
+        response = handshake.receive(line)
         if secrets is not None and handshake.stage is Stage.PROVED:
             secrets.passed(peer)
         elif secrets is not None and handshake.refusal == NOT_THE_SAME_SECRET:
             secrets.failed(peer)
-        if answer:
-            self.transport.write(answer)
+        if response:
+            self.transport.write(response)
         if handshake.stage is Stage.REFUSED:
             self.drop(str(handshake.refusal))
         elif handshake.peer is not None:
@@ -225,9 +225,9 @@ class PeerProtocol(Protocol):
     def _check(self) -> None:
         """Drop the connection if it has timed out; otherwise send a heartbeat if one is due."""
         now = self.clock.seconds()
-        why = self._overdue(now)
-        if why is not None:
-            self.drop(why)
+        reason = self._overdue(now)
+        if reason is not None:
+            self.drop(reason)
             return
         if self.peer is not None and now - self._sent_at >= self.beat:
             self._sent_at = now

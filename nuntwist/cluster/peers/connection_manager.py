@@ -168,7 +168,7 @@ class ConnectionManager:
     :ivar handler: receives the events of all established connections.
     :ivar connections: the established connections, by node id.
     :ivar endpoint_for: returns an IStreamClientEndpoint for an address, or raises ValueError.
-    :ivar chance: random numbers for nonces and delays; a real node takes them from the system.
+    :ivar rng: random numbers for nonces and delays; a real node takes them from the system.
     :ivar beat: the seconds between heartbeats. It is passed to each
         :class:`~nuntwist.cluster.peers.connection.PeerProtocol`, as are ``silence`` and
         ``secrets``.
@@ -180,7 +180,7 @@ class ConnectionManager:
     connections: ConnectionTable
     endpoint_for: Callable[[str], IStreamClientEndpoint]
     clock: IClock
-    chance: random.Random
+    rng: random.Random
     beat: float
     silence: float
     secrets: LoginThrottle | None = None
@@ -201,7 +201,7 @@ class ConnectionManager:
         gone: Callable[[PeerProtocol], object],
     ) -> PeerProtocol:
         connection = PeerProtocol(
-            handshake=Handshake(self.me, self.key, self.chance, connecting),
+            handshake=Handshake(self.me, self.key, self.rng, connecting),
             handler=self.handler,
             clock=self.clock,
             beat=self.beat,
@@ -297,9 +297,9 @@ class ConnectionManager:
             is no such address.
         """
         for name, address in sorted(self._addresses.items()):
-            why = address.why_not_connected
-            if why is not None and not address.is_own and not self._is_connected(address):
-                return f"{in_short(name)} ({why}{remedy_for(why)})"
+            reason = address.why_not_connected
+            if reason is not None and not address.is_own and not self._is_connected(address):
+                return f"{in_short(name)} ({reason}{remedy_for(reason)})"
         return None
 
     def _is_connected(self, address: _Address) -> bool:
@@ -409,7 +409,7 @@ class ConnectionManager:
         # Cap the exponent so that the float cannot overflow.
         delay = min(longest, FIRST_DELAY * GROWTH ** min(address.failures, 32))
         address.failures += 1
-        jitter = self.chance.uniform(0.5, 1.0)
+        jitter = self.rng.uniform(0.5, 1.0)
         earliest = self.clock.seconds() + FIRST_DELAY * jitter
         address.next_at = max(address.tried_at + delay * jitter, earliest)
 

@@ -42,16 +42,16 @@ class FrameError(NuntwistError):
 class Message(Struct, array_like=True, tag=True):
     """A message between two nodes.
 
-    :ivar number: the number of the epoch to which the message belongs; 0 for none.
+    :ivar epoch_number: the number of the epoch to which the message belongs; 0 for none.
     """
 
-    number: int
+    epoch_number: int
 
 
 class Idle(Message):
     """Keeps a connection alive."""
 
-    number: int = 0
+    epoch_number: int = 0
 
 
 _encode = Encoder().encode

@@ -102,7 +102,7 @@ class Handshake:
 
     :param me: the identity of this node.
     :param key: see :func:`peer_key`.
-    :param chance: the source of the nonce; outside tests it must be the operating system's.
+    :param rng: the source of the nonce; outside tests it must be the operating system's.
     :param connecting: whether this side has opened the connection.
     :ivar opening: the first line; the connecting side sends it at once.
     :ivar stage: the state of the handshake.
@@ -110,10 +110,10 @@ class Handshake:
     :ivar refusal: why the handshake has failed; None if it has not.
     """
 
-    def __init__(self, me: Peer, key: bytes, chance: random.Random, connecting: bool) -> None:
+    def __init__(self, me: Peer, key: bytes, rng: random.Random, connecting: bool) -> None:
         self._me = me
         self._key = key
-        nonce = chance.randbytes(16).hex().encode()
+        nonce = rng.randbytes(16).hex().encode()
         self._mine = b"peer %d %016x %016x %b" % (VERSION, me.node, me.run, nonce)
         self._greetings = b""
         self.connecting = connecting
@@ -136,13 +136,13 @@ class Handshake:
             self.stage = Stage.REFUSED
             return b""
         try:
-            return self._answer(line)
+            return self._respond(line)
         except _Refused as why:
             self.refusal = str(why)
             self.stage = Stage.REFUSED
             return b"refused %b\n" % self.refusal.encode()
 
-    def _answer(self, line: bytes) -> bytes:
+    def _respond(self, line: bytes) -> bytes:
         if len(line) > LONGEST:
             raise _Refused(_NOT_UNDERSTOOD)
         if self.stage is Stage.BEGUN:

@@ -249,7 +249,7 @@ class Checkpoints:
         try:
             if newest is None:
                 staged = installer.stage(
-                    SyncBegin(number=0, position=START, stamp=0, databases=((ADMIN_ID, 0),))
+                    SyncBegin(epoch_number=0, position=START, stamp=0, databases=((ADMIN_ID, 0),))
                 )
                 empty = Catalogue()
                 staged.feed(Backup(empty, self._journal, [empty.admin], for_member=True).read())

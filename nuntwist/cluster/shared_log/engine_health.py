@@ -80,7 +80,7 @@ class EngineHealth:
         self._refusal = Obstacle(REFUSED, why, is_stalled=True)
         self._refused_after = last
 
-    def answers(self, last: int) -> None:
+    def responds(self, last: int) -> None:
         """Record a successful call; ``last`` is the number of the last entry that this node has."""
         if self.away is not None:
             self.away = None

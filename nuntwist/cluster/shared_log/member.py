@@ -95,7 +95,7 @@ class SharedLogMember:
         engine: Engine,
         secret: SetSecret,
         clock: IClock,
-        chance: random.Random,
+        rng: random.Random,
         dial: Callable[[Collection[str]], None],
         is_refused: Callable[[str], bool],
     ) -> None:
@@ -106,7 +106,7 @@ class SharedLogMember:
         self._engine = engine
         self._dial = dial
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self._election_timeout = options.timing.election_timeout
         self.peers = peers = Peers(identity.new_id(), options, clock, self._in_sync_changed)
         self._me = Claimant(peers.me, options.address)
@@ -130,7 +130,7 @@ class SharedLogMember:
         self._addresses: set[str] = set()
         self._resigned = self._heard_number = self._last_followed = 0
         self._has_claimed = self._has_twin = False
-        self._takeover = Takeover(self._election_timeout, clock, chance)
+        self._takeover = Takeover(self._election_timeout, clock, rng)
         self._heartbeats = Heartbeats(self._election_timeout, clock)
         self._not_before = clock.seconds()
         self._polled_at = -math.inf
@@ -270,10 +270,10 @@ class SharedLogMember:
             began = self._clock.seconds()
             try:
                 await self._step()
-                self._engine_answers()
+                self._engine_responds()
             except EngineRefuses as error:
                 self.engine_health.refuses(str(error), self.follower.number)
-                self._engine_answers()
+                self._engine_responds()
                 if self.appender is not None:
                     self.appender.refused()
                 pause = REFUSED_SECONDS
@@ -336,11 +336,11 @@ class SharedLogMember:
         if self._sleep is not None and self._has_work():
             self._wake()
 
-    def _engine_answers(self) -> None:
+    def _engine_responds(self) -> None:
         self._is_failure_excused = False
         if self.follower.is_at_end:
             self._catch_up.at_end_at = self._clock.seconds()
-        self.engine_health.answers(self.follower.number)
+        self.engine_health.responds(self.follower.number)
 
     def _engine_fails(self, why: str, began: float) -> None:
         self.follower.doubt()
@@ -437,7 +437,7 @@ class SharedLogMember:
         )
         self._update_primary()
         try:
-            self.replica.lead(Epoch(number, self._chance.getrandbits(64)))
+            self.replica.lead(Epoch(number, self._rng.getrandbits(64)))
         except StorageUnavailable as error:
             self._resign(f"it cannot write its log: {error}")
             return
@@ -499,9 +499,9 @@ class SharedLogMember:
         appender = self.appender
         oplog = self.replica.journal.oplog
         if appender is not None and self._clock.seconds() > appender.heard_at + WRITE_SECONDS:
-            why = f"the engine has not responded for {WRITE_SECONDS:g} s"
+            reason = f"the engine has not responded for {WRITE_SECONDS:g} s"
             was_paused = self._resumed_at > appender.heard_at and self.engine_health.away is None
-            self._end_epoch("its process was suspended or blocked" if was_paused else why)
+            self._end_epoch("its process was suspended or blocked" if was_paused else reason)
         elif appender and oplog.refusal and self.standings.has_successor and not appender.has_work:
             self._resign(f"its log refuses writes: {oplog.refusal}")
         elif appender is not None:
@@ -515,23 +515,23 @@ class SharedLogMember:
         of a node share its address, so they count as one node."""
         since = self._clock.seconds() - SILENT_TIMEOUTS * self._election_timeout
         connections = self.peers.connections.values()
-        heard = {
+        received = {
             node_address(connection.peer.address)
             for connection in connections
             if connection.peer and connection.heard >= since
         }
-        return heard - {node_address(self._me.address)}
+        return received - {node_address(self._me.address)}
 
     def _report_reach(self, appender: Appender) -> None:
         """Append a heartbeat (an empty entry) to the shared log if one is due. Nodes that cannot
         connect to this primary learn from it that the primary is alive, and how many nodes it is
         connected to."""
         now = self._clock.seconds()
-        heard = self._heard()
-        appender.reach = len(heard)
+        received = self._heard()
+        appender.reach = len(received)
         self._takeover.led(appender.reach)
         appended_at = now if appender.has_work else appender.appended_at
-        if self._heartbeats.is_due(appender.epoch, heard, appended_at):
+        if self._heartbeats.is_due(appender.epoch, received, appended_at):
             appender.send_heartbeat()
 
     def _observe_primary(self) -> None:
@@ -591,7 +591,9 @@ class SharedLogMember:
             primary = peers.me
         elif newest is not None:
             standing = self.standings.get(newest.claimant.process)
-            primary = newest.claimant.process if standing and standing.number == number else None
+            primary = (
+                newest.claimant.process if standing and standing.epoch_number == number else None
+            )
         if (number, primary) == (peers.number, peers.primary):
             return
         peers.set_in_sync_with(None)
@@ -641,7 +643,7 @@ class SharedLogMember:
             return
         handler(node, message)
         if isinstance(message, Standing):
-            if message.number > self.peers.number:
+            if message.epoch_number > self.peers.number:
                 # The sender has become primary in a newer epoch, and the notification from the
                 # shared log has not arrived yet. Read the shared log at once.
                 self._polled_at = -math.inf

@@ -360,10 +360,10 @@ async def _request(
     client: Client, subject: str, body: bytes, headers: dict[str, str] | None = None
 ) -> Json:
     reply = await client.request(subject, body, timeout=CALL_TIMEOUT, headers=headers)
-    answer: Json = json.loads(reply.data)
-    if "error" in answer:
-        raise _Refused(answer["error"])
-    return answer
+    response: Json = json.loads(reply.data)
+    if "error" in response:
+        raise _Refused(response["error"])
+    return response
 
 
 def _accepted(result: bool | EngineRefuses) -> bool:
@@ -413,7 +413,7 @@ class _Stream:
         # number would not do, because a purge resets it.
         condition = {"Nats-Expected-Last-Sequence": str(after)}
         try:
-            answer = await _request(client, self._subject, data, condition)
+            response = await _request(client, self._subject, data, condition)
         except _Refused as refusal:
             if refusal.code == _WRONG_LAST_SEQUENCE:
                 return False
@@ -421,8 +421,8 @@ class _Stream:
                 # Return the error: raising it would count as a failure of the connection.
                 return EngineRefuses(f"NATS: {refusal}")
             raise
-        if answer["seq"] != after + 1:
-            raise EngineUnavailable(f"entry {after + 1} was stored as {answer['seq']}")
+        if response["seq"] != after + 1:
+            raise EngineUnavailable(f"entry {after + 1} was stored as {response['seq']}")
         return True
 
     async def _trim(self, before: int, client: Client) -> None:
@@ -450,8 +450,8 @@ class _Stream:
         if (replicas := info["config"]["num_replicas"]) > 1:
             cluster = info.get("cluster", {})
             silences = [other.get("active", 0) / 1e9 for other in cluster.get("replicas", ())]
-            heard = sum(0 < silence < LEADER_LEASE for silence in silences)
-            if not cluster.get("leader") or heard < replicas // 2:
+            received = sum(0 < silence < LEADER_LEASE for silence in silences)
+            if not cluster.get("leader") or received < replicas // 2:
                 raise EngineUnavailable(f"the stream {self.name} has no leader with a majority")
         return info
 
@@ -548,8 +548,8 @@ def _check_syncing(monitors: list[str]) -> Iterator[str]:
         yield f"NUN_OPLOG has no option monitor, so the NATS servers are not checked. {advice}"
     for monitor in monitors:
         try:
-            with build_opener(ProxyHandler({})).open(f"{monitor}/varz", timeout=2) as answer:
-                config = json.load(answer)["jetstream"]["config"]
+            with build_opener(ProxyHandler({})).open(f"{monitor}/varz", timeout=2) as response:
+                config = json.load(response)["jetstream"]["config"]
         except (OSError, HTTPException, ValueError, LookupError, TypeError):
             # One server that is down must not keep nodes from starting.
             yield f"The NATS server at {monitor} does not report its settings. {advice}"

@@ -61,10 +61,10 @@ class Takeover:
         as far as this node knows. A node that knows nothing yet assumes a replica set of three.
     """
 
-    def __init__(self, timeout: float, clock: IClock, chance: random.Random) -> None:
+    def __init__(self, timeout: float, clock: IClock, rng: random.Random) -> None:
         self._timeout = timeout
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         self.full_reach = 2
         # This node deposes an unreachable primary that hears from fewer nodes than this.
         self._least_reach = 0.5
@@ -91,7 +91,7 @@ class Takeover:
         # suspended, not that the primary was unreachable.
         self._unreachable_for += min(now - self._heard_at, self._patience)
         self._heard_at = now
-        self._jitter = self._chance.random() / 4
+        self._jitter = self._rng.random() / 4
 
     def heard_over_connection(self, at: float) -> None:
         """Record the time at which data last arrived on the connection to the primary."""

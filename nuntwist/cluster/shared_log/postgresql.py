@@ -45,7 +45,7 @@ READ_BYTES: Final = 1 << 20
 """A read returns no more entries once their total size has reached this many bytes."""
 CONNECT_SECONDS: Final = 2
 """How long each host of the URL is tried, unless the URL has ``connect_timeout``."""
-ANSWER_SECONDS: Final = 5.0
+RESPONSE_SECONDS: Final = 5.0
 """The timeout, in seconds, for the SQL statements that set up a connection or listen for
 notifications. They need their own timeout because no caller cancels them."""
 PROBE_SECONDS: Final = 1.0
@@ -264,7 +264,7 @@ class _Connection:
     @contextmanager
     def limited(self) -> Iterator[None]:
         """Interrupt the statements of a block if they take too long."""
-        timer = threading.Timer(ANSWER_SECONDS, self.interrupt)
+        timer = threading.Timer(RESPONSE_SECONDS, self.interrupt)
         timer.daemon = True
         timer.start()
         try:

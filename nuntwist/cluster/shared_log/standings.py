@@ -11,7 +11,7 @@ from nuntwist.commit.journal import Journal
 class Standing(Message):
     """The status of a node. It is sent to all peers when it changes, and once per election timeout.
 
-    :ivar number: the epoch in which the sender is primary; 0 if it is not the primary.
+    :ivar epoch_number: the epoch in which the sender is primary; 0 if it is not the primary.
     :ivar index: the sender's commit index.
     :ivar may_lead: whether the sender is able to become primary now.
     :ivar is_reader: whether the sender is configured never to become primary.
@@ -42,7 +42,7 @@ class Standings(dict[int, Standing]):
         self._peers = peers
         self._journal = journal
         self.own = Standing(
-            number=0,
+            epoch_number=0,
             index=0,
             may_lead=False,
             is_reader=peers.options.is_reader,
@@ -83,11 +83,11 @@ class Standings(dict[int, Standing]):
         own = self.own
         peers = self._peers
         now = self._peers.clock.seconds()
-        has_changed = (epoch, may_lead, resigned) != (own.number, own.may_lead, own.resigned)
+        has_changed = (epoch, may_lead, resigned) != (own.epoch_number, own.may_lead, own.resigned)
         if force or has_changed or now >= self._sent_at + peers.options.timing.election_timeout:
             index = self._journal.committed
             self.own = Standing(
-                number=epoch,
+                epoch_number=epoch,
                 index=index,
                 may_lead=may_lead,
                 is_reader=own.is_reader,

@@ -75,9 +75,9 @@ class SharedLogStatus(SetStatus):
 
     def obstacle(self) -> Obstacle | None:
         member = self.member
-        why = self.not_serving()
-        stale = None if why is None else Obstacle(why)
-        if why == self._engine_trouble():
+        reason = self.not_serving()
+        stale = None if reason is None else Obstacle(reason)
+        if reason == self._engine_trouble():
             # Only admins may see the error text of NATS or PostgreSQL, and ``away`` keeps that text
             # separate from the public reason.
             stale = member.engine_health.away

@@ -26,7 +26,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
-from nuntwist.database.database import Database, is_secret
+from nuntwist.database.database import StoredDatabase, is_secret
 from nuntwist.database.json_values import parsed, parsed_in_part
 from nuntwist.database.key_index import BATCH, SortedIndex
 from nuntwist.database.ranges import END, NEXT, Ranges, clip
@@ -118,7 +118,7 @@ class FieldIndex(SortedIndex):
 
     def __init__(
         self,
-        database: Database,
+        database: StoredDatabase,
         prefix: bytes,
         ranges: Ranges,
         shows: Callable[[bytes], object] | None,
@@ -201,7 +201,7 @@ class FieldIndex(SortedIndex):
             slow.
         :return: for each step, the cost of parsing its values, as an equivalent number of keys.
         """
-        size = most = max(1, _STEP_KEYS // weight)
+        size = maximum = max(1, _STEP_KEYS // weight)
         high = self._ranges[-1][1]
         runs: list[list[bytes]] = [[]]
         while keys := self.keys.scan(clip(self._ranges, self._built_to, high), size):
@@ -214,7 +214,7 @@ class FieldIndex(SortedIndex):
             self.size += EACH * len(items) + sum(map(len, items))
             # If long values ended this step early, fetch fewer keys next time, because the step
             # would not reach the rest.
-            size = min(most, 2 * (len(items) if read >= _STEP_BYTES else size))
+            size = min(maximum, 2 * (len(items) if read >= _STEP_BYTES else size))
             yield read // _BYTES_PER_KEY
         # Keys that are created from now on are added by `on_change`.
         self._built_to = END

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from sortedcontainers import SortedDict
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.key_index import KeyIndex
 from nuntwist.database.patterns import matching
 from nuntwist.database.ranges import END, NEXT, range_of
@@ -35,7 +35,7 @@ class Listing:
 
     def __init__(
         self,
-        database: Database,
+        database: StoredDatabase,
         pattern: bytes,
         hidden: bool,
         listed: Callable[[bytes], bool] | None = None,

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import json
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END
@@ -80,7 +80,7 @@ class Window:
     :ivar is_stale: whether relevant writes have arrived since the last refresh.
     """
 
-    def __init__(self, database: Database, selection: Selection) -> None:
+    def __init__(self, database: StoredDatabase, selection: Selection) -> None:
         self._database = database
         self._selection = selection
         self.name = selection.query.name

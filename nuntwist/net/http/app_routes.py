@@ -16,7 +16,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.app.routes.messages import WITHOUT_BODY, Request, Response
 from nuntwist.app.routes.runner import Endpoint, Overloaded, Routes
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.responses import PLAIN_TEXT, answer
+from nuntwist.net.http.responses import PLAIN_TEXT, send_response
 from nuntwist.net.http.server import HttpRequest
 
 
@@ -45,12 +45,14 @@ def serve_route(routes: Routes, endpoint: Endpoint, request: HttpRequest, peer: 
         report_misdirected(routes, request, peer)
         allowed = ", ".join(endpoint.route.methods).encode()
         text = b"this path accepts only %b\n" % allowed
-        return answer(request, 405, text, (*PLAIN_TEXT, (b"allow", allowed)))
+        return send_response(request, 405, text, (*PLAIN_TEXT, (b"allow", allowed)))
     path = _path_of(request.target)
     if "\0" in path or not {".", ".."}.isdisjoint(path.split("/")):
         # The handler may build a file name or a URL from the path, so the path must not escape from
         # the route's prefix.
-        return answer(request, 400, b"a path may have no dot segment and no NUL\n", PLAIN_TEXT)
+        return send_response(
+            request, 400, b"a path may have no dot segment and no NUL\n", PLAIN_TEXT
+        )
     assert request.content is not None
     given = Request(
         method=method,
@@ -101,4 +103,4 @@ def _refuse(request: HttpRequest, failure: Failure, policy: ConnectionPolicy, pe
     assert isinstance(refusal, Overloaded)
     policy.report("routes_refused", peer, str(refusal))
     headers = (*PLAIN_TEXT, (b"retry-after", b"%d" % refusal.retry_seconds))
-    answer(request, refusal.status, f"{refusal}\n".encode(), headers)
+    send_response(request, refusal.status, f"{refusal}\n".encode(), headers)

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from nuntwist.net.connection import LINE_BYTES, RateLimiter, is_over_rate
 from nuntwist.net.connection_slots import slot_of
-from nuntwist.net.http.responses import answer, cors_headers
+from nuntwist.net.http.responses import cors_headers, send_response
 from nuntwist.net.http.server import HttpRequest, admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, ResponseBody
@@ -50,7 +50,7 @@ class CommandRequest:
         self._request = request
         self._pipeline = pipeline
         self._response = ResponseBody()
-        self._last_answers: tuple[bytes, ...] = ()
+        self._last_responses: tuple[bytes, ...] = ()
         # The request body is split into parts. ``_lines`` holds the commands of the current part
         # that have not run yet, and ``_parts`` holds the later parts.
         self._lines: list[bytes] = []
@@ -124,7 +124,7 @@ class CommandRequest:
         """Drop the remaining commands, because the client has not logged in."""
         self._lines.clear()
         self._parts.clear()
-        self._last_answers = (NO_LOGIN,)
+        self._last_responses = (NO_LOGIN,)
         self._channel.site.policy.report("posts_cut_short", self._session.identity.peer)
 
     def _count_memory(self) -> None:
@@ -136,7 +136,7 @@ class CommandRequest:
     def _respond(self, code: int, text: bytes) -> None:
         if not self._done:
             self._done = True
-            answer(self._request, code, text, cors_headers(self._request))
+            send_response(self._request, code, text, cors_headers(self._request))
 
     def _ended(self, _: object) -> None:
         """Close the session when the response is finished or the connection is lost."""
@@ -178,7 +178,7 @@ class CommandRequest:
                 # pipeline calls this method again when the session is next scheduled.
                 scheduler.enqueue(self._session)
                 return
-        self._respond(200, self._response.text(*self._last_answers))
+        self._respond(200, self._response.text(*self._last_responses))
 
     def abort(self, reason: str) -> None:
         self._respond(503, reason.encode() + b"\n")

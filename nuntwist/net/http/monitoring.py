@@ -43,7 +43,7 @@ from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import BOUNDS, EVENTS
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.net.http.responses import PLAIN_TEXT, answer
+from nuntwist.net.http.responses import PLAIN_TEXT, send_response
 from nuntwist.net.proxy import FORWARDING, TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
@@ -103,32 +103,32 @@ class Monitoring(Resource):
 
     def render(self, request: Request, only_local: bool = False) -> int:
         if request.path not in ROUTES:
-            return answer(request, 404, UNKNOWN)
+            return send_response(request, 404, UNKNOWN)
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
-            return answer(request, 405, GET_ONLY)
+            return send_response(request, 405, GET_ONLY)
         if request.method == b"HEAD" and request.path != b"/metrics":
             # The JavaScript client reads the status, in a page of any origin.
             request.setHeader(b"access-control-allow-origin", b"*")
         if request.path == b"/healthz" and self.is_main_silent:
-            return answer(request, 503, MAIN_SILENT)
+            return send_response(request, 503, MAIN_SILENT)
         if request.path == b"/healthz":
-            return answer(request, 200, b"ok\n")
+            return send_response(request, 200, b"ok\n")
         if request.path == b"/readyz":
             obstacle = self.replica_set().obstacle()
             if obstacle is None or obstacle.is_ready:
                 is_reader = _role(self.replica_set().view()) == "Reader"
-                return answer(request, 200, b"ready: reader\n" if is_reader else b"ready\n")
-            return answer(request, 503, f"not ready: {obstacle.reason}\n".encode())
+                return send_response(request, 200, b"ready: reader\n" if is_reader else b"ready\n")
+            return send_response(request, 503, f"not ready: {obstacle.reason}\n".encode())
         if only_local and not is_local_request(request, self.policy.trusted):
-            return answer(request, 403, ELSEWHERE)
+            return send_response(request, 403, ELSEWHERE)
         headers = (*PLAIN_TEXT, (b"content-type", CONTENT_TYPE))
         if self.gather is None:
-            return answer(request, 200, self.text(), headers)
+            return send_response(request, 200, self.text(), headers)
         gone = request.notifyFinish().addErrback(lambda _: None)
         self.gather().addCallbacks(
-            lambda text: gone.called or answer(request, 200, text, headers),
-            lambda _: gone.called or answer(request, 503, MAIN_SILENT),
+            lambda text: gone.called or send_response(request, 200, text, headers),
+            lambda _: gone.called or send_response(request, 503, MAIN_SILENT),
         )
         return NOT_DONE_YET
 
@@ -296,11 +296,11 @@ def merged_metrics(by_worker: Mapping[int, Iterable[Metric]]) -> bytes:
     merged = _Merged()
     for number, families in by_worker.items():
         for family in families:
-            kept = merged.setdefault(
+            combined = merged.setdefault(
                 family.name, Metric(family.name, family.documentation, family.type)
             )
             label = {"worker": str(number)}
-            kept.samples += [
+            combined.samples += [
                 sample._replace(labels=sample.labels | label) for sample in family.samples
             ]
     return generate_latest(merged)

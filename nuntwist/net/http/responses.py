@@ -60,7 +60,7 @@ def plain_response(status: bytes, text: bytes, request: Request | None = None) -
     return b"\r\n".join([*lines, b"", text])
 
 
-def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TEXT) -> int:
+def send_response(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TEXT) -> int:
     """Send a complete response with the given headers; for HEAD, omit the body.
 
     :return: the value that ``render`` must return.
@@ -87,8 +87,8 @@ def send_file(request: Request, text: bytes, headers: Headers) -> int:
         respond(request, 304)
         return NOT_DONE_YET
     if _negotiate(request, text):
-        return answer(request, 200, compressed, [_GZIP])
-    return answer(request, 200, text, [])
+        return send_response(request, 200, compressed, [_GZIP])
+    return send_response(request, 200, text, [])
 
 
 @cache

@@ -107,7 +107,7 @@ class HttpExchange(LocalSession):
         self.send(call)
         self.resume_reading()
 
-    def answered(self, call: Call, result: Any) -> None:
+    def on_response(self, call: Call, result: Any) -> None:
         self._results.append((call, result))
 
     def respond(self) -> None:
@@ -179,7 +179,7 @@ class EventStream(HttpExchange):
     def resume_reading(self) -> None:
         """Do nothing: unlike other requests, a stream stays open after its calls have returned."""
 
-    def answered(self, call: Call, result: Any) -> None:
+    def on_response(self, call: Call, result: Any) -> None:
         if isinstance(result, Error):
             self._problem = self._problem or Problem(result)
             self._end_soon()

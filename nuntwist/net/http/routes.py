@@ -23,7 +23,7 @@ from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public_dir import PublicFiles
-from nuntwist.net.http.responses import answer, cors_headers, send_file
+from nuntwist.net.http.responses import cors_headers, send_file, send_response
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
@@ -125,7 +125,7 @@ class HttpResource(Resource):
         if path == CONSOLE + b"/":
             # Redirect to /console: the page's URLs are relative, so that a proxy may add a prefix,
             # and they would resolve wrongly with a trailing slash.
-            return answer(request, 308, b"", ((b"location", b".." + CONSOLE),))
+            return send_response(request, 308, b"", ((b"location", b".." + CONSOLE),))
         if self._files is not None:
             if not count_client(request, _client_of(request)[0]):
                 return _refuse(request, 429, TOO_MANY)
@@ -187,11 +187,11 @@ class HttpResource(Resource):
             return NOT_DONE_YET
         if is_rest:
             if request.method == b"OPTIONS":
-                return answer(request, 204, b"", REST_PREFLIGHT)
+                return send_response(request, 204, b"", REST_PREFLIGHT)
             self.rest.render(request, behind, peer)
             return NOT_DONE_YET
         if request.method == b"OPTIONS":
-            return answer(request, 200, b"", (*cors_headers(request), *PREFLIGHT))
+            return send_response(request, 200, b"", (*cors_headers(request), *PREFLIGHT))
         if not count_client(request, behind):
             return _refuse(request, 429, TOO_MANY)
         assert request.content is not None
@@ -220,4 +220,4 @@ def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
 
 
 def _refuse(request: Request, code: int, text: bytes) -> int:
-    return answer(request, code, text, cors_headers(request))
+    return send_response(request, code, text, cors_headers(request))

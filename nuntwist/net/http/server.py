@@ -39,7 +39,7 @@ from nuntwist.net.http.responses import SERVER, plain_response
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.sessions.cpu_usage import Account
+from nuntwist.sessions.cpu_usage import CpuAccount
 from nuntwist.sessions.session import Session
 
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
@@ -128,11 +128,11 @@ class HttpRequest(Request):
 
     def drop_input(self) -> None:
         """Free the URL, the body, and all headers that are not needed to build the response."""
-        kept = Headers()
+        remaining = Headers()
         for name in RESPONSE_DEPENDS_ON:
             if values := self.requestHeaders.getRawHeaders(name):
-                kept.setRawHeaders(name, values)
-        self.requestHeaders = kept
+                remaining.setRawHeaders(name, values)
+        self.requestHeaders = remaining
         self.uri = self.path = self.target = b""
         self.args = {}
         self.content = BytesIO()
@@ -207,10 +207,10 @@ class HttpConnection(HTTPChannel):
     is_closing = False
     session: Session | None = None
     """The session of the request that is running."""
-    _account: Account | None = None
+    _account: CpuAccount | None = None
     """The scheduler's record of the CPU time used by the client that sent the current request."""
     _has_begun = _is_queued = False
-    _is_answering = False
+    _is_responding = False
     """Whether a request is being handled, so that parsing the next request must wait."""
     _is_output_full = False
     """Whether the transport has asked for a pause, because its send buffer is full."""
@@ -316,7 +316,7 @@ class HttpConnection(HTTPChannel):
         """Parse the input now if the scheduler allows it; otherwise stop reading until it does."""
         if self._is_queued or not self._input or self.is_closing:
             return
-        if self._is_answering or self._is_output_full:
+        if self._is_responding or self._is_output_full:
             self.transport.pauseProducing()
             return
         scheduler = self.site.pipeline.scheduler
@@ -333,7 +333,7 @@ class HttpConnection(HTTPChannel):
     def _feed(self) -> None:
         scheduler = self.site.pipeline.scheduler
         while self._input and not self.is_closing:
-            if self._is_answering or self._is_output_full:
+            if self._is_responding or self._is_output_full:
                 self.transport.pauseProducing()
                 return
             piece = self._input[:PIECE]
@@ -346,7 +346,7 @@ class HttpConnection(HTTPChannel):
 
     def _feed_in_turn(self) -> None:
         self._is_queued = False
-        if self._input and not (self._is_answering or self._is_output_full):
+        if self._input and not (self._is_responding or self._is_output_full):
             self.transport.resumeProducing()
             try:
                 self._feed()
@@ -356,7 +356,7 @@ class HttpConnection(HTTPChannel):
             self.count_input()
 
     def _resume(self) -> None:
-        is_waiting = self._is_answering or self._is_output_full or self._is_queued
+        is_waiting = self._is_responding or self._is_output_full or self._is_queued
         if self._input and not is_waiting:
             self.transport.resumeProducing()
             self._parse()
@@ -456,7 +456,7 @@ class HttpConnection(HTTPChannel):
         # The request counts towards the memory limit until its response is sent, which can take
         # long if a login is queued.
         self.requests[-1].head_size = self._head_size()
-        self._is_answering = True
+        self._is_responding = True
         super().allContentReceived()
 
     def requestDone(self, request: Request) -> None:
@@ -468,7 +468,7 @@ class HttpConnection(HTTPChannel):
         self.session = None
         self._policy.commands.start(self)
         if self.persistent:
-            self._is_answering = False
+            self._is_responding = False
         super().requestDone(request)
         self.count_input()
         if self._input:

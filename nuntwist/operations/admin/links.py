@@ -19,7 +19,7 @@ from nuntwist.client.connection import websocket_url
 from nuntwist.client.errors import Invalid
 from nuntwist.database import json_values
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import DIAL_PREFIX
 from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.links.entries import Entry, ranked
@@ -150,7 +150,7 @@ def _check_urls(urls: bytes) -> list[str]:
     return [url for url in plain if not is_loopback(urlsplit(url).hostname or "")]
 
 
-def _candidate(database: Database, entry: Entry) -> Candidate:
+def _candidate(database: StoredDatabase, entry: Entry) -> Candidate:
     assert database.links is not None
     value = Raw(json_values.to_json(entry.value or b""))
     time = stamp_milliseconds(entry.stamp)

@@ -29,7 +29,7 @@ from nuntwist.access.tokens.verifier import without_unverified
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import HAD_RULES_KEY, RECOUNT_KEY, RULES_KEY, Database
+from nuntwist.database.database import HAD_RULES_KEY, RECOUNT_KEY, RULES_KEY, StoredDatabase
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.admin.requirement_trials import try_requirements
@@ -64,7 +64,7 @@ class RuleOperations:
     scheduler: Scheduler
     # A token for the latest recount job of each database. A job stops when it finds that a newer
     # job has replaced its token.
-    _recounts: dict[Database, object] = field(default_factory=dict)
+    _recounts: dict[StoredDatabase, object] = field(default_factory=dict)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def set_rules(self, session: Session, text: bytes) -> None:
@@ -115,12 +115,14 @@ class RuleOperations:
             raise CommandError(b"only a user has roles: name one")
         depends_on_all(session, database)
         # Drop the roles that the rules never mention, as a real login does.
-        kept = tuple(sorted(rules.roles.intersection(roles)))
+        known_roles = tuple(sorted(rules.roles.intersection(roles)))
         if claims is not None:
             claims = without_unverified(claims)
         listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
         guest = is_guest(user or b"", claims or {}, rules.providers)
-        principal = Principal(user, rules=rules.digest, roles=kept, claims=listed, is_guest=guest)
+        principal = Principal(
+            user, rules=rules.digest, roles=known_roles, claims=listed, is_guest=guest
+        )
         policy = VisitorPolicy(database, principal)
         now = self.writer.clock.wall()
         limit = self.writer.limits.line
@@ -182,7 +184,7 @@ class RuleOperations:
 
     # -- counts --------------------------------------------------------------------------------
 
-    def recount(self, database: Database) -> None:
+    def recount(self, database: StoredDatabase) -> None:
         """Start to recompute all fields that count other keys (``counts`` in the rules).
         ``RECOUNT_KEY`` exists until the job is done, so that a new primary restarts it.
 
@@ -211,11 +213,11 @@ class RuleOperations:
         """Cancel all recomputations of count fields; called when the node shuts down."""
         self._recounts.clear()
 
-    def _start(self, database: Database) -> None:
+    def _start(self, database: StoredDatabase) -> None:
         job = self._recounts[database] = object()
         self.scheduler.work(self._recount(database, job))
 
-    def _recount(self, database: Database, job: object) -> Iterator[object]:
+    def _recount(self, database: StoredDatabase, job: object) -> Iterator[object]:
         rules = rules_of(database)
         for step in chain(self._scan(database, rules, rules.counting) if rules else (), [_DONE]):
             while self.journal.refusal is not None and self._is_current(database, job):
@@ -233,12 +235,12 @@ class RuleOperations:
         if self._recounts.get(database) is job:
             del self._recounts[database]
 
-    def _is_current(self, database: Database, job: object) -> bool:
+    def _is_current(self, database: StoredDatabase, job: object) -> bool:
         is_there = self.catalogue.by_id.get(database.number) is database
         return is_there and self._recounts.get(database) is job and not self.journal.not_primary
 
     def _scan(
-        self, database: Database, rules: Rules, wanted: Sequence[KeyRule]
+        self, database: StoredDatabase, rules: Rules, wanted: Sequence[KeyRule]
     ) -> Iterator[tuple[bytes, KeyRule] | object]:
         """Yield ``(key, rule)`` for each key that one of the wanted rules matches. In between,
         yield None or a Deferred, which the caller must pass to the scheduler."""
@@ -257,7 +259,7 @@ class RuleOperations:
             yield None
 
 
-def _required(database: Database) -> Rules:
+def _required(database: StoredDatabase) -> Rules:
     rules = rules_of(database)
     if rules is None:
         raise CommandError(NO_RULES)

@@ -14,7 +14,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import MEMBERS_KEY, Database
+from nuntwist.database.database import MEMBERS_KEY, StoredDatabase
 from nuntwist.errors import CommandError, shorten
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.protocol.calls.call import Needs, operation
@@ -158,7 +158,7 @@ class Status:
         return self.scheduler.work(steps).addCallback(lambda _: states)
 
 
-def _measure(database: Database, state: DatabaseState) -> Iterator[None]:
+def _measure(database: StoredDatabase, state: DatabaseState) -> Iterator[None]:
     """Count a database's keys and bytes, yielding regularly so that other requests can run. They
     are counted on demand, because keeping running totals would slow down every write."""
     counted = 0

@@ -18,7 +18,7 @@ from nuntwist.database.database import (
     SIGNING_KEYS,
     TOKEN_KEY,
     USER_PREFIX,
-    Database,
+    StoredDatabase,
 )
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, ErrorKind, shorten
@@ -123,9 +123,9 @@ class Users:
         if database is self.catalogue.admin:
             raise CommandError(b"$admin takes no signed tokens")
 
-        def change(kept: bytes | None) -> None:
+        def change(stored_keys: bytes | None) -> None:
             refuse_if_dropped(self.catalogue, database)
-            self.writer.decide(database, SIGNING_KEYS, kept)
+            self.writer.decide(database, SIGNING_KEYS, stored_keys)
             if option == b"close":
                 self._sign_out(database, SIGNED)
 
@@ -138,9 +138,9 @@ class Users:
     def get_signing_keys(self, session: Session) -> Deferred[list[bytes]]:
         """Return the algorithm and the name of each signing key."""
         database = selected(session)
-        kept = database.value(SIGNING_KEYS)
+        stored_keys = database.value(SIGNING_KEYS)
         depends_on_all(session, database)
-        if kept is None:
+        if stored_keys is None:
             return succeed([])
 
         def tell(keys: Keys | None) -> list[bytes]:
@@ -148,9 +148,9 @@ class Users:
                 raise CommandError(NOT_OPENED)
             return [name.encode() for name in keys.names()]
 
-        return self.signing_keys.keys(kept, database.name).addCallback(tell)
+        return self.signing_keys.keys(stored_keys, database.name).addCallback(tell)
 
-    def _sign_out(self, database: Database, user: bytes) -> None:
+    def _sign_out(self, database: StoredDatabase, user: bytes) -> None:
         """Close the sessions of a user on all nodes. If the name is empty, close the sessions that
         have logged in with the database's own token."""
         self.writer.decide(database, SIGNED_OUT_PREFIX + user, b"%d" % self.writer.clock.wall())

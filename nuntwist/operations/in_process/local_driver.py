@@ -38,8 +38,8 @@ class LocalDriver:
     :param requests: runs the requests; or a function that returns that object, and None while the
         node is not running.
     :param name: the name of the database.
-    :param payer: the IP address whose ``growth`` limit (on added data) is charged for the writes;
-        empty for none.
+    :param charged_address: the IP address whose ``growth`` limit (on added data) is charged for the
+        writes; empty for none.
     :param job_run: the run of a job that makes the calls.
     :param is_open: returns whether requests may still be made; called in the reactor's thread.
     :param scheduler: if it is given, code that awaits a call continues as a task of its own, so
@@ -60,7 +60,7 @@ class LocalDriver:
         requests: LocalRequests | Callable[[], LocalRequests | None],
         name: bytes,
         clock: IClock,
-        payer: str = "",
+        charged_address: str = "",
         job_run: JobRun | None = None,
         is_open: Callable[[], bool] = lambda: True,
         scheduler: Scheduler | None = None,
@@ -69,7 +69,7 @@ class LocalDriver:
         self._requests = requests if callable(requests) else lambda: requests
         self._name = name
         self._clock = clock
-        self._payer = payer
+        self._charged_address = charged_address
         self._job_run = job_run
         self._is_open = is_open
         self._scheduler = scheduler
@@ -185,14 +185,14 @@ class LocalDriver:
 
     def submit(self, request: Request) -> GiveUp:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
-        answered = Deferred.fromCoroutine(self._answer(request))
+        answered = Deferred.fromCoroutine(self._respond(request))
         self._unanswered.add(answered)
         answered.addCallbacks(request.reply, lambda failure: request.reply(failure.value))
         answered.addCallback(lambda _: self._unanswered.discard(answered))
         error = Timeout if request.kind is Kind.READ else WriteTimeout
         return partial(error, "the call got no response in time")
 
-    async def _answer(self, request: Request) -> Body:
+    async def _respond(self, request: Request) -> Body:
         if request.make_key is not None:
             request.params["key"] = request.make_key()
         params = json.encode(request.params)
@@ -210,7 +210,7 @@ class LocalDriver:
                 if (requests := self._requests()) is None:
                     raise CommandError(NOT_RUNNING)
                 call = make(requests)
-                result = await requests.run(self._name, call, self._payer, self._job_run)
+                result = await requests.run(self._name, call, self._charged_address, self._job_run)
                 return result_of(call, result)
             except CommandError as refusal:
                 error = refusal.error

@@ -31,8 +31,9 @@ MAX_WAITING: Final = 10_000
 
 @dataclass(eq=False)
 class LocalRequests:
-    """Runs requests from inside the process. Requests that have the same database, ``payer`` and
-    job (see :meth:`run`) share a session while any of them is pending, so they run in order.
+    """Runs requests from inside the process. Requests that have the same database,
+    ``charged_address`` and job (see :meth:`run`) share a session while any of them is pending, so
+    they run in order.
 
     :param longest: the maximum size of a request, in bytes.
     """
@@ -56,12 +57,12 @@ class LocalRequests:
         return call_of(method, params, self.registry.commands)
 
     async def run(
-        self, name: bytes, call: Call, payer: str = "", job_run: JobRun | None = None
+        self, name: bytes, call: Call, charged_address: str = "", job_run: JobRun | None = None
     ) -> Any:
         """Run a call in a database, and return its result; raise CommandError if it fails.
 
-        :param payer: the IP address whose ``growth`` limit (on added data) is charged for the
-            call's writes; empty for none.
+        :param charged_address: the IP address whose ``growth`` limit (on added data) is charged for
+            the call's writes; empty for none.
         :param job_run: the run of a job that makes the call.
         """
         database = self.catalogue.by_name.get(name)
@@ -70,11 +71,11 @@ class LocalRequests:
         if database is None and call.operation != "create_db":
             is_starting = self.journal.staleness is Staleness.STARTING
             raise CommandError(NOT_CAUGHT_UP if is_starting else NO_SUCH_DATABASE)
-        caller = name, payer, job_run
+        caller = name, charged_address, job_run
         session = self._sessions.get(caller)
         if session is None:
             session = self._sessions[caller] = self.open_session()
-            session.session.identity.act_for(payer, job_run)
+            session.session.identity.act_for(charged_address, job_run)
         if len(session.unanswered) >= MAX_WAITING:
             raise CommandError(b"too many requests are pending", ErrorKind.RATE_LIMITED)
         if database is not None:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import UNRESTRICTED, Principal
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import Error, RequestFailed, outcome_unknown
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call
@@ -25,7 +25,7 @@ from nuntwist.sessions.identity import Identity
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.watch_set import ReadScope
 
-_ANSWER: Final = b"\xff"
+_RESPONSE: Final = b"\xff"
 """A placeholder for a response in the session's output. Valid UTF-8 never contains this byte."""
 
 
@@ -66,7 +66,7 @@ class LocalSession:
         """Submit calls, which run in order."""
         self.receive(self.session, (calls, False))
 
-    def answered(self, call: Call, result: Any) -> None:
+    def on_response(self, call: Call, result: Any) -> None:
         """Receive the result or the Error of a call. An override must not call the pipeline."""
 
     def notified(self, data: bytes) -> None:
@@ -74,14 +74,14 @@ class LocalSession:
 
     # -- the encoding of the session -----------------------------------------------------------
 
-    def answer(self, call: Call, result: Any) -> bytes:
+    def response(self, call: Call, result: Any) -> bytes:
         self._unsent.append((call, result))
-        return _ANSWER
+        return _RESPONSE
 
     def again(self, errors: Sequence[Error]) -> bytes:
         for place, error in enumerate(errors, -len(errors)):
             self._unsent[place] = self._unsent[place][0], error
-        return _ANSWER * len(errors)
+        return _RESPONSE * len(errors)
 
     def notice(self, notice: Notice) -> bytes:
         return self.notify(*notification_of(notice))
@@ -89,9 +89,9 @@ class LocalSession:
     # -- the connection of the session ---------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        for place, notifications in enumerate(data.split(_ANSWER)):
+        for place, notifications in enumerate(data.split(_RESPONSE)):
             if place:
-                self.answered(*self._unsent.popleft())
+                self.on_response(*self._unsent.popleft())
             if notifications:
                 self.notified(notifications)
 
@@ -142,7 +142,7 @@ class NodeSession(LocalSession):
         self.unanswered: deque[Deferred[Any]] = deque()
         self._reports: deque[tuple[Callable[[Any], None], Any]] = deque()
 
-    def select(self, database: Database) -> None:
+    def select(self, database: StoredDatabase) -> None:
         """Select the database for all calls that have not run yet."""
         if self.session.identity.database is not database:
             self.session.identity.select(database)
@@ -161,7 +161,7 @@ class NodeSession(LocalSession):
         self.pipeline.scheduler.enqueue(self.session)
         return self.unanswered[-1]
 
-    def answered(self, call: Call, result: Any) -> None:
+    def on_response(self, call: Call, result: Any) -> None:
         if self.unanswered:
             done = self.unanswered.popleft()
             if isinstance(result, Error):
@@ -177,7 +177,7 @@ class NodeSession(LocalSession):
         if not self.session.status.closed:
             super().end()
             while self.unanswered:
-                self.answered(Call(""), outcome_unknown(b"the node has stopped"))
+                self.on_response(Call(""), outcome_unknown(b"the node has stopped"))
             self._report(self._heard, None)
 
     def _report(self, function: Callable[[Any], None], argument: Any) -> None:

@@ -9,7 +9,7 @@ from msgspec import structs
 from nuntwist.access.policy import Action
 from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.database import json_values
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.writes.conventions import CONVENTIONS
@@ -20,7 +20,7 @@ NOT_MET: Final = Error(ErrorKind.CONFLICT, b"the key does not meet the condition
 
 
 def check_condition(
-    author: Author, database: Database, write: Write, old: LogEntry | None
+    author: Author, database: StoredDatabase, write: Write, old: LogEntry | None
 ) -> int | None:
     """Check the conditions of a write against the entry of its key.
 
@@ -45,7 +45,7 @@ def check_condition(
     return ANY_VERSION if write.kind == "remove" else current + 1
 
 
-def owns(author: Author, database: Database, entry: LogEntry | None) -> bool:
+def owns(author: Author, database: StoredDatabase, entry: LogEntry | None) -> bool:
     """Whether an entry is an ephemeral key of the author's session."""
     lifetime = database.lifetimes.of(entry)
     # The owner id begins with the session name. All session names have the same length, so a prefix
@@ -53,7 +53,7 @@ def owns(author: Author, database: Database, entry: LogEntry | None) -> bool:
     return lifetime is not None and author.name != b"" and lifetime.owner.startswith(author.name)
 
 
-def _is_met(author: Author, database: Database, write: Write, old: LogEntry | None) -> bool:
+def _is_met(author: Author, database: StoredDatabase, write: Write, old: LogEntry | None) -> bool:
     if old is None:
         return not write.if_exists and write.if_version is None
     if write.if_exists is False or (write.renew and not owns(author, database, old)):
@@ -61,7 +61,7 @@ def _is_met(author: Author, database: Database, write: Write, old: LogEntry | No
     return write.if_version is None or json_values.version_of(old).decode() == write.if_version
 
 
-def _classic_version(database: Database, write: Write, current: int) -> int | None:
+def _classic_version(database: StoredDatabase, write: Write, current: int) -> int | None:
     """Return the version to store for a write in NunDB's classic protocol. A version conflict is
     settled by the database's strategy; None means that an arbiter (a client that resolves
     conflicts) must decide it."""

@@ -28,7 +28,7 @@ from nuntwist.base.limits import RESOLVED_SECONDS, Limits
 from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
+from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, StoredDatabase
 from nuntwist.database.versions import refuse_jump, version_of
 from nuntwist.errors import DENIED, NO_DATABASE, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import depends_on_all, named, selected
@@ -86,12 +86,12 @@ class Conflicts:
         if conflict not in pending:
             raise CommandError(b"no such conflict: " + shorten(conflict, 256), ErrorKind.NOT_FOUND)
         refuse_jump(IN_RESOLUTION, version)
-        kept = version_of(database.find(conflict))
+        retained = version_of(database.find(conflict))
         current = version_of(database.find(key))
         is_last = len(pending) == 1 or current != IN_RESOLUTION
-        stored = max(version + 1, kept, current + 1) if is_last else IN_RESOLUTION
+        stored = max(version + 1, retained, current + 1) if is_last else IN_RESOLUTION
         writes = [
-            Write("node", "set", conflict, RESOLVED + value, version=kept + 1),
+            Write("node", "set", conflict, RESOLVED + value, version=retained + 1),
             Write("arbiter", "set", key, value, version=stored),
         ]
         return self.writer.write(author, database, writes)
@@ -100,7 +100,7 @@ class Conflicts:
 class DecidedConflicts:
     """On the primary, removes conflict keys some time after they were resolved.
 
-    :param kept: how long resolved conflicts are kept, in seconds.
+    :param retained: how long resolved conflicts are kept, in seconds.
     """
 
     def __init__(
@@ -109,13 +109,13 @@ class DecidedConflicts:
         journal: Journal,
         catalogue: Catalogue,
         clock: IClock,
-        kept: float = RESOLVED_SECONDS,
+        retained: float = RESOLVED_SECONDS,
     ) -> None:
         self._writer = writer
         self._journal = journal
         self._catalogue = catalogue
         self._clock = clock
-        self._kept = kept
+        self._saved = retained
         self._loop = LoopingCall(self._remove)
         self._loop.clock = clock
 
@@ -131,7 +131,7 @@ class DecidedConflicts:
         if self._journal.refusal is not None:
             return
         left = AT_ONCE
-        before = (self._clock.wall() - self._kept) * 1000.0
+        before = (self._clock.wall() - self._saved) * 1000.0
         for database in tuple(self._catalogue.by_id.values()):
             for key in tuple(islice(database.resolved, left)):
                 if _milliseconds(database, key) >= before:
@@ -142,7 +142,7 @@ class DecidedConflicts:
                 left -= 1
 
 
-def _milliseconds(database: Database, key: bytes) -> int:
+def _milliseconds(database: StoredDatabase, key: bytes) -> int:
     """When a key was set, in milliseconds since 1970."""
     entry = database.find(key)
     return 0 if entry is None else stamp_milliseconds(entry[STAMP])

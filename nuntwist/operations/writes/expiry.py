@@ -18,7 +18,7 @@ from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import LIFETIME_PREFIX, Database
+from nuntwist.database.database import LIFETIME_PREFIX, StoredDatabase
 from nuntwist.database.link_state import RECORD_PREFIX
 from nuntwist.errors import CommandError
 from nuntwist.links.site import Site
@@ -77,7 +77,7 @@ class Expiry:
         self._heap.clear()
         self._wait()
 
-    def _on_lifetime(self, database: Database, entry: LogEntry) -> None:
+    def _on_lifetime(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Schedule the expiry of a key whose lifetime has changed."""
         key = entry[KEY].removeprefix(LIFETIME_PREFIX)
         lifetime = database.lifetimes.by_key.get(key)
@@ -115,7 +115,7 @@ class Expiry:
         self._wait()
         return result
 
-    def _due(self) -> Iterator[tuple[Database, bytes]]:
+    def _due(self) -> Iterator[tuple[StoredDatabase, bytes]]:
         """Pop and yield the keys that have expired, skipping outdated heap entries."""
         now = int(self._clock.wall() * 1000.0)
         while self._heap and self._heap[0][0] <= now:
@@ -125,7 +125,7 @@ class Expiry:
             if database is not None and lifetime is not None and lifetime.expires == expires:
                 yield database, key
 
-    def end_owner(self, database: Database, owner: bytes, index: int) -> None:
+    def end_owner(self, database: StoredDatabase, owner: bytes, index: int) -> None:
         """Remove the ephemeral keys of a session that has ended.
 
         :param index: keys written after this log index are kept, as the session may have
@@ -136,7 +136,7 @@ class Expiry:
             self._steps((database, key) for key in keys if _owns(database, owner, key, index))
         )
 
-    def end_node(self, database: Database, node: bytes) -> Iterator[None]:
+    def end_node(self, database: StoredDatabase, node: bytes) -> Iterator[None]:
         """Remove the ephemeral keys of all sessions of an unreachable node, yielding after each
         batch.
 
@@ -151,7 +151,7 @@ class Expiry:
             if _owns(database, owner, key, index)
         )
 
-    def _steps(self, ending: Iterable[tuple[Database, bytes]]) -> Iterator[None]:
+    def _steps(self, ending: Iterable[tuple[StoredDatabase, bytes]]) -> Iterator[None]:
         for count, (database, key) in enumerate(ending, 1):
             before = self._journal.index
             try:
@@ -169,7 +169,7 @@ class Expiry:
             if count % AT_ONCE == 0:
                 yield None
 
-    def _end(self, database: Database, key: bytes) -> None:
+    def _end(self, database: StoredDatabase, key: bytes) -> None:
         lifetime = database.lifetimes.of(database.find(key))
         if lifetime is None:
             # The key has been overwritten, so remove only its outdated lifetime record.
@@ -181,12 +181,12 @@ class Expiry:
         else:
             self._writer.decide(database, key, None, EXPIRED)
 
-    def _site_with_record(self, database: Database, key: bytes) -> Site | None:
+    def _site_with_record(self, database: StoredDatabase, key: bytes) -> Site | None:
         has_record = database.value(RECORD_PREFIX + key) is not None
         return self._writer.sites.of(database) if has_record else None
 
 
-def _owns(database: Database, owner: bytes, key: bytes, index: int) -> bool:
+def _owns(database: StoredDatabase, owner: bytes, key: bytes, index: int) -> bool:
     lifetime = database.lifetimes.by_key.get(key)
     entry = database.find(LIFETIME_PREFIX + key)
     return bool(lifetime and entry and lifetime.owner == owner and entry[INDEX] <= index)

@@ -27,7 +27,7 @@ from nuntwist.base.log_entry import VALUE
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.links.entries import Kind
 from nuntwist.links.site import record_of
@@ -47,7 +47,7 @@ _READ: Final = Action.READ
 _logger = Logger()
 
 
-def memory_before(database: Database, change: Change) -> int:
+def memory_before(database: StoredDatabase, change: Change) -> int:
     """Return the estimated memory that a key uses before a planned change is applied."""
     if change.old is None:
         return 0
@@ -64,7 +64,7 @@ def memory_after(change: Change) -> int:
     return size if change.lifetime == (0, b"") else size + LIFETIME_MEMORY + len(change.key)
 
 
-def _starts_linked_counter(database: Database, change: Change) -> bool:
+def _starts_linked_counter(database: StoredDatabase, change: Change) -> bool:
     """Whether a change creates the internal record that lets linked sites merge the increments of a
     key. Ephemeral keys get no such record."""
     if change.write is None or change.write.kind != "increment" or change.lifetime[1]:
@@ -86,7 +86,7 @@ class Cost(Struct, gc=False):
         the memory that it frees.
     """
 
-    database: Database
+    database: StoredDatabase
     rules: Rules
     rate: Rate
     address: str
@@ -97,13 +97,13 @@ class Cost(Struct, gc=False):
 
 
 def cost_of(
-    author: Author, database: Database, rules: Rules | None, changes: Iterable[Change]
+    author: Author, database: StoredDatabase, rules: Rules | None, changes: Iterable[Change]
 ) -> Cost | None:
     """Compute what planned changes are charged or refunded under the ``growth`` limit (on the data
     that one IP address adds); None if they do not affect it."""
     if rules is None or rules.growth is None:
         return None
-    address = author.payer
+    address = author.charged_address
     cost = Cost(database, rules, rate=rules.growth, address=address)
     cost.is_of_job = not author.principal.is_visitor
     for change in changes:
@@ -153,13 +153,15 @@ class GrowthLimit:
             return None
         self._report(cost)
         rule = cost.rules.of_key(next(key for key, added in cost.charges if added >= 0))
-        why = f"the growth for the visitors of one address is {cost.rate.text}"
+        reason = f"the growth for the visitors of one address is {cost.rate.text}"
         if cost.is_of_job:
-            why = f"this job writes for the visitor whose call scheduled it, and {why}"
+            reason = f"this job writes for the visitor whose call scheduled it, and {reason}"
         if cost.total <= cost.rate.amount:
-            return rule_error(rule, "write", why, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
-        why += f", so one request cannot add {cost.total:,} bytes"
-        return structs.replace(rule_error(rule, "write", why, ErrorKind.TOO_LARGE), code=NEVER_FITS)
+            return rule_error(rule, "write", reason, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+        reason += f", so one request cannot add {cost.total:,} bytes"
+        return structs.replace(
+            rule_error(rule, "write", reason, ErrorKind.TOO_LARGE), code=NEVER_FITS
+        )
 
     def charge(self, cost: Cost) -> None:
         """Update the buckets for a request that has passed all checks."""

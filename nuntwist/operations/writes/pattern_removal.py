@@ -84,6 +84,6 @@ def spend_refused_keys(
     name = "refused", policy.database.number, policy.principal.user
     if keys and (lack := buckets.spend({name: (MAX_REFUSED_KEYS, len(keys))}, dry_run)):
         rule = policy.rules.of_key(keys[0])
-        why = f"the limit for the keys of refused removals is {MAX_REFUSED_KEYS.text}"
-        error = rule_error(rule, "delete", why, ErrorKind.RATE_LIMITED, retry_after_ms=lack[1])
+        reason = f"the limit for the keys of refused removals is {MAX_REFUSED_KEYS.text}"
+        error = rule_error(rule, "delete", reason, ErrorKind.RATE_LIMITED, retry_after_ms=lack[1])
         raise CommandError(error)

@@ -11,7 +11,7 @@ from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session
 
@@ -21,9 +21,9 @@ class Author(Struct, frozen=True, gc=False):
 
     :ivar name: the public name of the session; empty if it has none.
     :ivar owner: the owner that is stored with the session's ephemeral keys.
-    :ivar payer: the IP address whose ``growth`` limit (on added data) is charged for the write.
-        This is the address of the end user who writes, or who has scheduled the job that writes. It
-        is empty for other authors.
+    :ivar charged_address: the IP address whose ``growth`` limit (on added data) is charged for the
+        write. This is the address of the end user who writes, or who has scheduled the job that
+        writes. It is empty for other authors.
     :ivar sets_node_fields: whether an author with the rights of a back end may supply the fields
         that the node normally fills in, such as the owner and the timestamps.
     """
@@ -32,7 +32,7 @@ class Author(Struct, frozen=True, gc=False):
     policy: Policy
     name: bytes = b""
     owner: bytes = b""
-    payer: str = ""
+    charged_address: str = ""
     sets_node_fields: bool = True
 
     @classmethod
@@ -43,10 +43,10 @@ class Author(Struct, frozen=True, gc=False):
             session.identity.policy,
             session.identity.name,
             session.identity.owner,
-            session.identity.payer,
+            session.identity.charged_address,
         )
 
-    def rules_in(self, database: Database) -> Rules | None:
+    def rules_in(self, database: StoredDatabase) -> Rules | None:
         """Return the rules of the database that this author writes to; None if it has none."""
         if database.rules is None:
             return None

@@ -21,7 +21,7 @@ from nuntwist.access.rules.visitor_policy import (
     rule_error,
 )
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.writes.plan import Author, Plan
 from nuntwist.operations.writes.write_kinds import KINDS
@@ -64,7 +64,7 @@ def refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> No
             raise CommandError(SORTING)
 
 
-def refuse_unchecked(author: Author, database: Database, rules: Rules, write: Write) -> None:
+def refuse_unchecked(author: Author, database: StoredDatabase, rules: Rules, write: Write) -> None:
     """Refuse an authorised write that would evade the schema that is meant for its key.
 
     :raise CommandError: if this node cannot read the rules, or if a new key would match a key
@@ -84,7 +84,7 @@ def refuse_unchecked(author: Author, database: Database, rules: Rules, write: Wr
 
 
 def measure(
-    author: Author, database: Database, write: Write, meter: value_checks.Meter, plan: Plan
+    author: Author, database: StoredDatabase, write: Write, meter: value_checks.Meter, plan: Plan
 ) -> None:
     """Record the size of a visitor's authorised write in a plan, without decoding the value.
 
@@ -105,7 +105,7 @@ def measure(
 
 def apply_rule(
     author: Author,
-    database: Database,
+    database: StoredDatabase,
     rule: KeyRule | None,
     key: bytes,
     old: LogEntry | None,
@@ -140,7 +140,7 @@ def apply_rule(
 def spend(
     buckets: TokenBuckets,
     author: Author,
-    database: Database,
+    database: StoredDatabase,
     writes: Sequence[Write],
     plan: Plan,
     dry_run: bool = False,
@@ -153,7 +153,11 @@ def spend(
 
 
 def last_refusal(
-    buckets: TokenBuckets, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+    buckets: TokenBuckets,
+    author: Author,
+    database: StoredDatabase,
+    writes: Sequence[Write],
+    plan: Plan,
 ) -> Error | None:
     """Charge a visitor's writes to its rate limits, and then report a refusal that was deferred.
 
@@ -174,7 +178,12 @@ def last_refusal(
 
 
 def unmet_requirement(
-    author: Author, database: Database, writes: Sequence[Write], plan: Plan, now: float, limit: int
+    author: Author,
+    database: StoredDatabase,
+    writes: Sequence[Write],
+    plan: Plan,
+    now: float,
+    limit: int,
 ) -> Error | None:
     """Evaluate the rules' ``require`` expressions for an end user's writes, and return the first
     error. Call this after charging the rate limits, so that guessing a secret by trial and error is

@@ -16,7 +16,7 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import Interrupted, TimeLimit
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, ErrorKind, UsageError
 from nuntwist.interfaces import IWriteValidator
 from nuntwist.operations.plugin_types import ProposedWrite
@@ -135,7 +135,7 @@ class Validators:
     def run(
         self,
         principal: Principal,
-        database: Database,
+        database: StoredDatabase,
         asked: Write,
         held: bytes | None,
         value: bytes | None,

@@ -21,7 +21,7 @@ from nuntwist.database.database import (
     PERMISSION_PREFIX,
     RESERVED_NAMES,
     USER_PREFIX,
-    Database,
+    StoredDatabase,
     is_secret,
 )
 from nuntwist.database.json_values import to_json
@@ -109,13 +109,13 @@ class Writes:
         limit = self.writer.limits.line
         spend_refused_keys(policy, first, buckets, dry_run=True)
         try:
-            most = count_removable(
+            maximum = count_removable(
                 database, session.identity.principal, policy.rules, first, now, limit
             )
             # The rules have already allowed all these keys, and the rate limits have been charged
             # for the whole pattern.
             author = structs.replace(Author.of(session), policy=UNRESTRICTED)
-            result = self._remove(author, database, keys, most, may_list=True)
+            result = self._remove(author, database, keys, maximum, may_list=True)
         except CommandError as error:
             result = error.error
         if isinstance(result, Error) and not result.retry:
@@ -123,7 +123,7 @@ class Writes:
         return result
 
     def _remove(
-        self, author: Author, database: Database, keys: list[bytes], most: int, may_list: bool
+        self, author: Author, database: StoredDatabase, keys: list[bytes], most: int, may_list: bool
     ) -> Written | Error:
         writes = [Write("json", "remove", key) for key in keys[:most]]
         result = self.writer.write(author, database, writes, is_counted=True)
@@ -142,11 +142,11 @@ class Writes:
         """Write a key of any database."""
         return self._write_any(session, named(self.catalogue, name), write)
 
-    def _write(self, session: Session, database: Database, write: Write) -> Written | Error:
+    def _write(self, session: Session, database: StoredDatabase, write: Write) -> Written | Error:
         result = self.writer.write(Author.of(session), database, (write,))
         return structs.replace(result, index=None) if isinstance(result, Error) else result
 
-    def _write_any(self, session: Session, database: Database, write: Write) -> Outcome:
+    def _write_any(self, session: Session, database: StoredDatabase, write: Write) -> Outcome:
         key = write.key
         value = write.value or b""
         self.writer.authorise(Author.of(session), database, write)
@@ -170,7 +170,7 @@ class Writes:
 
         return self.hashing.then(session, database, value, store)
 
-    def _check_user(self, database: Database, name: bytes) -> None:
+    def _check_user(self, database: StoredDatabase, name: bytes) -> None:
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no users")
         if not name or name in RESERVED_NAMES or b"," in name or b" " in name:
@@ -204,7 +204,7 @@ class Writes:
         self.state.publish(database, key, json.encode(message))
 
     def _checked_message(
-        self, author: Author, database: Database, rules: Rules | None, as_set: Write
+        self, author: Author, database: StoredDatabase, rules: Rules | None, as_set: Write
     ) -> bytes:
         """Check a message for ``publish``, charge it to an end user's rate limits, and return it in
         the form in which values are stored.

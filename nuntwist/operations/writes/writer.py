@@ -53,7 +53,7 @@ from nuntwist.database.database import (
     SERVER_PREFIXES,
     SIGNING_KEYS,
     TOKEN_KEY,
-    Database,
+    StoredDatabase,
 )
 from nuntwist.database.versions import ANY_VERSION, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
@@ -103,7 +103,11 @@ class Writer:
     _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
 
     def write(
-        self, author: Author, database: Database, writes: Sequence[Write], is_counted: bool = False
+        self,
+        author: Author,
+        database: StoredDatabase,
+        writes: Sequence[Write],
+        is_counted: bool = False,
     ) -> Written | Error:
         """Apply all writes atomically, or none of them.
 
@@ -133,7 +137,7 @@ class Writer:
         return result
 
     def _write(
-        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
     ) -> Written | Error:
         """Run all stages of a request. Nothing is applied until every check has passed."""
         is_limited = plan.rules is not None and author.principal.is_visitor and not plan.is_counted
@@ -163,7 +167,7 @@ class Writer:
         return _result(author.policy, database, writes, plan.changes)
 
     def _authorise_all(
-        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
     ) -> None:
         """Check the author's right to each write, and that no key is written twice."""
         for position, write in enumerate(writes):
@@ -175,7 +179,7 @@ class Writer:
                 rule_checks.refuse_unchecked(author, database, plan.rules, write)
 
     def _check_sizes_and_rates(
-        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
     ) -> None:
         """Check the value sizes and the rate limits of an end user's writes, before any value is
         decoded."""
@@ -187,7 +191,7 @@ class Writer:
         rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
 
     def _plan_all(
-        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
     ) -> Error | None:
         """Plan the change of each write. Stop at a conflict, and return its error."""
         for position, write in enumerate(writes):
@@ -197,7 +201,7 @@ class Writer:
         return None
 
     def _visitor_refusal(
-        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
     ) -> Error | None:
         """Run the last checks of an end user's writes, and return the first error, if any. These
         are the rate limits, a refusal that was postponed to hide whether a key exists, and the
@@ -208,7 +212,7 @@ class Writer:
         now = self.clock.wall()
         return rule_checks.unmet_requirement(author, database, writes, plan, now, self.limits.line)
 
-    def _apply_all(self, database: Database, plan: Plan) -> None:
+    def _apply_all(self, database: StoredDatabase, plan: Plan) -> None:
         """Apply the planned changes, and update the fields that count the changed keys."""
         try:
             for change in plan.changes.values():
@@ -219,7 +223,9 @@ class Writer:
             self.journal.interrupted(error)
             raise
 
-    def _plan(self, author: Author, database: Database, write: Write, plan: Plan) -> Error | None:
+    def _plan(
+        self, author: Author, database: StoredDatabase, write: Write, plan: Plan
+    ) -> Error | None:
         """Add the change of an authorised write to a plan.
 
         :return: the error of a classic write that has become a conflict for an arbiter.
@@ -271,7 +277,7 @@ class Writer:
         return None
 
     def decide(
-        self, database: Database, key: bytes, value: bytes | None, version: int = -1
+        self, database: StoredDatabase, key: bytes, value: bytes | None, version: int = -1
     ) -> None:
         """Write or remove a key as the node itself, bypassing rights, rules, validators and quota.
 
@@ -283,7 +289,7 @@ class Writer:
 
     # -- authorise -----------------------------------------------------------------------------
 
-    def authorise(self, author: Author, database: Database, write: Write) -> bool:
+    def authorise(self, author: Author, database: StoredDatabase, write: Write) -> bool:
         """Check that an author may make a write.
 
         :return: False if a visitor's write is refused but the refusal must be deferred, so as not
@@ -324,37 +330,42 @@ class Writer:
             raise CommandError(text, ErrorKind.TOO_LARGE)
         return is_allowed
 
-    def _refuse_reserved(self, database: Database, write: Write) -> None:
+    def _refuse_reserved(self, database: StoredDatabase, write: Write) -> None:
         """Refuse a change of a key that only the server writes."""
         key = write.key
         is_admins = database is self.catalogue.admin
         if is_admins and write.source == "json":
-            why = b"$admin is changed by commands"
+            reason = b"$admin is changed by commands"
         elif key == TOKEN_KEY and write.kind == "remove":
-            why = b"$$token key cannot be removed"
+            reason = b"$$token key cannot be removed"
         elif key in (CONNECTIONS_KEY, ANONYMOUS_KEY):
-            why = key + b" cannot be changed"
+            reason = key + b" cannot be changed"
         elif key.startswith(CONFLICT_PREFIX):
-            why = b"conflict keys cannot be changed: an arbiter resolves them"
+            reason = b"conflict keys cannot be changed: an arbiter resolves them"
         elif key == SIGNING_KEYS:
-            why = b"set-signing-keys sets the keys of signed tokens"
+            reason = b"set-signing-keys sets the keys of signed tokens"
         elif key == RULES_KEY:
-            why = b"nun-db rules sets the rules"
+            reason = b"nun-db rules sets the rules"
         elif is_admins and key in self.catalogue.by_name:
-            why = b"%b is a database: its key cannot be changed" % key
+            reason = b"%b is a database: its key cannot be changed" % key
         elif is_admins and key == TOKEN_KEY:
-            why = b"the token of $admin is the admin password: configure it"
+            reason = b"the token of $admin is the admin password: configure it"
         elif key.startswith(SERVER_PREFIXES):
             prefix = next(filter(key.startswith, SERVER_PREFIXES))
-            why = b"the server alone writes keys that begin with " + prefix
+            reason = b"the server alone writes keys that begin with " + prefix
         else:
             return
-        raise CommandError(why, ErrorKind.FORBIDDEN)
+        raise CommandError(reason, ErrorKind.FORBIDDEN)
 
     # -- conflicts -----------------------------------------------------------------------------
 
     def _open_conflict(
-        self, author: Author, database: Database, write: Write, old: LogEntry | None, value: bytes
+        self,
+        author: Author,
+        database: StoredDatabase,
+        write: Write,
+        old: LogEntry | None,
+        value: bytes,
     ) -> Error:
         """Store a conflicting write for an arbiter client to resolve, in the format that
         :mod:`nuntwist.operations.writes.conflicts` describes."""
@@ -390,7 +401,9 @@ class Writer:
 
     # -- counts --------------------------------------------------------------------------------
 
-    def _update_counts(self, database: Database, rules: Rules, changes: Iterable[Change]) -> None:
+    def _update_counts(
+        self, database: StoredDatabase, rules: Rules, changes: Iterable[Change]
+    ) -> None:
         came_or_went = (
             change.key for change in changes if (change.old is None) != (change.value is None)
         )
@@ -401,7 +414,7 @@ class Writer:
         }:
             self.recount(database, key)
 
-    def recount(self, database: Database, key: bytes) -> None:
+    def recount(self, database: StoredDatabase, key: bytes) -> None:
         """Update the fields of a value that count other keys, keeping the key's TTL and owner.
 
         :raise CommandError: if the node is not accepting writes.
@@ -428,7 +441,7 @@ class Writer:
             raise CommandError(text, ErrorKind.TOO_LARGE)
 
     def _lack_of_room(
-        self, author: Author, database: Database, changes: Collection[Change]
+        self, author: Author, database: StoredDatabase, changes: Collection[Change]
     ) -> Error | None:
         """Return an error if changes would exceed the memory limit or the database's quota."""
         memory = self.catalogue.memory
@@ -438,7 +451,7 @@ class Writer:
             self.limits.line + INTERNAL_KEY_MEMORY
         ):
             more = _growth(database, changes)
-            is_for_visitor = author.principal.is_visitor or bool(author.payer)
+            is_for_visitor = author.principal.is_visitor or bool(author.charged_address)
             if not memory.fits(more, is_visitor=is_for_visitor):
                 return self._memory_refusal()
         return self._over_quota(database, changes) if database.usage.has_quota else None
@@ -456,7 +469,7 @@ class Writer:
             )
         return _MEMORY_FULL
 
-    def _over_quota(self, database: Database, changes: Collection[Change]) -> Error | None:
+    def _over_quota(self, database: StoredDatabase, changes: Collection[Change]) -> Error | None:
         """Return an error if changes would exceed the quota; warn at most once a minute."""
         usage = database.usage
         # `$$` keys are exempt from the quota, so that an admin can still manage a full database.
@@ -480,7 +493,7 @@ class Writer:
     # -- apply ---------------------------------------------------------------------------------
 
     def _lifetime(
-        self, author: Author, database: Database, write: Write, old: LogEntry | None
+        self, author: Author, database: StoredDatabase, write: Write, old: LogEntry | None
     ) -> tuple[int, bytes]:
         """Return a key's expiry time after a write (0 for none), and the id of the session that
         owns it if it is ephemeral."""
@@ -493,11 +506,11 @@ class Writer:
         if keeps and (lifetime := database.lifetimes.of(old)) is not None:
             # The owner id of an ephemeral key includes a node address. If the owning session
             # writes, update the id, because the session may have reconnected to another node.
-            kept_owner = author.owner if owns(author, database, old) else lifetime.owner
-            return expires or lifetime.expires, owner or kept_owner
+            saved_owner = author.owner if owns(author, database, old) else lifetime.owner
+            return expires or lifetime.expires, owner or saved_owner
         return expires, owner
 
-    def _apply(self, database: Database, change: Change) -> None:
+    def _apply(self, database: StoredDatabase, change: Change) -> None:
         if change.key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
             self.decide(database, ANONYMOUS_KEY, proof_key)
         site = None if database.links is None or change.key[:1] == b"$" else self.sites.of(database)
@@ -506,19 +519,21 @@ class Writer:
             return
         by = _added(change)
         is_ephemeral = bool(change.lifetime[1])
-        is_kept = change.value is None and site.passes.is_looked_up(change.key)
-        held = site.before_write(change.key, needs_record=by is not None or is_ephemeral or is_kept)
-        is_answer = change.write is not None and change.write.source == "arbiter"
-        site.after_write(self._store(database, change), held, by, is_answer)
+        is_saved = change.value is None and site.passes.is_looked_up(change.key)
+        held = site.before_write(
+            change.key, needs_record=by is not None or is_ephemeral or is_saved
+        )
+        is_response = change.write is not None and change.write.source == "arbiter"
+        site.after_write(self._store(database, change), held, by, is_response)
 
-    def _store(self, database: Database, change: Change) -> LogEntry:
+    def _store(self, database: StoredDatabase, change: Change) -> LogEntry:
         kind = REMOVE if change.value is None else SET
         entry = self.state.change(database, kind, change.key, change.value, change.version)
         self.state.set_lifetime(database, entry, *change.lifetime)
         return entry
 
 
-def _growth(database: Database, changes: Iterable[Change]) -> int:
+def _growth(database: StoredDatabase, changes: Iterable[Change]) -> int:
     """Return the bytes that changes add to the estimated memory."""
     # `$$` keys other than jobs are exempt, so that an admin can still manage a full node.
     counted = (
@@ -541,7 +556,7 @@ def _added(change: Change) -> int | None:
 
 
 def _result(
-    policy: Policy, database: Database, writes: Sequence[Write], changes: dict[bytes, Change]
+    policy: Policy, database: StoredDatabase, writes: Sequence[Write], changes: dict[bytes, Change]
 ) -> Written:
     last = None
     values = []

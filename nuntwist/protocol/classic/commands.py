@@ -65,7 +65,7 @@ class Command:
     :param help: a one-line description.
     :param aliases: other words for the same command.
     :param cluster: whether it is meant for other nodes.
-    :param answer: the forms of its response, separated by ``|``, for the reference.
+    :param response: the forms of its response, separated by ``|``, for the reference.
     :param kind: the kind of write that it performs, such as ``set``; empty for other commands.
     """
 
@@ -78,7 +78,7 @@ class Command:
     show: Show | None = None
     aliases: tuple[str, ...] = ()
     cluster: bool = False
-    answer: str = ""
+    response: str = ""
     kind: str = ""
 
     @property
@@ -164,7 +164,7 @@ def _argument(text: str) -> Argument:
 TABLE: tuple[Command, ...] = (
     command(
         "auth [USER] [PWD...]", "Authenticates this connection as the admin.",
-        answer="valid auth|invalid auth", show=messages.authenticated,
+        response="valid auth|invalid auth", show=messages.authenticated,
     ),
     command(
         "use-db|use DB USER_OR_TOKEN [TOKEN...]",
@@ -174,7 +174,7 @@ TABLE: tuple[Command, ...] = (
     command(
         "create-db DB TOKEN [STRATEGY=none]",
         "Creates a database; the strategy for conflicts is none, newer or arbiter.",
-        "create-db must be followed by a token", answer="create-db success",
+        "create-db must be followed by a token", response="create-db success",
         show=fixed(DATABASE_CREATED),
     ),
     command(
@@ -182,9 +182,9 @@ TABLE: tuple[Command, ...] = (
         "Removes a database and all its data; closes connections that watch a key of it.",
         show=fixed(b"drop-db success"),
     ),
-    command("get KEY", "Reads a key.", answer="value VALUE|value <Empty>", show=messages.value),
+    command("get KEY", "Reads a key.", response="value VALUE|value <Empty>", show=messages.value),
     command(
-        "get-safe KEY", "Reads a key and its version.", answer="value-version VERSION VALUE",
+        "get-safe KEY", "Reads a key and its version.", response="value-version VERSION VALUE",
         show=messages.value_and_version, operation="get",
     ),
     write("set KEY [VALUE...]", "set", "Sets a key."),
@@ -202,7 +202,7 @@ TABLE: tuple[Command, ...] = (
     command(
         "keys|ls [PATTERN]",
         "Lists all keys, or those that begin with x (x*), end with x (*x) or contain x (x).",
-        answer="keys ,KEY,KEY|keys ", show=names(b"keys"),
+        response="keys ,KEY,KEY|keys ", show=names(b"keys"),
     ),
     command(
         "watch KEY", "Reports each change of a key, or of all keys that begin with x (x*).",
@@ -294,22 +294,22 @@ TABLE: tuple[Command, ...] = (
     ),
     command(
         "link-state DB", "Shows the links of a database, with their lag and their problems.",
-        answer="link-state JSON", show=messages.link_state,
+        response="link-state JSON", show=messages.link_state,
     ),
     command(
         "conflicts DB [AFTER]", "Lists the keys that linked sites have written concurrently.",
-        answer="conflicts JSON", show=messages.conflict_list,
+        response="conflicts JSON", show=messages.conflict_list,
     ),
     command("list-commands", "Lists the names of all commands.", show=names(b"commands-list")),
     command(
-        "help [WORD]", "Explains commands, one line each.", answer="help TEXT",
+        "help [WORD]", "Explains commands, one line each.", response="help TEXT",
         show=messages.help_lines,
     ),
-    command("ping", "Tests the connection.", answer="pong", show=fixed(b"pong")),
+    command("ping", "Tests the connection.", response="pong", show=fixed(b"pong")),
     command(
         "write-concern [CONCERN...]",
         "Shows or sets what writes wait for: primary or majority, with milliseconds; or default.",
-        answer="write-concern TEXT", show=messages.write_concern,
+        response="write-concern TEXT", show=messages.write_concern,
     ),
     command(
         "read-concern CONCERN",

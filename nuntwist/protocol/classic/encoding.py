@@ -43,7 +43,7 @@ class Encoding:
     __slots__ = ()
     ok = b"ok \n"
 
-    def answer(self, call: Call, result: Any) -> bytes:
+    def response(self, call: Call, result: Any) -> bytes:
         """Encode the result of a call, or its error."""
         if isinstance(result, Error):
             return self._error(result)
@@ -181,15 +181,15 @@ class ResponseBody:
             return
         *answered, begun = b"".join([*self._incomplete, piece[:end]]).split(_END)
         self._incomplete = [piece[end:]]
-        answers = []
+        responses = []
         for output in answered:
             self._read(output)
             found = self._found
-            answers.append(found.get(b"m") or found.get(b"e") or found.get(b"v") or b"empty")
+            responses.append(found.get(b"m") or found.get(b"e") or found.get(b"v") or b"empty")
             found.clear()
             self.commands.popleft()
-        if answers:
-            self._slices.append(b";".join(answers))
+        if responses:
+            self._slices.append(b";".join(responses))
         self._read(begun)
 
     def _read(self, output: bytes) -> None:

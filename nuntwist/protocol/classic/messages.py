@@ -125,8 +125,8 @@ def set_state(result: SetState, form: bytes) -> Messages:
         epoch = replica.pop("epoch")
         replica["position"] = None if index is None else {"epoch": epoch, "index": index}
         replica["index"] = index
-        heard = replica.pop("heard")
-        replica["last_heartbeat_ms"] = None if heard is None else round(heard * 1000.0)
+        received = replica.pop("heard")
+        replica["last_heartbeat_ms"] = None if received is None else round(received * 1000.0)
         replica["role"] = "Secondary" if replica["role"] == "Secoundary" else replica["role"]
     return (b"cluster-state-json " + json.dumps(state).encode() + b"\n",)
 

@@ -131,7 +131,7 @@ class JsonEncoding:
         del self.answered[: len(self.answered) - unsent]
         self.trim_at = 2 * unsent + _SPARE_IDS
 
-    def answer(self, call: Call, result: Any) -> bytes:
+    def response(self, call: Call, result: Any) -> bytes:
         """Encode the result of a call, or its error."""
         self.answered.append(call.id)
         if isinstance(result, Error):

@@ -314,7 +314,7 @@ def _entry(entry: LogEntry | None, *_: object) -> bytes:
     return b"{}" if entry is None else b"{%b}" % fields_of(entry)
 
 
-def _answer(found: Entries | Counted, query: Query) -> bytes:
+def _respond(found: Entries | Counted, query: Query) -> bytes:
     if isinstance(found, Counted):
         return b'{"count":%d,"position":"%b"}' % found
     fields: dict[str, object] = {"more": found.last is not None}
@@ -381,7 +381,7 @@ def get(params: GetParams) -> Call:
     if (params.key is None) == (params.pattern is None):
         raise wrong_parameters("give either `key` or `pattern`")
     if params.key is None:
-        return Call("query", (query_of(params),), "json-list", _answer)
+        return Call("query", (query_of(params),), "json-list", _respond)
     if params != GetParams(key=params.key):
         given = (
             field

@@ -69,8 +69,8 @@ def parse(
         return _malformed(text, error)
     number = bytes(message.id)
     if not _is_id(number):
-        why = f"an id is a number, or a string of up to {MAX_ID} bytes"
-        return _refused("invalid_request", why, b"null")
+        reason = f"an id is a number, or a string of up to {MAX_ID} bytes"
+        return _refused("invalid_request", reason, b"null")
     if (method := methods.get(message.method)) is None:
         call = _refused("unknown_method", f"there is no such method: {message.method}")
     elif refuse is not None and (refused := refuse(message.method)) is not None:

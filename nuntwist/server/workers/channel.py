@@ -21,7 +21,7 @@ from nuntwist.pipeline.dispatch import error_of
 
 MAX_WAITING: Final = 256
 """The maximum number of pending calls in one direction."""
-NO_ANSWER: Final = Error(ErrorKind.UNAVAILABLE, b"another process of this node does not answer")
+NO_RESPONSE: Final = Error(ErrorKind.UNAVAILABLE, b"another process of this node does not answer")
 
 
 class Channel(Int32StringReceiver):
@@ -54,13 +54,13 @@ class Channel(Int32StringReceiver):
         :return: fires with its result; fails with CommandError if it has failed, or cannot respond.
         """
         if not self.connected or self.is_silent or len(self._waiting) >= MAX_WAITING:
-            return fail(CommandError(NO_ANSWER))
+            return fail(CommandError(NO_RESPONSE))
         number = next(self._numbers)
         # A cancelled call still counts towards MAX_WAITING, which bounds the calls that are sent
         # to a hung process.
-        answer = self._waiting[number] = Deferred[Any]()
+        response = self._waiting[number] = Deferred[Any]()
         self._send(number, name, arguments)
-        return answer
+        return response
 
     def _send(self, number: int, name: str | None, content: object) -> None:
         self.sendString(pickle.dumps((number, name, content)))
@@ -70,20 +70,20 @@ class Channel(Int32StringReceiver):
         if name is not None:
             outcome = maybeDeferred(self._handlers[name], *content).addErrback(error_of)
             outcome.addCallback(lambda result: self._send(number, None, result))
-        elif (answer := self._waiting.pop(number, None)) is None or answer.called:
+        elif (response := self._waiting.pop(number, None)) is None or response.called:
             return
         elif isinstance(content, Error):
-            answer.errback(CommandError(content))
+            response.errback(CommandError(content))
         else:
-            answer.callback(content)
+            response.callback(content)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.connected = False
-        self.give_up(NO_ANSWER)
+        self.give_up(NO_RESPONSE)
 
     def give_up(self, error: Error) -> None:
         """Fail the pending calls; responses that arrive later are ignored."""
         waiting, self._waiting = self._waiting, {}
-        for answer in waiting.values():
-            if not answer.called:
-                answer.errback(CommandError(error))
+        for response in waiting.values():
+            if not response.called:
+                response.errback(CommandError(error))

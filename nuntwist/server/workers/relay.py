@@ -56,7 +56,7 @@ class _RelayedSession(LocalSession):
 
     outcome: Deferred[Any]
 
-    def answered(self, call: Call, result: Any) -> None:
+    def on_response(self, call: Call, result: Any) -> None:
         self.outcome.callback(result)
 
 

@@ -337,12 +337,12 @@ class Workers:
         :return: fires with the freed bytes; fails with CommandError if any worker has failed.
         """
 
-        def add_up(answers: list[tuple[bool, Any]]) -> int:
-            for process, (has_succeeded, answer) in zip(self._processes, answers, strict=True):
+        def add_up(responses: list[tuple[bool, Any]]) -> int:
+            for process, (has_succeeded, response) in zip(self._processes, responses, strict=True):
                 if not has_succeeded:
                     text = b"worker %d was not cleaned, so repeat oplog-clean: " % process.number
-                    raise CommandError(text + answer.value.error.message, ErrorKind.UNAVAILABLE)
-            return sum(freed for _, freed in answers)
+                    raise CommandError(text + response.value.error.message, ErrorKind.UNAVAILABLE)
+            return sum(freed for _, freed in responses)
 
         asked = [process.channel.call("clean", index) for process in self._processes]
         return DeferredList(asked, consumeErrors=True).addCallback(add_up)
@@ -356,9 +356,11 @@ class Workers:
             for process in serving
         ]
 
-        def merge(answers: list[tuple[bool, Any]]) -> bytes:
+        def merge(responses: list[tuple[bool, Any]]) -> bytes:
             found = {
-                process: got for process, (has, got) in zip(serving, answers, strict=True) if has
+                process: received
+                for process, (has, received) in zip(serving, responses, strict=True)
+                if has
             }
             theirs = {
                 process.number: [

@@ -16,7 +16,7 @@ from nuntwist import __version__
 from nuntwist.base.log_entry import INDEX, KEY, NO_EPOCH, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
-from nuntwist.database.database import SERVER_PREFIXES, SHARDS, Database
+from nuntwist.database.database import SERVER_PREFIXES, SHARDS, StoredDatabase
 from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.database.view import View
 from nuntwist.storage.backups.format import DatabaseHead, Head, Source, archive_of
@@ -40,7 +40,7 @@ class Archive:
     def __init__(
         self,
         catalogue: Catalogue,
-        databases: Sequence[Database],
+        databases: Sequence[StoredDatabase],
         *,
         index: int,
         made: float,
@@ -80,7 +80,7 @@ class Archive:
         for _, view in self._views:
             view.close()
 
-    def _entries(self, database: Database, view: View) -> Iterator[LogEntry]:
+    def _entries(self, database: StoredDatabase, view: View) -> Iterator[LogEntry]:
         # Omit the keys of $admin that the server derives from the existing databases, and its
         # internal keys, which are meaningful only in this replica set. Also omit the hidden link
         # keys, because a database is restored without its links.
@@ -103,7 +103,7 @@ class Backup(Archive):
         self,
         catalogue: Catalogue,
         journal: Journal,
-        databases: Sequence[Database],
+        databases: Sequence[StoredDatabase],
         for_member: bool = False,
     ) -> None:
         source = Source(

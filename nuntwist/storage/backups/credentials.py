@@ -18,7 +18,7 @@ from nuntwist.database.database import (
     SIGNING_KEYS,
     TOKEN_KEY,
     USER_PREFIX,
-    Database,
+    StoredDatabase,
 )
 from nuntwist.database.ranges import range_of, union
 from nuntwist.database.versions import version_of
@@ -58,7 +58,7 @@ class LeftOut(Struct):
     ended: int = 0
     held_jobs: dict[str, int] = field(default_factory=dict)
 
-    def add_credential(self, current: Database, key: bytes, archived: bytes | None) -> None:
+    def add_credential(self, current: StoredDatabase, key: bytes, archived: bytes | None) -> None:
         """Report that a credential in the archive was not restored, unless it equals the one in the
         current database."""
         prefix = next(filter(key.startswith, _DESCRIPTIONS), None)
@@ -76,7 +76,7 @@ def is_credential(key: bytes) -> bool:
 
 
 def copy_credentials(
-    state: StateMachine, current: Database, staged: Database, left_out: LeftOut
+    state: StateMachine, current: StoredDatabase, staged: StoredDatabase, left_out: LeftOut
 ) -> Iterator[None]:
     """Replace the credentials of a newly restored database (``staged``) with those of the database
     that it is about to replace (``current``). The work is done in steps.
@@ -102,7 +102,7 @@ def copy_credentials(
             yield None
 
 
-def _credential_keys(database: Database) -> Iterator[list[bytes]]:
+def _credential_keys(database: StoredDatabase) -> Iterator[list[bytes]]:
     if database.key_index.is_complete:
         yield database.key_index.scan(_RANGES, database.key_count())
         return

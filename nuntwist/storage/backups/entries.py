@@ -19,7 +19,7 @@ from nuntwist.database.database import (
     SERVER_PREFIXES,
     TOKEN_KEY,
     USER_PREFIX,
-    Database,
+    StoredDatabase,
 )
 from nuntwist.errors import SHOWN, CommandError, NuntwistError, shorten
 
@@ -126,7 +126,7 @@ def is_local(key: bytes) -> bool:
     )
 
 
-def is_listing(entry: LogEntry, by_id: dict[int, Database]) -> bool:
+def is_listing(entry: LogEntry, by_id: dict[int, StoredDatabase]) -> bool:
     """Whether an entry of ``$admin`` is the key that the server creates to list a database."""
     database = by_id.get(entry[INDEX])
     return database is not None and database.name == entry[KEY]

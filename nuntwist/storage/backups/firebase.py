@@ -258,10 +258,12 @@ class Conversion:
             segment = _segment(name, not path)
             named = by_name.get(segment, [])
             below = (*place, "*" if for_any and not named else segment)
-            kept = yield from self._visit(child, (*path, segment), below, named + for_any, in_key)
-            if kept is not None:
-                rest[name] = kept
-            is_whole = is_whole and (kept is child or memoryview(child)[0] == _NULL)
+            remaining = yield from self._visit(
+                child, (*path, segment), below, named + for_any, in_key
+            )
+            if remaining is not None:
+                rest[name] = remaining
+            is_whole = is_whole and (remaining is child or memoryview(child)[0] == _NULL)
         if in_key and is_whole:
             return tree
         self.priorities += memoryview(tree)[0] == _OBJECT and _PRIORITY in fields

@@ -298,13 +298,13 @@ class Reader:
                 DatabaseHead(name.encode(), strategy.encode())
                 for name, strategy in fields["databases"]
             )
-            made = fields["made"]
+            created = fields["made"]
             index = int(fields["index"])
             release = fields["release"]
             source = _source(fields["source"], len(databases)) if "source" in fields else None
         except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
             raise self._damaged("its header cannot be read") from None
-        return Head(str(made), index, str(release), databases, source)
+        return Head(str(created), index, str(release), databases, source)
 
     def _entries(self, body: bytes) -> list[LogEntry]:
         read = BytesIO(body).read

@@ -31,7 +31,7 @@ from nuntwist.base.log_entry import (
     stamp_milliseconds,
 )
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
-from nuntwist.database.database import TOKEN_KEY, Database
+from nuntwist.database.database import TOKEN_KEY, StoredDatabase
 from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.errors import CorruptData, NuntwistError
 from nuntwist.storage.backups.backup import Archive
@@ -66,7 +66,7 @@ class PointInTime:
         self._catalogue = Catalogue()
         self._has_admin = True
         self._epoch = NO_EPOCH
-        self._guessed: list[Database] = []
+        self._guessed: list[StoredDatabase] = []
         self.index = 0
         self.stamp = 0
         self.committed = 0
@@ -182,7 +182,7 @@ class PointInTime:
 
     def _database_for(
         self, head: DatabaseHead, number: int | None, entries: list[LogEntry]
-    ) -> Database:
+    ) -> StoredDatabase:
         if number == ADMIN_ID:
             return self._catalogue.admin
         if number is not None:

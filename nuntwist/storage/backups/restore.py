@@ -62,7 +62,7 @@ from nuntwist.database.database import (
     SERVER_PREFIXES,
     SHARDS,
     TOKEN_KEY,
-    Database,
+    StoredDatabase,
 )
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
@@ -125,7 +125,7 @@ log record."""
 _NO_ROOM = b"the data does not fit in the node's memory: drop a database, or raise NUN_MAX_MEMORY"
 
 
-def _refuse_linked(database: Database) -> None:
+def _refuse_linked(database: StoredDatabase) -> None:
     """Refuse to merge a backup into a database that is linked with another replica set. The merged
     writes would bypass the version vector, and so would not be replicated correctly."""
     if database.links is not None:
@@ -133,7 +133,7 @@ def _refuse_linked(database: Database) -> None:
         raise CommandError(text % shorten(database.name), ErrorKind.CONFLICT)
 
 
-def hold_jobs(state: StateMachine, database: Database) -> None:
+def hold_jobs(state: StateMachine, database: StoredDatabase) -> None:
     """Keep the background jobs of a restored database from running until the admin releases them,
     because they may already have run since the backup was made.
 
@@ -185,13 +185,13 @@ class Restore:
         self._has_read_keys = False
         self._names = frozenset(names)
         self._reader = Reader("the backup")
-        self._staged: dict[bytes, Database] = {}
-        self._in_resolution: list[tuple[Database, bytes]] = []
-        self._lifetimes: list[tuple[Database, LogEntry]] = []
+        self._staged: dict[bytes, StoredDatabase] = {}
+        self._in_resolution: list[tuple[StoredDatabase, bytes]] = []
+        self._lifetimes: list[tuple[StoredDatabase, LogEntry]] = []
         # For each merged key whose version had to be raised: its archived and its new version.
-        self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
+        self._renumbered: dict[StoredDatabase, dict[bytes, tuple[int, int]]] = {}
         self._skipped_conflicts = 0
-        self._target: Database | None = None
+        self._target: StoredDatabase | None = None
         self._admin: dict[bytes, LogEntry] | None = None
         self._admin_bytes = 0
         # The bytes of memory that are set aside for the keys' TTLs and owners, which are stored
@@ -203,7 +203,7 @@ class Restore:
         self._over = False
 
     @property
-    def created(self) -> Collection[Database]:
+    def created(self) -> Collection[StoredDatabase]:
         """The databases that this restore creates or replaces, without those it merges into."""
         return self._staged.values()
 
@@ -286,7 +286,7 @@ class Restore:
             if not is_listing(entry, catalogue.by_id) and not entry[KEY].startswith(SERVER_PREFIXES)
         ]
 
-    def _target_for(self, database: DatabaseHead) -> Database | None:
+    def _target_for(self, database: DatabaseHead) -> StoredDatabase | None:
         if not self._is_wanted(database.name):
             return None
         there = self._catalogue.by_name.get(database.name)
@@ -312,14 +312,14 @@ class Restore:
         self._mark_restored(staged)
         return staged
 
-    def _mark_restored(self, database: Database) -> None:
+    def _mark_restored(self, database: StoredDatabase) -> None:
         """Mark a database as restored. A backup lacks the responses that are saved to deduplicate
         retries, so the server must know that it can no longer recognize a retried write.
         """
         if database.number != ADMIN_ID:
             self._state.change(database, SET, RESTORED, b"")
 
-    def _set(self, database: Database, entries: list[LogEntry]) -> None:
+    def _set(self, database: StoredDatabase, entries: list[LogEntry]) -> None:
         if self._catalogue.by_id.get(database.number) is not database:
             raise CommandError(b"the database was dropped meanwhile")
         _refuse_linked(database)
@@ -360,19 +360,19 @@ class Restore:
             else:
                 self._merge(database, entry)
 
-    def _check_room(self, database: Database, entry: LogEntry) -> None:
+    def _check_room(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Raise CommandError if storing an entry would exceed the memory limit."""
         more = memory_growth(database.find(entry[KEY]), entry[KEY], entry[VALUE])
         if more > 0 and not self._catalogue.memory.fits(more + self._reserved):
             raise CommandError(_NO_ROOM, ErrorKind.TOO_LARGE)
 
-    def _reserve_lifetime(self, database: Database, key: bytes) -> None:
+    def _reserve_lifetime(self, database: StoredDatabase, key: bytes) -> None:
         if database.value(key) is None:
             self._reserved += INTERNAL_KEY_MEMORY + len(key)
             if not self._catalogue.memory.fits(self._reserved):
                 raise CommandError(_NO_ROOM, ErrorKind.TOO_LARGE)
 
-    def _merge(self, database: Database, entry: LogEntry) -> None:
+    def _merge(self, database: StoredDatabase, entry: LogEntry) -> None:
         key = entry[KEY]
         version = entry[VERSION]
         if self._keeps is Keeps.CREDENTIALS and is_credential(key):
@@ -395,7 +395,7 @@ class Restore:
             renumbered.pop(key, None)
         self._state.change(database, SET, key, entry[VALUE], max(version, held + 1))
 
-    def _set_if_missing(self, database: Database, entry: LogEntry) -> None:
+    def _set_if_missing(self, database: StoredDatabase, entry: LogEntry) -> None:
         key = entry[KEY]
         if key.startswith(LIFETIME_PREFIX):
             if self._has_read_keys:
@@ -425,7 +425,7 @@ class Restore:
     def _has_expired(self, lifetime: Lifetime) -> bool:
         return 0 < lifetime.expires <= stamp_milliseconds(self._journal.stamps.wall())
 
-    def _set_conflict(self, database: Database, entry: LogEntry, merging: bool) -> None:
+    def _set_conflict(self, database: StoredDatabase, entry: LogEntry, merging: bool) -> None:
         value = entry[VALUE] or b""
         message = None if merging else value
         if not value.startswith(RESOLVED):
@@ -506,7 +506,7 @@ class Restore:
             if count % AT_ONCE == 0:
                 yield None
 
-    def _set_lifetime(self, database: Database, key: bytes, stored: bytes | None) -> None:
+    def _set_lifetime(self, database: StoredDatabase, key: bytes, stored: bytes | None) -> None:
         """Give a restored key the lifetime (expiry time and owner) that it has in the archive."""
         lifetime = Lifetime.decode(stored)
         entry = database.find(key)

@@ -571,8 +571,8 @@ class FileOplog(LogContents):
         self.progressed()
         return freed
 
-    def cut(self, index: int, kept_as: str) -> int:
-        """Remove the entries after a log index, and save them in the file ``kept_as``. Queued
+    def cut(self, index: int, saved_as: str) -> int:
+        """Remove the entries after a log index, and save them in the file ``saved_as``. Queued
         records are written first, so that they are saved too. A running flush is not
         interrupted."""
         self._check_open()
@@ -583,7 +583,7 @@ class FileOplog(LogContents):
         if self._dropping and index <= self._dropping:
             raise ValueError(f"index {index} is being dropped")
         try:
-            offset = copy_tail(self._files, self._segments, index, kept_as)
+            offset = copy_tail(self._files, self._segments, index, saved_as)
         except OSError as error:
             raise StorageUnavailable(_reason(error)) from None
         try:
@@ -597,8 +597,8 @@ class FileOplog(LogContents):
             self._fail(error)
         return number
 
-    def keep(self, index: int, kept_as: str) -> Deferred[int]:
-        """Copy the entries after a log index to the file ``kept_as``, in a thread."""
+    def keep(self, index: int, saved_as: str) -> Deferred[int]:
+        """Copy the entries after a log index to the file ``saved_as``, in a thread."""
         if self._closed:
             return fail(StorageUnavailable("the log is closed"))
         self._write_waiting()
@@ -606,7 +606,7 @@ class FileOplog(LogContents):
         segments = tuple(self._segments)
         if not number:
             return succeed(0)
-        copied = self._in_thread(copy_tail, self._files, segments, index, kept_as)
+        copied = self._in_thread(copy_tail, self._files, segments, index, saved_as)
         return copied.addCallbacks(lambda _: number, _not_copied)
 
     def replace(self, position: Position, commit: Callable[[], None]) -> None:

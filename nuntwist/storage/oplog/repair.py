@@ -105,23 +105,23 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
         # The snapshots cover everything before the intact end of the log, so the earlier segments
         # can be set aside without losing a write.
         for report in reports[: -len(end)]:
-            why = report.damage or CorruptData(report.name, 0, "a later segment is damaged")
-            cuts.append(Cut(report.name, why))
+            reason = report.damage or CorruptData(report.name, 0, "a later segment is damaged")
+            cuts.append(Cut(report.name, reason))
         return Plan(tuple(cuts), end[0].first, end[-1].last)
-    kept: list[SegmentReport] = []
+    retained: list[SegmentReport] = []
     for report in reports:
-        if kept and (gap := report.gap_after(kept[-1])):
+        if retained and (gap := report.gap_after(retained[-1])):
             cuts.append(Cut(report.name, gap))
             continue
         if report.damage is not None:
             cuts.append(Cut(report.name, report.damage, report.size))
-        kept.append(report)
-    first, last = (kept[0].first, kept[-1].last) if kept else (1, 0)
+        retained.append(report)
+    first, last = (retained[0].first, retained[-1].last) if retained else (1, 0)
     if held.last <= last:
         return Plan(tuple(cuts), first, last, _lost(reports, last))
     if first == 1 and last > held.covered:
         return Plan((*cuts, *map(Cut, held.names)), first, last, _lost(reports, last))
-    cuts += [Cut(report.name) for report in kept]
+    cuts += [Cut(report.name) for report in retained]
     return Plan(tuple(cuts), held.last + 1, held.last, (held.covered + 1, None), held.last)
 
 
@@ -158,15 +158,15 @@ def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
     for cut in todo.cuts:
         name = cut.name
         offset = cut.offset
-        kept = _free_name(files, f"{name}.cut-{offset or 0}")
+        retained = _free_name(files, f"{name}.cut-{offset or 0}")
         what = (
             "the file is moved"
             if offset is None
             else f"{files.size(name) - offset} bytes are moved"
         )
         if not dry_run:
-            _move(files, name, offset, kept)
-        yield f"{cut.damage or name}: {what} to {kept}"
+            _move(files, name, offset, retained)
+        yield f"{cut.damage or name}: {what} to {retained}"
     if todo.begin_after is not None:
         if not dry_run:
             write_base(files, Position(NO_EPOCH, todo.begin_after))
@@ -174,11 +174,11 @@ def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
         yield f"A new log begins after log index {todo.begin_after}."
 
 
-def _move(files: Files, name: str, offset: int | None, kept: str) -> None:
+def _move(files: Files, name: str, offset: int | None, retained: str) -> None:
     if offset is None:
-        files.rename(name, kept)
+        files.rename(name, retained)
         return
-    write_durably(files, kept, pieces_of(files, name, offset))
+    write_durably(files, retained, pieces_of(files, name, offset))
     with closing(files.append_to(name)) as handle:
         handle.truncate(offset)
         handle.sync()

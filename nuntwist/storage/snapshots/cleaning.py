@@ -7,7 +7,7 @@ from typing import Final
 
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import (
     UNCOMMITTED,
     CommandError,
@@ -42,7 +42,7 @@ async def wait_until_visible(journal: Journal, scheduler: Scheduler, index: int)
 
 
 async def clean_log(
-    journal: Journal, scheduler: Scheduler, snapshots: Snapshotter, admin: Database
+    journal: Journal, scheduler: Scheduler, snapshots: Snapshotter, admin: StoredDatabase
 ) -> int:
     """Begin a new segment, take snapshots that cover the earlier segments, and remove those.
 

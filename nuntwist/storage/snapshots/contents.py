@@ -28,8 +28,8 @@ from nuntwist.database.database import (
     SERVER_PREFIXES,
     SHARDS,
     TOMBSTONE_VERSION,
-    Database,
     SnapshotSize,
+    StoredDatabase,
 )
 from nuntwist.database.view import View
 from nuntwist.interfaces import IOplog, ISnapshotWriter, SnapshotHeader
@@ -219,7 +219,7 @@ class Loader:
     Call :meth:`add` with the entries of all partitions in ascending order, then :meth:`finish`.
     """
 
-    def __init__(self, database: Database, header: SnapshotHeader) -> None:
+    def __init__(self, database: StoredDatabase, header: SnapshotHeader) -> None:
         self._database = database
         self._base_entries = header.base_entries
         self._size = database.saved_size = SnapshotSize()

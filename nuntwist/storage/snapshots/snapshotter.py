@@ -36,7 +36,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database, SnapshotSize
+from nuntwist.database.database import SnapshotSize, StoredDatabase
 from nuntwist.database.view import View
 from nuntwist.errors import (
     UNCOMMITTED,
@@ -111,7 +111,7 @@ class Snapshotter:
 
     # -- starting a round --------------------------------------------------------------------
 
-    def take(self, databases: Sequence[Database], whole: bool = False) -> Deferred[None]:
+    def take(self, databases: Sequence[StoredDatabase], whole: bool = False) -> Deferred[None]:
         """Take snapshots of databases. If ``$admin`` is among them, or if the storage has a remote
         copy, also take snapshots of all other databases that have changed.
 
@@ -122,25 +122,25 @@ class Snapshotter:
         """
         return self._lock.run(self._round, databases, whole).addErrback(self._failed)
 
-    def take_for_client(self, databases: Sequence[Database], whole: bool) -> Deferred[None]:
+    def take_for_client(self, databases: Sequence[StoredDatabase], whole: bool) -> Deferred[None]:
         """Like :meth:`take`, but fail as soon as the log stops committing. A snapshot would wait up
         to a minute for a majority, which is longer than a client waits. The snapshot itself
         continues in the background."""
         journal = self._journal
         if journal.is_stalled:
             return fail(CommandError(UNCOMMITTED))
-        answer: Deferred[None] = Deferred()
+        response: Deferred[None] = Deferred()
         stalled = journal.when(lambda: journal.is_stalled)
 
         def finish(outcome: Failure | None) -> None:
-            if not answer.called:
-                (succeed(None) if outcome is None else fail(outcome)).chainDeferred(answer)
+            if not response.called:
+                (succeed(None) if outcome is None else fail(outcome)).chainDeferred(response)
                 # Cancel the wait for a stall, or it would stay registered with the journal.
                 stalled.cancel()
 
         stalled.addCallbacks(lambda _: finish(Failure(CommandError(UNCOMMITTED))), lambda _: None)
         self.take(databases, whole).addBoth(finish)
-        return answer
+        return response
 
     def take_changed(self) -> Deferred[None]:
         """Take a snapshot of ``$admin`` and of every database that has changed since its last one.
@@ -239,7 +239,7 @@ class Snapshotter:
         size: int = self._journal.oplog.size
         return size >= _FULL_LOG * self._limits.replay
 
-    def _changed(self) -> list[Database]:
+    def _changed(self) -> list[StoredDatabase]:
         return [d for d in self._catalogue.by_id.values() if d.last_index > d.saved_index]
 
     def _failed(self, reason: Failure) -> None:
@@ -261,7 +261,7 @@ class Snapshotter:
 
     # -- one round ---------------------------------------------------------------------------
 
-    async def _round(self, databases: Sequence[Database], whole: bool) -> None:
+    async def _round(self, databases: Sequence[StoredDatabase], whole: bool) -> None:
         began = self._scheduler.seconds()
         if self.checks is not None:
             await self.checks.list_files()
@@ -286,7 +286,7 @@ class Snapshotter:
         await self._scheduler.work(iter(()))
         self._commit()
 
-    async def _take_all(self, databases: Sequence[Database], whole: bool) -> None:
+    async def _take_all(self, databases: Sequence[StoredDatabase], whole: bool) -> None:
         await self._next_turn()
         named = frozenset(databases) if whole else frozenset()
         headers = {database: self._header(database) for database in self._select(databases)}
@@ -321,7 +321,7 @@ class Snapshotter:
             for view in views.values():
                 view.close()
 
-    def _select(self, requested: Sequence[Database]) -> list[Database]:
+    def _select(self, requested: Sequence[StoredDatabase]) -> list[StoredDatabase]:
         """Return the databases to snapshot now: the requested ones, and any that must be saved
         along with them. A database may occur twice."""
         admin = self._catalogue.admin
@@ -337,7 +337,7 @@ class Snapshotter:
             return [*existing, *self._changed(), admin]
         return existing
 
-    def _header(self, database: Database) -> SnapshotHeader:
+    def _header(self, database: StoredDatabase) -> SnapshotHeader:
         """Return the snapshot header for a database's current state. Every applied write must
         already be in the log."""
         names = None
@@ -354,7 +354,7 @@ class Snapshotter:
             databases=names,
         )
 
-    def _room(self, database: Database) -> float:
+    def _room(self, database: StoredDatabase) -> float:
         """Return the maximum size in bytes of the next incremental snapshot (delta) of a database,
         or 0 if it needs a full snapshot."""
         held = self._storage.held.get(database.number)
@@ -368,7 +368,7 @@ class Snapshotter:
         used: int = size.delta_bytes + held.partitions * self._limits.delta_file
         return max(0, size.base_bytes * self._limits.deltas - used)
 
-    async def _find_changed(self, databases: Iterable[Database]) -> dict[int, ChangedKeys]:
+    async def _find_changed(self, databases: Iterable[StoredDatabase]) -> dict[int, ChangedKeys]:
         """Read the log once, to find the changed keys of those databases that can be saved
         incrementally (as a delta).
 

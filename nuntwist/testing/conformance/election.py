@@ -38,7 +38,7 @@ class Node:
         self.me = me
         self.clock = room.clock
         self.peers = self
-        self.chance = room.chance
+        self.rng = room.rng
         self.started = int(1000 * room.clock.seconds()) + me
         others = tuple(address_of(other) for other in room.ids if other != me)
         self.options = SetOptions(address_of(me), others, fixed=address_of(room.named))
@@ -54,7 +54,7 @@ class Node:
 
     @property
     def epoch(self) -> Epoch:
-        return self.room.kept[self.me]
+        return self.room.saved[self.me]
 
     @property
     def last(self) -> Position:
@@ -68,7 +68,7 @@ class Node:
         """Discard the message, which a real voter would write to the server log."""
 
     def save_epoch(self, epoch: Epoch) -> bool:
-        self.room.kept[self.me] = max(self.room.kept[self.me], epoch)
+        self.room.saved[self.me] = max(self.room.saved[self.me], epoch)
         return True
 
     def send(self, to: int, message: Any) -> None:
@@ -91,7 +91,7 @@ class Room:
 
     :param kind: creates the elections.
     :param named: the node that is configured as the primary of the ``fixed`` election.
-    :ivar kept: the highest epoch that each node has stored on its disk.
+    :ivar saved: the highest epoch that each node has stored on its disk.
     :ivar cut: the (sender, receiver) pairs whose messages are dropped.
     :ivar won: which node won each epoch.
     """
@@ -100,10 +100,10 @@ class Room:
         self.kind = kind
         self.named = named
         self.clock = HeapClock()
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.ids = list(range(1, size + 1))
         self.nodes: dict[int, Node] = {}
-        self.kept: dict[int, Epoch] = dict.fromkeys(self.ids, NO_EPOCH)
+        self.saved: dict[int, Epoch] = dict.fromkeys(self.ids, NO_EPOCH)
         self.ends: dict[int, Position] = dict.fromkeys(self.ids, at(5))
         self.cut: set[tuple[int, int]] = set()
         self.won: dict[int, int] = {}
@@ -161,10 +161,12 @@ class Room:
     def confirm(self, me: int) -> list[object]:
         """Ask a node to confirm that it is still primary. Return a list that receives True or False
         when the node has the result."""
-        told: list[object] = []
+        confirmations: list[object] = []
         done: Deferred[None] = self.nodes[me].election.confirm()
-        done.addCallbacks(lambda _: told.append(True), lambda _: told.append(False))
-        return told
+        done.addCallbacks(
+            lambda _: confirmations.append(True), lambda _: confirmations.append(False)
+        )
+        return confirmations
 
 
 class One:
@@ -188,11 +190,11 @@ class One:
     def test_the_only_member_wins_and_stores_the_epoch_before_using_it(self, room: Room) -> None:
         room.run(1.0)
         assert room.primary == 1
-        assert room.kept[1] == Epoch(room.nodes[1].election.number, 1)
+        assert room.saved[1] == Epoch(room.nodes[1].election.number, 1)
         assert room.confirm(1) == [True]
 
     def test_a_restart_never_reuses_a_stored_epoch(self, room: Room) -> None:
-        room.kept[1] = Epoch(41, 7)
+        room.saved[1] = Epoch(41, 7)
         for number in (42, 43):
             room.restart(1)
             room.run(2.0)
@@ -248,9 +250,9 @@ class ElectionConformance(One):
         old = three.primary
         assert three.confirm(old) == []
         three.isolate(old)
-        told = three.confirm(old)
+        confirmations = three.confirm(old)
         three.run(10.0)
-        assert told == [False]
+        assert confirmations == [False]
         assert set(three.elected()) <= self.leaders - {old}
         three.cut.clear()
         three.run(10.0)
@@ -362,10 +364,10 @@ class ElectionConformance(One):
 
     def test_an_epoch_has_one_primary_under_random_faults(self, seed: int) -> None:
         room = Room(self.make_kind(), 3, self.named, seed)
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         for _ in range(60):
-            node_id, other = chance.sample(room.ids, 2)
-            what = chance.choice(("cut", "heal", "restart", "step down", "isolate", "heal"))
+            node_id, other = rng.sample(room.ids, 2)
+            what = rng.choice(("cut", "heal", "restart", "step down", "isolate", "heal"))
             if what == "cut":
                 room.cut.add((node_id, other))
             elif what == "isolate":
@@ -376,7 +378,7 @@ class ElectionConformance(One):
                 room.restart(node_id)
             else:
                 room.nodes[node_id].election.step_down()
-            room.run(chance.uniform(0.0, 1.5))
+            room.run(rng.uniform(0.0, 1.5))
         room.cut.clear()
         room.run(20.0)
         assert room.primary in self.leaders

@@ -187,18 +187,20 @@ class SharedLogConformance:
         writer = connect()
         follower = connect()
         other = connect("-other")
-        told: list[tuple[int, bytes | None, int]] = []
+        notifications: list[tuple[int, bytes | None, int]] = []
         strays: list[int] = []
-        follower.entries.follow(lambda *entry: told.append((*entry, threading.get_ident())))
+        follower.entries.follow(
+            lambda *entry: notifications.append((*entry, threading.get_ident()))
+        )
         for log in (follower.checkpoints, other.entries):
             log.follow(lambda number, _: strays.append(number))
         # Notifications may be lost, especially the first ones, so append until three arrive.
         end = 0
-        while len({number for number, _, _ in told if number}) < 3:
+        while len({number for number, _, _ in notifications if number}) < 3:
             await fill(writer.entries, b"%d" % (end + 1), after=end)
             end += 1
             await deferLater(self.reactor, 0.02)
-        for number, data, thread in told:
+        for number, data, thread in notifications:
             assert number <= end
             assert data in (None, b"%d" % number)
             assert thread == threading.get_ident()

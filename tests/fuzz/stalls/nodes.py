@@ -229,8 +229,8 @@ class Nodes(MemorySet):
         clock.busy_until = clock.seconds() + seconds
         if seconds > self.step.value and self.roles:
             samples = dict(self._samples)
-            most = max(samples.values(), default=0)
-            common = [stack for stack, count in samples.items() if 2 * count > most]
+            maximum = max(samples.values(), default=0)
+            common = [stack for stack, count in samples.items() if 2 * count > maximum]
             running = " < ".join(max(common, key=len, default=())[:7])
             if self._collecting > seconds / 4:
                 running += f", with {self._collecting * 1_000:.0f} ms of garbage collection"

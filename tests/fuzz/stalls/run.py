@@ -215,9 +215,9 @@ class _Visitors:
             self.nodes.sending.append(socket)
 
     def _call(self, socket: Socket, method: str, **params: Any) -> None:
-        answers = socket.results + socket.errors
+        responses = socket.results + socket.errors
         self._send(socket, [_request(method, **params)])
-        self._until(lambda: socket.results + socket.errors > answers)
+        self._until(lambda: socket.results + socket.errors > responses)
 
     def _until(self, holds: Callable[[], bool], seconds: float = PHASE_SECONDS) -> None:
         end = self.nodes.clock.now + seconds

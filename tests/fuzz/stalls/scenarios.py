@@ -69,22 +69,22 @@ def scenario_of(seed: str) -> Scenario:
     """Return the scenario of a seed. It is always the same, unless the methods or the rules
     change."""
     parent, _, _ = seed.rpartition(".")
-    chance = Random(seed)
+    rng = Random(seed)
     if parent:
-        return _mutated(scenario_of(parent), chance)
-    rules = chance.choice(list(RULES))
+        return _mutated(scenario_of(parent), rng)
+    rules = rng.choice(list(RULES))
     return Scenario(
         rules=rules,
-        together=chance.random() < 0.4,
-        floods=tuple(_flood(rules, chance) for _ in range(FLOODS)),
+        together=rng.random() < 0.4,
+        floods=tuple(_flood(rules, rng) for _ in range(FLOODS)),
         # Setting up many users is slow, so a new scenario has at most 64. Only its mutations have
         # more.
-        users=chance.choice(_SCENARIO_SIZES["users"][:3]),
-        prefix=max(chance.choices(_SCENARIO_SIZES["prefix"], k=2)),
+        users=rng.choice(_SCENARIO_SIZES["users"][:3]),
+        prefix=max(rng.choices(_SCENARIO_SIZES["prefix"], k=2)),
     )
 
 
-def _flood(rules: str, chance: Random) -> Flood:
+def _flood(rules: str, rng: Random) -> Flood:
     # Prefer methods with many parameters, which have more cases to explore, and those that take a
     # list or call a function, where one request can cause much work.
     weights = [
@@ -93,35 +93,35 @@ def _flood(rules: str, chance: Random) -> Flood:
         + 8 * (name == "call" or "list[" in str(method.params.__annotations__))
         for name, method in METHODS.items()
     ]
-    sizes = {name: max(chance.choices(steps, k=2)) for name, steps in _FLOOD_SIZES.items()}
-    method = chance.choices(list(METHODS), weights)[0]
+    sizes = {name: max(rng.choices(steps, k=2)) for name, steps in _FLOOD_SIZES.items()}
+    method = rng.choices(list(METHODS), weights)[0]
     clients = {"reads": 12, "never reads": 2, "leaves": 1}
     clients["leaves, no login"] = 15 if method == "login" else 1
     return Flood(
         method=method,
-        template=chance.choice(list(TEMPLATES[rules])),
-        node=chance.choice(("primary", "secondary")),
-        client=chance.choices(list(clients), list(clients.values()))[0],
-        seed=chance.randrange(1 << 20),
+        template=rng.choice(list(TEMPLATES[rules])),
+        node=rng.choice(("primary", "secondary")),
+        client=rng.choices(list(clients), list(clients.values()))[0],
+        seed=rng.randrange(1 << 20),
         **sizes,
     )
 
 
-def _mutated(scenario: Scenario, chance: Random) -> Scenario:
+def _mutated(scenario: Scenario, rng: Random) -> Scenario:
     """Enlarge a scenario, and repeat one of its floods with other parameters or add a new one."""
-    floods = [replace(flood, **_larger(flood, _FLOOD_SIZES, chance)) for flood in scenario.floods]
-    added = _flood(scenario.rules, chance)
-    if chance.random() < 0.6:
-        added = replace(chance.choice(floods), seed=added.seed, node=added.node)
+    floods = [replace(flood, **_larger(flood, _FLOOD_SIZES, rng)) for flood in scenario.floods]
+    added = _flood(scenario.rules, rng)
+    if rng.random() < 0.6:
+        added = replace(rng.choice(floods), seed=added.seed, node=added.node)
     if len(floods) > FLOODS:
-        del floods[chance.randrange(len(floods))]
-    floods.insert(chance.randint(0, len(floods)), added)
-    return replace(scenario, floods=tuple(floods), **_larger(scenario, _SCENARIO_SIZES, chance))
+        del floods[rng.randrange(len(floods))]
+    floods.insert(rng.randint(0, len(floods)), added)
+    return replace(scenario, floods=tuple(floods), **_larger(scenario, _SCENARIO_SIZES, rng))
 
 
-def _larger(subject: object, sizes: dict[str, tuple[Any, ...]], chance: Random) -> dict[str, Any]:
+def _larger(subject: object, sizes: dict[str, tuple[Any, ...]], rng: Random) -> dict[str, Any]:
     return {
         name: next((size for size in steps if size > getattr(subject, name)), steps[-1])
         for name, steps in sizes.items()
-        if chance.random() < 0.5
+        if rng.random() < 0.5
     }

@@ -53,19 +53,19 @@ def search(seed: int, goes_on: Callable[[], bool], layer: str = "methods") -> di
     :param layer: one of ``LAYERS``.
     :return: the confirmed findings by their seeds.
     """
-    chance = Random(seed)
+    rng = Random(seed)
     findings: dict[str, Outcome] = {}
     # The scenarios worth enlarging, by the phase in which their longest stall occurred. Keeping one
     # for each phase prevents a single slow method from displacing all others.
     candidates: dict[str, tuple[float, str]] = {}
     steps = [0.0]
     while goes_on():
-        name = f"{LAYERS[layer]}{chance.randrange(1_000_000)}"
-        if len(candidates) > 3 and chance.random() < 0.35:
+        name = f"{LAYERS[layer]}{rng.randrange(1_000_000)}"
+        if len(candidates) > 3 and rng.random() < 0.35:
             phase = max(candidates, key=candidates.__getitem__)
             promise, parent = candidates[phase]
             candidates[phase] = (promise / 2, parent)
-            name = f"{parent}.{chance.randrange(1_000)}"
+            name = f"{parent}.{rng.randrange(1_000)}"
         try:
             outcome = play_seed(name)
             if severity(outcome) > 1:

@@ -18,7 +18,7 @@ from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 # Replace `prompt`, because WebDriver would dismiss the dialog that asks for the visitor's name.
-ANSWER_PROMPT = "<script>window.prompt = () => location.search.slice(1);</script>"
+RESPONSE_PROMPT = "<script>window.prompt = () => location.search.slice(1);</script>"
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def node(any_browser: Browser, tmp_path: Path) -> Iterator[Process]:
     """A node that serves the first page. Its port is new, so the browser's storage is empty."""
     public = tmp_path / "public"
     public.mkdir()
-    (public / "board.html").write_text(BOARD + ANSWER_PROMPT)
+    (public / "board.html").write_text(BOARD + RESPONSE_PROMPT)
     # The tutorial's page has no service worker to cache its files, so use the example's.
     for name in ("board-worker.js", "style.css", "drag.js", "name.js"):
         shutil.copy(ROOT / "examples/pages" / name, public)

@@ -184,9 +184,9 @@ def test_removing_a_pattern_or_a_database_asks_for_confirmation(run: Run, db: Da
 
 
 def test_publish_reaches_a_listener(run: Run, db: Database) -> None:
-    with db.listen("chat") as heard:
+    with db.listen("chat") as received:
         assert run("publish", "-d", "d", "chat", '"a;b"') == (0, "", "")
-        assert heard.next(LIMIT).value == "a;b"
+        assert received.next(LIMIT).value == "a;b"
 
 
 def test_status_names_the_node_that_is_unreachable(run: Run, shared: Process) -> None:
@@ -199,9 +199,9 @@ def test_create_db_on_a_terminal_prints_a_working_command_to_connect(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    made = run("create-db", "-d", "plain", "-t", "t")
-    assert made.out.startswith("Created the database plain. To connect:\n")
-    assert run(*made.out.splitlines()[1].partition("nun-db")[2].split()) == (0, "", "")
+    created = run("create-db", "-d", "plain", "-t", "t")
+    assert created.out.startswith("Created the database plain. To connect:\n")
+    assert run(*created.out.splitlines()[1].partition("nun-db")[2].split()) == (0, "", "")
     is_refused(run("create-db", "-d", "plain", "-t", "t"), "already exists")
 
 

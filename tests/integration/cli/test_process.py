@@ -252,7 +252,7 @@ def started(place: Path, port: int, *before: str) -> Iterator[subprocess.Popen[b
             start_new_session=True,
         )
     try:
-        wait_until(lambda: answers(port) or child.poll() is not None, "the node to answer")
+        wait_until(lambda: responds(port) or child.poll() is not None, "the node to answer")
         assert child.poll() is None, (place / "log").read_text()
         yield child
     finally:
@@ -260,7 +260,7 @@ def started(place: Path, port: int, *before: str) -> Iterator[subprocess.Popen[b
         child.wait()
 
 
-def answers(port: int) -> bool:
+def responds(port: int) -> bool:
     try:
         return post(("127.0.0.1", port), "ping") == "pong\n"
     except (OSError, http.client.HTTPException):
@@ -324,5 +324,7 @@ def test_the_documented_scripts_for_users_and_permissions_work(
     assert (ended.returncode, ended.stderr) == (0, "")
     secret = (tmp_path / "board.secret").read_text().strip()
     claims = {"db": "board", "sub": "ana", "exp": time.time() + 60, "permissions": "r *"}
-    answer = node.post(f"use-db board jwt {jwt.encode(claims, secret)}; get $connections; set a b")
-    assert answer == "empty;value 1\n;permission denied\n", answer
+    response = node.post(
+        f"use-db board jwt {jwt.encode(claims, secret)}; get $connections; set a b"
+    )
+    assert response == "empty;value 1\n;permission denied\n", response

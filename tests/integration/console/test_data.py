@@ -44,8 +44,8 @@ class Stored:
 
     def run(self, *commands: str) -> str:
         """Run classic commands, which work on the stored text, and return the last response."""
-        answers = self.console.node.post(";".join([f"use-db {self.name} tok", *commands]))
-        return answers.rpartition(";")[2].strip()
+        responses = self.console.node.post(";".join([f"use-db {self.name} tok", *commands]))
+        return responses.rpartition(";")[2].strip()
 
 
 @pytest.fixture
@@ -151,9 +151,9 @@ def test_a_filter_applies_to_the_rows_the_count_and_the_paging(stored: Stored) -
     expect(page.get_by_text("51\N{EN DASH}60 of 60 keys")).to_be_visible()
     expect(keys(stored.console.open(page.url.partition("#/")[2])).first).to_have_text("018")
     refused = {"odd": "once", "n=[]": "a string", "n=1,n=2": "once", f"n={2**53 + 1}": "round"}
-    for wrong, why in {**refused, "n=x": "No value has n=x"}.items():
+    for wrong, reason in {**refused, "n=x": "No value has n=x"}.items():
         filter_by(wrong)
-        expect(page.locator(".empty")).to_contain_text(why)
+        expect(page.locator(".empty")).to_contain_text(reason)
     press(page, "Remove the filter")
     expect(keys(page).first).to_have_text("119")
 
@@ -500,8 +500,8 @@ def test_the_console_of_a_secondary_creates_databases_and_edits_keys(
         save(page)
         edit(page, "k").fill("[1]")
         save(page)
-        answer = nodes.processes[primary].admin(f"use-db shop {PASSWORD}", "get k")
-        assert answer.endswith("value [1]\n")
+        response = nodes.processes[primary].admin(f"use-db shop {PASSWORD}", "get k")
+        assert response.endswith("value [1]\n")
 
 
 def bytes_to_open(console: Console, view: str, shown: str) -> int:
@@ -512,7 +512,7 @@ def bytes_to_open(console: Console, view: str, shown: str) -> int:
     console.open(view, page)
     expect(page.locator("main").get_by_text(shown).first).to_be_visible()
     sizes = [request.sizes() for request in requests]
-    files = sum(one["responseHeadersSize"] + one["responseBodySize"] for one in sizes)
+    files = sum(size["responseHeadersSize"] + size["responseBodySize"] for size in sizes)
     assert files
     assert frames
     page.close()

@@ -61,8 +61,8 @@ def test_a_mistyped_password_can_be_corrected_and_no_password_is_stored(console:
     page.reload()
     expect(page.get_by_label("Password")).to_have_value("")
     expect(page.locator("html")).to_have_css("color-scheme", "dark")
-    kept = page.evaluate("[{ ...localStorage }, { ...sessionStorage }, document.cookie]")
-    assert kept == [{"nuntwist console theme": "dark"}, {}, ""]
+    saved = page.evaluate("[{ ...localStorage }, { ...sessionStorage }, document.cookie]")
+    assert saved == [{"nuntwist console theme": "dark"}, {}, ""]
     assert page.url == f"{console.url}#/connect?db=kept"
 
 

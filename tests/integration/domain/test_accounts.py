@@ -211,8 +211,8 @@ def test_a_code_requested_by_someone_else_does_not_block_sign_up_with_github(
 def test_the_third_wrong_code_is_explained(device: Devices) -> None:
     client = device()
     client.submit(LOGIN, email="wrong@a.test")
-    answers = [client.submit(f"{LOGIN}code/", code="WRONG1") for _ in range(3)]
-    assert "Too many failed" in answers[-1].text
+    responses = [client.submit(f"{LOGIN}code/", code="WRONG1") for _ in range(3)]
+    assert "Too many failed" in responses[-1].text
 
 
 def test_parallel_guesses_of_a_code_are_all_counted(device: Devices) -> None:
@@ -221,17 +221,17 @@ def test_parallel_guesses_of_a_code_are_all_counted(device: Devices) -> None:
     fields = {"code": "WRONG1", "csrfmiddlewaretoken": client.cookies["csrftoken"]}
     copies = [device(client.cookies) for _ in range(16)]
     with ThreadPoolExecutor(len(copies)) as pool:
-        answers = pool.map(lambda copy: copy.post(f"{LOGIN}code/", data=fields), copies)
+        responses = pool.map(lambda copy: copy.post(f"{LOGIN}code/", data=fields), copies)
     # While the server checks one guess, it refuses the concurrent ones, so the allowed attempts may
     # not be used up yet. Make further guesses one at a time.
     later = [client.post(f"{LOGIN}code/", data=fields) for _ in range(3)]
-    assert sum("Incorrect code" in answer.text for answer in [*answers, *later]) == 2
+    assert sum("Incorrect code" in response.text for response in [*responses, *later]) == 2
 
 
 def test_an_attacker_who_floods_a_mailbox_does_not_lock_out_its_owner(device: Devices) -> None:
     stranger = device()
-    answers = [stranger.submit(LOGIN, email=f"flooded+{number}@a.test") for number in range(6)]
-    assert [answer.status_code for answer in answers] == [200] * 5 + [429]
+    responses = [stranger.submit(LOGIN, email=f"flooded+{number}@a.test") for number in range(6)]
+    assert [response.status_code for response in responses] == [200] * 5 + [429]
     assert not device().sign_in("flooded@a.test")["guest"]
 
 

@@ -20,12 +20,12 @@ def start_set(start: Start, engine: str) -> tuple[Process, Process]:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     primary = start(variables={"NUN_OPLOG": engine, "NUN_TCP_ADDR": address})
     reader = start("--role", "reader", variables={"NUN_OPLOG": engine})
-    wait_until(partial(answers, reader, 200), "the set")
+    wait_until(partial(responds, reader, 200), "the set")
     primary.create("d")
     return primary, reader
 
 
-def answers(node: Process, status: int) -> bool:
+def responds(node: Process, status: int) -> bool:
     return fetch(node, "/readyz")[0] == status
 
 
@@ -43,7 +43,7 @@ def refuses_until(
     assert (ended.returncode, detail in ended.stdout) == (1, True), ended
     repair()
     for node in nodes:
-        wait_until(partial(answers, node, 200), "the recovery")
+        wait_until(partial(responds, node, 200), "the recovery")
         with node.select("d") as client:
             assert client.ask("set k 2") == OK
     assert primary.log.count("has claimed epoch") == 1

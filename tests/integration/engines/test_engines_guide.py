@@ -56,7 +56,7 @@ def on_engine(engine: Postgres, directory: Path, **other: str) -> Process:
     *assignments, program, _ = shlex.split(START.replace("$ENGINE", engine.url))
     assert program == "nun-db"
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    variables = dict(one.split("=", 1) for one in assignments)
+    variables = dict(assignment.split("=", 1) for assignment in assignments)
     variables |= {"NUN_TCP_ADDR": address, "NUN_EXTERNAL_ADDR": address, **other}
     return Process(directory, variables=variables)
 

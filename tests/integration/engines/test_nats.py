@@ -178,8 +178,8 @@ async def test_only_the_correct_token_authenticates(tmp_path: Path) -> None:
 def test_a_missing_permission_is_named(tmp_path: Path) -> None:
     user = f'{{ user: me, password: {SECRET}, permissions: {{ publish: "other" }} }}'
     with single(tmp_path, f"authorization {{ users: [{user}] }}") as server:
-        said = refusal(f"nats://me:{SECRET}@127.0.0.1:{server.port}")
-    assert "$js.api.stream.info.nuntwist_shop_entries" in said.lower()
+        output = refusal(f"nats://me:{SECRET}@127.0.0.1:{server.port}")
+    assert "$js.api.stream.info.nuntwist_shop_entries" in output.lower()
 
 
 def _key(kind: int) -> Any:
@@ -277,13 +277,13 @@ async def test_the_engine_switches_from_a_hanging_server_and_keeps_following_the
         leader = leader_of(three, "hang")
     hanging, other = (server for server in three if server is not leader)
     with opened(url_of(hanging.port, other.port), "hang") as engine:
-        told: list[int] = []
-        engine.entries.follow(lambda number, _: told.append(number))
+        notifications: list[int] = []
+        engine.entries.follow(lambda number, _: notifications.append(number))
         await fill(engine.entries, b"a")
         hanging.pause()
         try:
             end, deadline = 1, time.monotonic() + LIMIT
-            while max(told, default=0) < 2:
+            while max(notifications, default=0) < 2:
                 assert time.monotonic() < deadline
                 with suppress(EngineUnavailable):
                     await engine.entries.append(end, b"more")

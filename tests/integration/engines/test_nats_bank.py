@@ -48,7 +48,7 @@ def test_no_write_is_lost_or_repeated_when_nodes_and_nats_servers_fail(
         leader.resume()
         wait_until_healthy(*servers)
 
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with bank_on(servers, tmp_path) as bank:
         faults = [bank.primary_killed, bank.primary_paused, leader_killed]
         if CAMPAIGN:
@@ -56,9 +56,9 @@ def test_no_write_is_lost_or_repeated_when_nodes_and_nats_servers_fail(
             faults += [bank.primary_cut_off, bank.follower_cut_off]
         else:
             faults.append(bank.primary_cut_off)
-        chance.shuffle(faults)
+        rng.shuffle(faults)
         for fault in faults:
-            bank.suffer(fault, at_least=chance.uniform(0, 3) if CAMPAIGN else 0)
+            bank.suffer(fault, at_least=rng.uniform(0, 3) if CAMPAIGN else 0)
         bank.audit()
 
 
@@ -87,8 +87,8 @@ def test_reads_continue_while_nats_is_down_and_writes_resume_afterwards(
         for server in servers:
             server.kill()
         # Send this write over plain HTTP, because the Python client would retry it.
-        answer = primary.post(f"use-db {DATABASE} {TOKEN}; set other 1")
-        assert "outcome unknown" in answer
+        response = primary.post(f"use-db {DATABASE} {TOKEN}; set other 1")
+        assert "outcome unknown" in response
         for node in bank.nodes:
             assert "value 1" in node.post(f"use-db {DATABASE} {TOKEN}; get {settled}")
         for server in servers:

@@ -211,10 +211,10 @@ def run_through(url: str, statement: str) -> None:
 
 def test_a_pooler_in_session_mode_works(pair: tuple[Postgres, Postgres], caller: Caller) -> None:
     with pair[0].pooler("pool_mode = session") as url:
-        log, told = caller.open(url).entries, []
-        log.follow(lambda number, _: told.append(number))
+        log, notifications = caller.open(url).entries, []
+        log.follow(lambda number, _: notifications.append(number))
         assert caller.result(log.append(0, b"a")) is True
-        caller.until(lambda: told)
+        caller.until(lambda: notifications)
 
 
 def test_errors_show_no_password(server: Postgres, free_port: int) -> None:
@@ -241,10 +241,10 @@ def test_an_entry_that_the_standby_lacks_is_neither_read_nor_announced(
 ) -> None:
     primary, standby = pair
     log, reader = caller.open(primary.url).entries, caller.open(primary.url).entries
-    told: list[int] = []
-    reader.follow(lambda number, _: told.append(number))
+    notifications: list[int] = []
+    reader.follow(lambda number, _: notifications.append(number))
     assert caller.result(log.append(0, b"safe"))
-    caller.until(lambda: told)
+    caller.until(lambda: notifications)
     standby.pause()
     append = log.append(1, b"unsafe")
     wait_until(lambda: primary.sql(WAITING), "the commit")
@@ -276,16 +276,16 @@ def test_an_entry_that_the_standby_lacks_is_neither_read_nor_announced(
         wait_until(lambda: primary.sql(WAITING), "the commit of the reader")
         assert caller.result(reader.read(0, 10)) == LogPage(1, [(1, b"safe")])
         assert not reading.called
-        assert set(told) == {1}
+        assert set(notifications) == {1}
         standby.resume()
     assert caller.result(reading) == LogPage(2, [(2, b"unsafe")])
-    caller.until(lambda: 2 in told)
+    caller.until(lambda: 2 in notifications)
 
 
 def test_startup_fails_with_a_timeout_when_the_standby_hangs(
     pair: tuple[Postgres, Postgres], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgresql, "ANSWER_SECONDS", 0.5)
+    monkeypatch.setattr(postgresql, "RESPONSE_SECONDS", 0.5)
     pair[1].pause()
     assert "waits for its standby" in refusal(pair[0].url)
 
@@ -293,10 +293,10 @@ def test_startup_fails_with_a_timeout_when_the_standby_hangs(
 def test_the_engine_switches_from_a_hanging_server_to_the_promoted_standby(caller: Caller) -> None:
     with Postgres() as primary, primary.add_standby() as standby:
         log = caller.open(url_of(primary.port, standby.port)).entries
-        told: list[int] = []
-        log.follow(lambda number, _: told.append(number))
+        notifications: list[int] = []
+        log.follow(lambda number, _: notifications.append(number))
         assert caller.result(log.append(0, b"a"))
-        caller.until(lambda: told)
+        caller.until(lambda: notifications)
         primary.pause()
         hanging = log.append(1, b"b")
         standby.promote()
@@ -304,4 +304,4 @@ def test_the_engine_switches_from_a_hanging_server_to_the_promoted_standby(calle
         caller.cancel(hanging)
         assert caller.result(log.append(1, b"c"))
         assert caller.result(log.read(0, 10)) == LogPage(2, [(1, b"a"), (2, b"c")])
-        caller.until(lambda: 2 in told)
+        caller.until(lambda: 2 in notifications)

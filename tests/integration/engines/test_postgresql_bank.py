@@ -30,15 +30,15 @@ class Servers:
     repaired before the body of the ``with`` block runs.
     """
 
-    def __init__(self, stack: ExitStack, chance: random.Random) -> None:
-        self._stack, self._chance = stack, chance
+    def __init__(self, stack: ExitStack, rng: random.Random) -> None:
+        self._stack, self._rng = stack, rng
         self.primary = stack.enter_context(Postgres())
         self.standby = stack.enter_context(self.primary.add_standby())
 
     def _last_a_while(self) -> None:
         # In a long run (NUNTWIST_CAMPAIGN), some faults outlast the timeouts of the node's calls to
         # PostgreSQL.
-        time.sleep(self._chance.uniform(0, 7) if CAMPAIGN else 0.3)
+        time.sleep(self._rng.uniform(0, 7) if CAMPAIGN else 0.3)
 
     def _leave_a_commit_waiting(self) -> None:
         self.standby.crash()
@@ -84,9 +84,9 @@ class Servers:
 def test_no_write_is_lost_or_repeated_when_nodes_and_postgresql_servers_fail(
     tmp_path: Path, seed: int
 ) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with ExitStack() as stack:
-        servers = Servers(stack, chance)
+        servers = Servers(stack, rng)
         ports = [servers.primary.port, servers.standby.port]
         bank = stack.enter_context(Bank(tmp_path, ports, url_of, MANY_CHECKPOINTS))
         faults = [bank.primary_killed, bank.primary_paused]
@@ -94,9 +94,9 @@ def test_no_write_is_lost_or_repeated_when_nodes_and_postgresql_servers_fail(
         if CAMPAIGN:
             faults += [bank.primary_killed, bank.primary_cut_off, bank.follower_cut_off]
             faults += [servers.server_paused, servers.standby_away, servers.standby_promoted]
-        chance.shuffle(faults)
+        rng.shuffle(faults)
         for fault in faults:
-            bank.suffer(fault, at_least=chance.uniform(0, 3) if CAMPAIGN else 0)
+            bank.suffer(fault, at_least=rng.uniform(0, 3) if CAMPAIGN else 0)
         bank.audit()
         assert any("a checkpoint of" in log.read_text() for log in tmp_path.glob("node-*/log-*"))
         assert not any(PASSWORD in log.read_text() for log in tmp_path.glob("node-*/log-*"))

@@ -146,15 +146,15 @@ def test_the_curl_commands_of_the_tutorial_write_and_watch_the_board(
     done = subprocess.run([*put, "-sS", "-i"], capture_output=True, text=True, timeout=60)
     assert "200 OK" in done.stdout
     expect(page.locator("li")).to_have_text("by curl: 0 votes")
-    with subprocess.Popen([*events, "-sS"], stdout=subprocess.PIPE, text=True) as told:
-        assert told.stdout is not None
-        lines = [told.stdout.readline() for _ in range(3)]
+    with subprocess.Popen([*events, "-sS"], stdout=subprocess.PIPE, text=True) as output:
+        assert output.stdout is not None
+        lines = [output.stdout.readline() for _ in range(3)]
         assert lines[0] == "event: changes\n"
         assert '"text":"by curl"' in "".join(lines)
         page.locator("li").click()
-        while '"votes":1' not in told.stdout.readline():
+        while '"votes":1' not in output.stdout.readline():
             pass
-        told.kill()
+        output.kill()
 
 
 def test_the_examples_of_the_queries_guide_print_what_their_comments_say(

@@ -72,8 +72,10 @@ def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
                 assert prints(command, expected), step
         printed = "\n".join(re.findall(r"# → (.*)", program))
         assert prints(shlex.join([sys.executable, "-c", program]), printed)
-        with build_opener(ProxyHandler({})).open(f"{url(harbor)}/metrics", timeout=LIMIT) as answer:
-            served = set(re.findall(r"^nuntwist_link_\w+", answer.read().decode(), re.MULTILINE))
+        with build_opener(ProxyHandler({})).open(
+            f"{url(harbor)}/metrics", timeout=LIMIT
+        ) as response:
+            served = set(re.findall(r"^nuntwist_link_\w+", response.read().decode(), re.MULTILINE))
         assert served == set(
             re.findall(r"nuntwist_link_\w+", (ROOT / "docs/reference/sites.md").read_text())
         )

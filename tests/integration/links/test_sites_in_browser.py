@@ -38,7 +38,7 @@ class Board:
 
     def wait_for(self, *columns: list[str]) -> None:
         """Wait until the columns have these cards, each as "text: votes", in any order."""
-        main, wanted = self._frame.locator("main"), [sorted(one) for one in columns]
+        main, wanted = self._frame.locator("main"), [sorted(column) for column in columns]
         try:
             wait_until(lambda: [sorted(one) for one in main.evaluate(CARDS)] == wanted, "cards")
         finally:

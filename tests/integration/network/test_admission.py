@@ -86,8 +86,8 @@ def test_a_tls_handshake_that_does_not_complete_times_out(start: Start, tmp_path
         connection.close()
     assert time.monotonic() - began > 0.9
     good.ask(f"auth {USER} {PASSWORD}")
-    told = json.loads(good.ask("cluster-state json")[0].partition(b" ")[2])
-    assert told["counters"]["late_handshakes"] == late
+    reported = json.loads(good.ask("cluster-state json")[0].partition(b" ")[2])
+    assert reported["counters"]["late_handshakes"] == late
     good.close()
     wait_until(lambda: node.log.count("as their handshake took over") == 1, "a line in the log")
 
@@ -113,7 +113,7 @@ def test_the_command_rate_limit_delays_commands_and_drops_none(start: Start) -> 
     began = time.monotonic()
     client.send(b"ping\n" * 500)
     for _ in range(500):
-        assert client.answer() == [b"pong\n", b"ok \n"]
+        assert client.response() == [b"pong\n", b"ok \n"]
     assert client.ask("ping") == [b"pong\n", b"ok \n"]
     assert time.monotonic() - began > 1.2
     slowed = counters(node)["slowed"]
@@ -192,8 +192,8 @@ def test_the_proxy_protocol_sets_the_client_address_on_every_kind_of_port(
     )
     login = f"auth {USER} {PASSWORD}"
     lines = [Lines(introduced(node.address("TCP"), "203.0.113.1", n)) for n in (1, 2)]
-    for one in lines:
-        assert one.ask(login)[0] == b"valid auth\n"
+    for line in lines:
+        assert line.ask(login)[0] == b"valid auth\n"
     with introduced(node.address("TCP"), "203.0.113.1") as third:
         third.sendall(b"ping\n")
         assert b"pong" not in heard(third)

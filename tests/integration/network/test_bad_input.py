@@ -45,18 +45,18 @@ WORDS = (
 ).split()
 
 
-def rubbish(chance: random.Random, words: Sequence[bytes] = WORDS) -> bytes:
+def rubbish(rng: random.Random, words: Sequence[bytes] = WORDS) -> bytes:
     """Return a random byte string, which starts with a command name half of the time."""
-    size = chance.choice((0, 1, 2, 5, 20, 100, 300))
-    data = chance.randbytes(size)
-    kind = chance.randrange(4)
+    size = rng.choice((0, 1, 2, 5, 20, 100, 300))
+    data = rng.randbytes(size)
+    kind = rng.randrange(4)
     if kind == 0:
         return data
     if kind == 1:
         return bytes(byte % 95 + 32 for byte in data)
-    word = chance.choice(words)
+    word = rng.choice(words)
     numbers = (b"-1", b"0", b"9" * 30, b"-9223372036854775809", b"1.5", b"\xff", b"", b"k" * 200)
-    return b" ".join([word, *(chance.choice((*numbers, data)) for _ in range(chance.randrange(5)))])
+    return b" ".join([word, *(rng.choice((*numbers, data)) for _ in range(rng.randrange(5)))])
 
 
 def state_of(node: Process) -> list[bytes]:
@@ -64,16 +64,16 @@ def state_of(node: Process) -> list[bytes]:
     ``precious``."""
     with node.tcp() as admin:
         admin.ask(f"auth {USER} {PASSWORD}")
-        answers = admin.ask("debug list-dbs") + admin.ask("use-db precious tok")
-        answers += admin.ask("keys") + admin.ask("get-safe a") + admin.ask("get-safe b")
-    return answers
+        responses = admin.ask("debug list-dbs") + admin.ask("use-db precious tok")
+        responses += admin.ask("keys") + admin.ask("get-safe a") + admin.ask("get-safe b")
+    return responses
 
 
 def line_of(data: bytes) -> bytes:
     return data.replace(b"\n", b" ") + b"\n"
 
 
-def over_tcp(node: Process, chance: random.Random, share: int = 1) -> None:
+def over_tcp(node: Process, rng: random.Random, share: int = 1) -> None:
     """Send random lines. Every second connection logs in as the admin and adds admin commands."""
     powerful = [*WORDS, *ROLES]
     powerful.remove(b"create-db")
@@ -82,7 +82,7 @@ def over_tcp(node: Process, chance: random.Random, share: int = 1) -> None:
             if number % 2:
                 assert client.ask(f"auth {USER} {PASSWORD}")[0] == b"valid auth\n"
             words = powerful if number % 2 else WORDS
-            strings = [rubbish(chance, words) for _ in range(STRINGS // 20)]
+            strings = [rubbish(rng, words) for _ in range(STRINGS // 20)]
             # Strip the newlines from the first half of the strings, so that each string is one
             # command. Send the other half unchanged.
             half = len(strings) // 2
@@ -92,42 +92,42 @@ def over_tcp(node: Process, chance: random.Random, share: int = 1) -> None:
             assert client.rest().endswith(b"pong\nok \n")
 
 
-def over_ws(node: Process, chance: random.Random, share: int = 1) -> None:
+def over_ws(node: Process, rng: random.Random, share: int = 1) -> None:
     """Send most strings as valid text frames, and some as raw bytes, each on a new connection."""
     for _ in range(20 // share):
         with node.ws() as client:
             client.ask("use-db scratch tok")
-            some = [rubbish(chance) for _ in range(STRINGS // 20 - 20)]
+            some = [rubbish(rng) for _ in range(STRINGS // 20 - 20)]
             texts = [one.decode("latin-1").encode() for one in some]
             client.socket.sendall(b"".join(map(frame, texts)) + frame(b"ping") + frame(b"", CLOSE))
-            got = client.rest()
-            assert got[-3:-1] == [(TEXT, b"pong\n"), (TEXT, OK)]
-            assert got[-1][0] == CLOSE
+            received = client.rest()
+            assert received[-3:-1] == [(TEXT, b"pong\n"), (TEXT, OK)]
+            assert received[-1][0] == CLOSE
     for number in range(STRINGS // 25 // share):
         with node.ws() as client:
-            data = rubbish(chance)
+            data = rubbish(rng)
             client.socket.sendall(frame(data) if number % 2 else data)
             client.socket.shutdown(socket.SHUT_WR)
             with contextlib.suppress(ConnectionResetError):
                 read_to_end(client.socket)
 
 
-def over_http(node: Process, chance: random.Random, share: int = 1) -> None:
+def over_http(node: Process, rng: random.Random, share: int = 1) -> None:
     """Send most strings as request bodies on shared connections, and some instead of a request."""
     for _ in range((STRINGS // 100 - 3) // share):
         connection = http.client.HTTPConnection(*node.address("HTTP"), timeout=LIMIT)
         for _ in range(100):
-            connection.request("POST", "/", b"use-db scratch tok;" + rubbish(chance))
-            answer = connection.getresponse()
-            assert answer.status == 200
-            answer.read()
+            connection.request("POST", "/", b"use-db scratch tok;" + rubbish(rng))
+            response = connection.getresponse()
+            assert response.status == 200
+            response.read()
         connection.close()
     for _ in range(3 * STRINGS // 100 // share):
         with (
             socket.create_connection(node.address("HTTP"), LIMIT) as raw,
             contextlib.suppress(ConnectionError),
         ):
-            raw.sendall(rubbish(chance) + b"\r\n\r\n")
+            raw.sendall(rubbish(rng) + b"\r\n\r\n")
             raw.shutdown(socket.SHUT_WR)
             read_to_end(raw)
 
@@ -164,7 +164,7 @@ def test_tcp_invalid_utf8_is_refused_and_the_connection_stays_open(shared: Proce
     with shared.select("utf8") as client:
         client.send(b"set k \xff\xfe\nget k\n")
         assert client.line().startswith(b"error ")
-        assert client.answer() == [b"value <Empty>\n", OK]
+        assert client.response() == [b"value <Empty>\n", OK]
 
 
 def test_tcp_a_line_over_the_limit_is_refused_and_the_connection_stays_open(
@@ -174,8 +174,8 @@ def test_tcp_a_line_over_the_limit_is_refused_and_the_connection_stays_open(
     with shared.select("lines") as client:
         client.send(b"set k " + b"x" * (3 << 20) + b"\nget k\nset k 1\n")
         assert client.line().startswith(b"error ")
-        assert client.answer() == [b"value <Empty>\n", OK]
-        assert client.answer() == [OK]
+        assert client.response() == [b"value <Empty>\n", OK]
+        assert client.response() == [OK]
 
 
 def test_tcp_an_endless_line_does_not_grow_the_memory_of_the_node(node: Process) -> None:
@@ -186,7 +186,7 @@ def test_tcp_an_endless_line_does_not_grow_the_memory_of_the_node(node: Process)
         assert node.memory() - before < GROWTH
         client.send(b"\nping\n")
         assert client.line().startswith(b"error ")
-        assert client.answer() == [b"pong\n", OK]
+        assert client.response() == [b"pong\n", OK]
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_ws_an_invalid_frame_closes_the_connection_with_the_matching_code(
 ) -> None:
     with shared.ws() as client:
         client.socket.sendall(frame(b"ping") + sent)
-        assert client.answer() == [b"pong\n", OK]
+        assert client.response() == [b"pong\n", OK]
         opcode, payload = client.next()
         assert (opcode, close_code(payload)) == (CLOSE, code)
         assert client.rest() == []
@@ -300,8 +300,8 @@ def test_a_key_with_unusual_characters_is_either_refused_or_readable(shared: Pro
     keys = ["ключ", "🦉", "a;b", "a=b", "tab\there", '"quoted"', "\x01", "a\rb"]
     with shared.select("odd") as client:
         for key in keys:
-            answer = client.ask(f"set {key} v{key}")
-            assert answer == [OK] or answer[0].startswith(b"error "), key
-            if answer == [OK]:
-                got = client.ask(f"get {key}")
-                assert got[0].startswith(b"value v"), key
+            response = client.ask(f"set {key} v{key}")
+            assert response == [OK] or response[0].startswith(b"error "), key
+            if response == [OK]:
+                received = client.ask(f"get {key}")
+                assert received[0].startswith(b"value v"), key

@@ -287,7 +287,7 @@ class Python(OverWebSocket):
 
     def __init__(self, node: Process) -> None:
         super().__init__(node)
-        self.answers: dict[str, object] = {}
+        self.responses: dict[str, object] = {}
         self.watchers: dict[str, list[str]] = {}
         self.send(f"auth {USER} {PASSWORD}")
         self.send("create-db pydb pytok")
@@ -297,20 +297,20 @@ class Python(OverWebSocket):
         parts = [part for part in re.split(r"[ \n]+", message) if part and ":" not in part]
         assert not any(text in message for text in self.DEADLY), message
         if parts[0] == "dbs-list":
-            self.answers["dbs-list"] = parts[1:]
+            self.responses["dbs-list"] = parts[1:]
         elif parts[0] == "keys":
             listed = parts[1] if parts[1:] else ""
-            self.answers["keys"] = [key for key in listed.split(",") if key]
+            self.responses["keys"] = [key for key in listed.split(",") if key]
         elif parts[0] == "value-version":
             int(parts[1])
-            self.answers["value-version"] = parts[2]
+            self.responses["value-version"] = parts[2]
         elif parts[0] == "changed" and parts[1] in self.watchers:
             self.watchers[parts[1]].append(parts[-1])
 
     def ask(self, command: str, word: str) -> object:
-        self.answers.pop(word, None)
+        self.responses.pop(word, None)
         self.send(command)
-        return self.until(lambda: self.answers.get(word))
+        return self.until(lambda: self.responses.get(word))
 
 
 def test_python_sets_gets_watches_and_lists(node: Process) -> None:
@@ -364,10 +364,10 @@ class Go(OverWebSocket):
             self.watchers[arguments[0]].append(arguments[1])
 
     def ask(self, command: str) -> object:
-        answer: list[object] = []
-        self.pending.append(answer)
+        response: list[object] = []
+        self.pending.append(response)
         self.send(command)
-        return self.until(lambda: answer or None)[0]
+        return self.until(lambda: response or None)[0]
 
 
 def test_go_sets_gets_watches_and_lists(node: Process) -> None:
@@ -403,7 +403,7 @@ class Java(OverWebSocket):
 
     def __init__(self, node: Process) -> None:
         super().__init__(node)
-        self.answers: dict[str, object] = {}
+        self.responses: dict[str, object] = {}
         self.events: list[str] = []
         self.send(f"auth {USER} {PASSWORD}")
 
@@ -411,19 +411,19 @@ class Java(OverWebSocket):
         assert "invalid auth" not in message
         word, rest = re.split(r"\s+", message, maxsplit=1)
         if word == "dbs-list":
-            self.answers[word] = [line.split(" : ")[0] for line in rest.split("\n")]
+            self.responses[word] = [line.split(" : ")[0] for line in rest.split("\n")]
         elif word == "keys":
-            self.answers[word] = [key for key in rest.split(",") if key]
+            self.responses[word] = [key for key in rest.split(",") if key]
         elif word == "value-version":
             version, value = re.split(r"\s+", rest, maxsplit=1)
-            self.answers[word] = (int(version), value)
+            self.responses[word] = (int(version), value)
         elif word == "changed":
             self.events.append(rest.split()[-1])
 
     def ask(self, command: str, word: str) -> object:
-        self.answers.pop(word, None)
+        self.responses.pop(word, None)
         self.send(command)
-        return self.until(lambda: self.answers.get(word))
+        return self.until(lambda: self.responses.get(word))
 
 
 def test_java_sets_gets_watches_and_lists(node: Process) -> None:
@@ -484,7 +484,7 @@ def test_rust_sets_gets_and_watches(node: Process) -> None:
     with node.ws() as watcher:
         watcher.send("use-db rustdb ann ann-pwd")
         watcher.send("watch k")
-        assert watcher.answer() + watcher.answer() == [b"ok \n", b"ok \n"]
+        assert watcher.response() + watcher.response() == [b"ok \n", b"ok \n"]
         assert rust(node, "rustdb", "set k two words;get k") == "two words"
         assert rust(node, "rustdb", "get k") == "two words"
         event = watcher.text()
@@ -537,9 +537,9 @@ def test_pipelined_tcp_commands_work_with_each_line_ending(node: Process, ending
     # Send everything before reading the greeting, then half-close, as `printf … | nc -N` does.
     client.sendall("".join(command + ending for command in commands).encode())
     client.shutdown(socket.SHUT_WR)
-    with client, client.makefile("rb") as answers:
-        got = answers.read().decode().splitlines(keepends=True)
-    assert got == [
+    with client, client.makefile("rb") as responses:
+        received = responses.read().decode().splitlines(keepends=True)
+    assert received == [
         "ok \n",
         "error Invalid token \n",
         "ok \n",

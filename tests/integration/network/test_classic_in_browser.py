@@ -25,8 +25,8 @@ def test_a_page_of_another_origin_can_read_responses(browser: Any, node: Process
     commands = "use-db demo t0ken; set elsewhere 1; get elsewhere"
     # The second content type causes a CORS preflight request.
     for content_type in ("text/plain", "application/json"):
-        answer = page.evaluate(FETCH, [url, content_type, commands])
-        assert answer == [200, "empty;empty;value 1\n"]
+        response = page.evaluate(FETCH, [url, content_type, commands])
+        assert response == [200, "empty;empty;value 1\n"]
     status, text = page.evaluate(FETCH, [url, "text/plain", " " * (9 << 20)])
     assert status == 413
     assert text.startswith("a body may have at most ")

@@ -299,7 +299,7 @@ class Program:
 
     def left(self) -> dict[str, int]:
         """Count the live connection objects that were created after the last ``gc.freeze``."""
-        kinds = Counter(type(one).__name__ for one in gc.get_objects())
+        kinds = Counter(type(get_object).__name__ for get_object in gc.get_objects())
         return {kind: kinds[kind] for kind in KINDS if kinds[kind]}
 
     def settled(self, count: Callable[[], dict[str, int]]) -> dict[str, int]:
@@ -324,10 +324,12 @@ class Program:
         self.create()
         # Check only incoming peer connections, because Twisted's ClientService keeps its last
         # outgoing connection until it makes the next one.
-        made = [one for one in gc.get_objects() if type(one) is PeerProtocol]
-        links = [weakref.ref(one) for one in made if not one.connecting]
+        created = [
+            get_object for get_object in gc.get_objects() if type(get_object) is PeerProtocol
+        ]
+        links = [weakref.ref(one) for one in created if not one.connecting]
         assert links
-        del made
+        del created
         FREEZE()
         found = {}
         for kind, cases in CASES.items():
@@ -342,7 +344,7 @@ class Program:
                     if left:
                         return {name: left}
         blockingCallFromThread(self.reactor, self.services[1].stopService)
-        found["links"] = self.settled(lambda: {"alive": 1} if any(one() for one in links) else {})
+        found["links"] = self.settled(lambda: {"alive": 1} if any(link() for link in links) else {})
         return found
 
     def create(self) -> None:
@@ -350,9 +352,9 @@ class Program:
         until = time.monotonic() + LIMIT
         address = ("127.0.0.1", self.ports["HTTP"][0])
         while "success" not in (
-            said := post(address, f"auth {USER} {PASSWORD}; create-db data tok")
+            output := post(address, f"auth {USER} {PASSWORD}; create-db data tok")
         ):
-            assert time.monotonic() < until, said
+            assert time.monotonic() < until, output
             time.sleep(0.1)
 
 

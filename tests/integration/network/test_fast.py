@@ -96,13 +96,13 @@ def test_writes_arrive_in_order_when_the_socket_buffer_fills_up() -> Generator[A
     # The socket buffer is full, so direct sends are disabled: they would overtake the queued bytes.
     assert sender.send is takes_nothing
     pair.transport.write(b" last")
-    got = yield deferToThread(pair.read, 6 + LARGE + 5)
-    assert got == b"first " + b"x" * LARGE + b" last"
+    received = yield deferToThread(pair.read, 6 + LARGE + 5)
+    assert received == b"first " + b"x" * LARGE + b" last"
     while sender.send is takes_nothing:
         yield deferLater(reactor, 0.001, int)
     assert sender.send(b"again") == 5
-    got = yield deferToThread(pair.read, 5)
-    assert got == b"again"
+    received = yield deferToThread(pair.read, 5)
+    assert received == b"again"
     yield pair.close()
     assert sender.send is takes_nothing
 
@@ -131,8 +131,8 @@ def test_a_close_first_sends_all_buffered_data() -> Generator[Any, Any, None]:
     pair.transport.write(b"y" * LARGE)
     pair.transport.loseConnection()
     pair.transport.write(b"more")
-    got = yield deferToThread(pair.read, LARGE + 4)
-    assert got[-5:] == b"ymore"
+    received = yield deferToThread(pair.read, LARGE + 4)
+    assert received[-5:] == b"ymore"
     rest = yield deferToThread(pair.socket.recv, 1)
     assert rest == b""
     yield pair.close()
@@ -160,9 +160,9 @@ def test_after_a_half_close_the_transport_only_reads() -> Generator[Any, Any, No
     yield pair.open()
     pair.transport.write(b"bye")
     pair.transport.loseWriteConnection()
-    got = yield deferToThread(pair.read, 3)
+    received = yield deferToThread(pair.read, 3)
     rest = yield deferToThread(pair.socket.recv, 100)
-    assert (got, rest) == (b"bye", b"")
+    assert (received, rest) == (b"bye", b"")
     pair.transport.write(b"too late")
     pair.socket.sendall(b"still read")
     while pair.protocol.received != b"still read":
@@ -174,33 +174,33 @@ def test_after_a_half_close_the_transport_only_reads() -> Generator[Any, Any, No
 def test_a_producer_is_paused_and_resumed_as_the_socket_buffer_fills_and_drains() -> Generator[
     Any, Any, None
 ]:
-    told: list[str] = []
+    notifications: list[str] = []
 
     class Producer:
         def pauseProducing(self) -> None:
-            told.append("full")
+            notifications.append("full")
 
         def resumeProducing(self) -> None:
-            told.append("empty")
+            notifications.append("empty")
 
         def stopProducing(self) -> None:
-            told.append("gone")
+            notifications.append("gone")
 
     pair = Pair()
     yield pair.open()
     pair.transport.registerProducer(Producer(), True)
     pair.transport.write(b"small")
-    assert told == []
+    assert notifications == []
     pair.transport.write(b"z" * LARGE)
-    assert told == ["full"]
+    assert notifications == ["full"]
     reader = threading.Thread(target=pair.read, args=(5 + LARGE,))
     reader.start()
-    while told == ["full"]:
+    while notifications == ["full"]:
         yield deferLater(reactor, 0.001, int)
-    assert told == ["full", "empty"]
+    assert notifications == ["full", "empty"]
     reader.join()
     yield pair.close()
-    assert told == ["full", "empty", "gone"]
+    assert notifications == ["full", "empty", "gone"]
 
 
 @pytest_twisted.inlineCallbacks
@@ -232,9 +232,9 @@ def test_a_node_works_on_a_reactor_other_than_epoll(start: Start) -> None:
         for command in ("use-db d tok", "watch k"):
             watcher.ask(command)
         client.send(b"".join(b"set k%d %d\n" % (n, n) for n in range(1000)))
-        assert [client.answer() for _ in range(1000)] == [[OK]] * 1000
+        assert [client.response() for _ in range(1000)] == [[OK]] * 1000
         client.send(b"set k " + long + b"\nget k\n")
-        assert (client.answer(), client.answer()) == ([OK], [b"value " + long + b"\n", OK])
+        assert (client.response(), client.response()) == ([OK], [b"value " + long + b"\n", OK])
         assert watcher.text() == b"changed k " + long + b"\n"
         assert node.post("use-db d tok; get k7") == "empty;value 7\n"
     assert node.stop() == 0

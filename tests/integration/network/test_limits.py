@@ -39,8 +39,8 @@ def counted(node: Process, name: str) -> int:
     """Return one of the node's counters, read as the admin through the TCP port."""
     with node.tcp() as admin:
         admin.ask(f"auth {USER} {PASSWORD}")
-        told = json.loads(admin.ask("cluster-state json")[0].partition(b" ")[2])
-    number = told["counters"][name]
+        reported = json.loads(admin.ask("cluster-state json")[0].partition(b" ")[2])
+    number = reported["counters"][name]
     assert isinstance(number, int)
     return number
 
@@ -141,6 +141,6 @@ def test_logins_and_admin_commands_are_written_to_the_audit_file(
 
 def test_an_audit_file_that_cannot_be_written_fails_the_start(tmp_path: Path) -> None:
     where = str(tmp_path / "nowhere" / "audit.json")
-    status, _, told = run_to_end(cwd=tmp_path, NUN_AUDIT_FILE=where, **ANY_PORTS)
+    status, _, reported = run_to_end(cwd=tmp_path, NUN_AUDIT_FILE=where, **ANY_PORTS)
     assert status == 1
-    assert f"The audit cannot be written to {where}: No such file or directory." in told
+    assert f"The audit cannot be written to {where}: No such file or directory." in reported

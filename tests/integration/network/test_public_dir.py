@@ -20,8 +20,8 @@ def get(node: Process, path: str, **headers: str) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection(*node.address("HTTP"), timeout=LIMIT)
     with contextlib.closing(connection):
         connection.request("GET", path, headers=headers)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
 
 
 @pytest.mark.smoke

@@ -61,16 +61,16 @@ def test_pipelined_commands_in_the_style_of_the_nundb_javascript_client_work(
     with shared.ws() as client, selected(shared, "js") as other:
         for text in (f"auth {USER} {PASSWORD}", "use-db js tok", "watch k", "increment n ", "keys"):
             client.send(text)
-        assert client.answer() == [b"valid auth\n", OK]
-        assert client.answer() == [OK]
-        assert client.answer() == [OK]
-        assert client.answer() == [OK]
-        listed, closing = client.answer()
+        assert client.response() == [b"valid auth\n", OK]
+        assert client.response() == [OK]
+        assert client.response() == [OK]
+        assert client.response() == [OK]
+        listed, closing = client.response()
         assert listed.startswith(b"keys ,")
         assert {b"n", b"$connections"} <= set(listed[6:-1].split(b","))
         assert closing == OK
         client.send("get n")
-        assert client.answer() == [b"value 1\n", OK]
+        assert client.response() == [b"value 1\n", OK]
         assert other.ask("set k hello there ") == [OK]
         assert client.text() == b"changed k hello there \n"
         assert client.text() == b"changed-version k 0 hello there \n"
@@ -92,7 +92,7 @@ def test_several_commands_in_one_frame_each_get_a_response(shared: Process) -> N
     shared.create("several")
     with shared.ws() as client:
         client.send("use-db several tok; set a 1 ;get a;;  get b ;")
-        assert [client.answer() for _ in range(4)] == [
+        assert [client.response() for _ in range(4)] == [
             [OK],
             [OK],
             [b"value 1 \n", OK],
@@ -110,12 +110,12 @@ def test_large_fragmented_and_control_frames_are_handled(shared: Process) -> Non
         parts = frame(b"set sp", TEXT, final=False) + frame(b"are?", PING)
         client.socket.sendall(parts + frame(b"lit 7", 0))
         assert client.next() == (PONG, b"are?")
-        assert client.answer() == [OK]
+        assert client.response() == [OK]
         assert client.ask("get split") == [b"value 7\n", OK]
         # Send one byte at a time, as a bad network might deliver them.
         for byte in frame(b"get split"):
             client.socket.sendall(bytes([byte]))
-        assert client.answer() == [b"value 7\n", OK]
+        assert client.response() == [b"value 7\n", OK]
 
 
 def test_a_close_frame_is_echoed_and_ends_the_session(shared: Process) -> None:
@@ -125,8 +125,8 @@ def test_a_close_frame_is_echoed_and_ends_the_session(shared: Process) -> None:
             assert stays.ask("get $connections") == [b"value 2\n", OK]
             assert stays.ask("watch $connections") == [OK]
             goes.socket.sendall(frame((1000).to_bytes(2, "big"), CLOSE))
-            (answer,) = goes.rest()
-            assert (answer[0], close_code(answer[1])) == (CLOSE, 1000)
+            (response,) = goes.rest()
+            assert (response[0], close_code(response[1])) == (CLOSE, 1000)
         assert stays.text() == b"changed $connections 1\n"
         # A client that disconnects without a close frame is also removed from the count.
         selected(shared, "closing").close()
@@ -144,10 +144,10 @@ def test_commands_sent_before_a_close_frame_all_run_and_get_responses(node: Proc
         texts = [b"use-db d wrong", b"use-db d tok", *(b"set k%d 1" % n for n in range(300))]
         close = frame((1000).to_bytes(2, "big"), CLOSE)
         client.socket.sendall(b"".join(map(frame, texts)) + close)
-        got = client.rest()
-    assert got[0] == (TEXT, b"error Invalid token \n")
-    assert got[1:-1] == [(TEXT, OK)] * 301
-    assert (got[-1][0], close_code(got[-1][1])) == (CLOSE, 1000)
+        received = client.rest()
+    assert received[0] == (TEXT, b"error Invalid token \n")
+    assert received[1:-1] == [(TEXT, OK)] * 301
+    assert (received[-1][0], close_code(received[-1][1])) == (CLOSE, 1000)
     with node.select("d") as reader:
         assert reader.ask("get k299") == [b"value 1\n", OK]
     no_trace_of_trouble(node.log)
@@ -159,7 +159,7 @@ def test_commands_sent_before_a_close_frame_all_run_and_get_responses(node: Proc
 class Audience(threading.Thread):
     """A thread that reads many connections until each has enough bytes or is closed.
 
-    :ivar got: the bytes that each client has received.
+    :ivar received: the bytes that each client has received.
     """
 
     def __init__(self, clients: list[Frames], enough: int) -> None:
@@ -214,7 +214,7 @@ def test_every_watcher_gets_every_change_once_and_in_order(node: Process) -> Non
             assert writer.ask(f"set k {value.decode()}") == [OK]
         writer.send(b"".join(b"set k %b\n" % value for value in values[CHANGES // 2 :]))
         for _ in values[CHANGES // 2 :]:
-            assert writer.answer() == [OK]
+            assert writer.response() == [OK]
     audience.join(3 * LIMIT)
     assert not audience.is_alive()
     assert len(frames_in(expected)[0]) == 2 * CHANGES
@@ -303,7 +303,7 @@ def test_a_reader_that_pauses_below_the_limit_loses_nothing(node: Process) -> No
                 assert other.ask("ping") == [b"pong\n", OK]
         expected = [b"value " + b"v" * 1_000 + b"\n", OK]
         for _ in range(20_000):
-            assert client.answer() == expected
+            assert client.response() == expected
         sender.join(LIMIT)
     no_trace_of_trouble(node.log)
 
@@ -328,10 +328,10 @@ def test_a_long_key_list_is_sent_in_parts_while_other_clients_are_served(
         client.send("ping")
         for number in range(50):
             assert other.ask(f"set other {number}") == [OK]
-        listed, closing = client.answer()
+        listed, closing = client.response()
         assert closing == OK
         assert listed.count(b",key-") == 50_000
-        assert client.answer() == [b"pong\n", OK]
+        assert client.response() == [b"pong\n", OK]
     no_trace_of_trouble(many_keys.log)
 
 
@@ -353,9 +353,9 @@ def test_compression_can_be_turned_off(shared: Process, tmp_path: Path) -> None:
     def compresses(node: Process, port: str) -> bool:
         with socket.create_connection(node.address(port), LIMIT) as connection:
             connection.sendall(upgrade(b"/v1/ws", OFFER))
-            answer = connection.recv(1 << 16)
-        assert answer.startswith(b"HTTP/1.1 101 ")
-        return b"permessage-deflate" in answer
+            response = connection.recv(1 << 16)
+        assert response.startswith(b"HTTP/1.1 101 ")
+        return b"permessage-deflate" in response
 
     with Process(tmp_path, variables={"NUN_WS_COMPRESSION": "off"}) as plain:
         for port in ("WebSocket", "HTTP"):

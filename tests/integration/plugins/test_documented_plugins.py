@@ -68,12 +68,12 @@ def test_the_command_validator_and_listener_plugins_work_together(tmp_path: Path
 def test_a_node_stores_snapshots_through_a_storage_plugin_and_restores_from_them(
     tmp_path: Path,
 ) -> None:
-    package, kept = tmp_path / "package", tmp_path / "kept"
+    package, saved = tmp_path / "package", tmp_path / "kept"
     install("other_disk_plugin.py", package)
     variables = {
         "PYTHONPATH": f"{ROOT}:{package}",
         "NUN_STORAGE_STRATEGY": "other-disk",
-        "OTHER_DISK": str(kept),
+        "OTHER_DISK": str(saved),
     }
     node = Process(tmp_path / "node", variables=variables)
     with node:
@@ -82,7 +82,7 @@ def test_a_node_stores_snapshots_through_a_storage_plugin_and_restores_from_them
             assert client.ask("set k kept") == [OK]
         node.stop()
         no_trace_of_trouble(node.log)
-        assert list(kept.glob("*.manifest"))
+        assert list(saved.glob("*.manifest"))
         assert not list(node.data.glob("*.manifest"))
         shutil.rmtree(node.data)
         node.start()
@@ -90,9 +90,9 @@ def test_a_node_stores_snapshots_through_a_storage_plugin_and_restores_from_them
             assert client.ask("get k") == [b"value kept\n", OK]
         no_trace_of_trouble(node.log)
     del variables["OTHER_DISK"]
-    status, _, said = run_to_end(cwd=tmp_path, **variables)
+    status, _, output = run_to_end(cwd=tmp_path, **variables)
     assert status == 1
-    assert "Set OTHER_DISK to the directory of the snapshots." in said
+    assert "Set OTHER_DISK to the directory of the snapshots." in output
 
 
 def test_an_election_plugin_decides_which_nodes_may_become_primary(tmp_path: Path) -> None:
@@ -122,15 +122,15 @@ def test_an_unknown_or_misconfigured_election_fails_the_start(tmp_path: Path) ->
     package = tmp_path / "package"
     install("main_site_plugin.py", package)
     variables = {"NUN_ELECTION": "main-site", "NUN_REPLICATE_ADDR": "127.0.0.1:1"}
-    status, _, said = run_to_end(
+    status, _, output = run_to_end(
         cwd=tmp_path, PYTHONPATH=f"{ROOT}:{package}", **variables, NUN_TCP_ADDR="127.0.0.1:0"
     )
     assert status == 1
-    assert "Set MAIN_SITE to the addresses of the nodes that may be primary." in said
+    assert "Set MAIN_SITE to the addresses of the nodes that may be primary." in output
     variables["NUN_ELECTION"] = "dice"
-    status, _, said = run_to_end(cwd=tmp_path, **variables, NUN_TCP_ADDR="127.0.0.1:0")
+    status, _, output = run_to_end(cwd=tmp_path, **variables, NUN_TCP_ADDR="127.0.0.1:0")
     assert status == 1
-    assert "There is no election 'dice', which NUN_ELECTION asks for; there are: bully" in said
+    assert "There is no election 'dice', which NUN_ELECTION asks for; there are: bully" in output
 
 
 class TestAnEngineThatIsAPlugin(SharedLogConformance):

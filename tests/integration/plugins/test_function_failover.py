@@ -180,10 +180,10 @@ def test_a_bank_with_jobs_stays_exact_through_a_kill_and_a_pause(tmp_path: Path,
     is_over = threading.Event()
 
     def make_transfers(source: int) -> None:
-        chance = random.Random(source)
+        rng = random.Random(source)
         with connect(urls, "app", token="tok", timeout=LIMIT) as teller:
             while not is_over.wait(0.04):
-                target, amount = chance.randrange(ACCOUNTS), chance.randrange(1, 100)
+                target, amount = rng.randrange(ACCOUNTS), rng.randrange(1, 100)
                 arguments = {"source": source, "target": target, "amount": amount}
                 transfers.append((teller.call("transfer", arguments), source, target, amount))
 
@@ -308,5 +308,5 @@ def test_a_replaced_primary_neither_returns_nor_refuses_by_old_data(tmp_path: Pa
         nodes.go_on(old)
         response = caller.recv(LIMIT, decode=False)
         assert re.search(rb'"value":"?[12]|outcome_unknown|unavailable', response), response
-        assert writer.answer()[-1].startswith((b"ok", b"error outcome unk", b"error no primary"))
+        assert writer.response()[-1].startswith((b"ok", b"error outcome unk", b"error no primary"))
         writer.close()

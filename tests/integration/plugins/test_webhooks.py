@@ -175,8 +175,8 @@ def test_the_next_primary_resumes_webhooks_at_the_stored_position(
 
 
 def test_the_plugin_runs_only_if_it_is_named_in_nun_plugins(tmp_path: Path, installed: str) -> None:
-    for name, said in (("webhooks", "Set WEBHOOK_URL to"), ("hooks", "there are: webhooks.")):
+    for name, output in (("webhooks", "Set WEBHOOK_URL to"), ("hooks", "there are: webhooks.")):
         status, _, log = run_to_end(cwd=tmp_path, PYTHONPATH=installed, NUN_PLUGINS=name)
-        assert (status, said in log, "Traceback" in log) == (1, True, False), log
+        assert (status, output in log, "Traceback" in log) == (1, True, False), log
     with Process(tmp_path, variables={"PYTHONPATH": installed}) as node:
         assert '"plugins": []' in node.admin("cluster-state json")

@@ -30,16 +30,16 @@ def test_the_demo_runs_until_it_is_interrupted(tmp_path: Path) -> None:
     )
     try:
         assert demo.stdout is not None
-        said = ""
-        while "Ctrl-C" not in said:
+        output = ""
+        while "Ctrl-C" not in output:
             line = demo.stdout.readline()
             assert line, "the demo ended before it told an address"
-            said += line
-        found = re.search(r"http://127.0.0.1:(\d+)/gallery/", said)
+            output += line
+        found = re.search(r"http://127.0.0.1:(\d+)/gallery/", output)
         assert found is not None
         address = f"http://127.0.0.1:{found[1]}"
-        assert said.count("http://") == 1
-        login = re.search(r"name: +(\S+)\s+password: +(\S+)", said)
+        assert output.count("http://") == 1
+        login = re.search(r"name: +(\S+)\s+password: +(\S+)", output)
         assert login is not None
         Admin(address, login[1], login[2]).status()
         for path in ("gallery/", "qa/", "v1/db/examples/keys?pattern=scores/*"):
@@ -67,8 +67,8 @@ def test_the_demo_of_sites_runs_until_it_is_interrupted(tmp_path: Path) -> None:
         try:
             assert demo.stdout is not None
             address = next(line.strip() for line in demo.stdout if "http://" in line)
-            with build_opener(ProxyHandler({})).open(f"{address}state", timeout=LIMIT) as answer:
-                sites = json.load(answer)["sites"]
+            with build_opener(ProxyHandler({})).open(f"{address}state", timeout=LIMIT) as response:
+                sites = json.load(response)["sites"]
             assert [one["direction"] for one in sites["ship"]["links"]] == ["out"]
         finally:
             demo.terminate()

@@ -27,10 +27,10 @@ def test_a_free_port_is_allocated_once_and_reserved_against_other_processes() ->
     )
     if sys.platform != "linux":
         pytest.skip("only Linux has names that are in no directory")
-    told = subprocess.run(
+    output = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=LIMIT
     )
-    assert told.stdout == f"{[None] * 200}\n", told
+    assert output.stdout == f"{[None] * 200}\n", output
     with sole_use(given[0] + 100_000):
         pass
     with sole_use(given[0] + 100_000):
@@ -49,9 +49,9 @@ def test_healing_the_switch_restores_new_connections_but_not_cut_ones() -> None:
             caller.sendall(b"peer 1 %b\n" % NODE.encode() + text)
             called, _ = target.accept()
             called.settimeout(LIMIT)
-            got = b""
-            while not got.endswith(text):
-                got += called.recv(100)
+            received = b""
+            while not received.endswith(text):
+                received += called.recv(100)
             return caller, called
 
         try:

@@ -103,8 +103,8 @@ def test_the_first_session_of_the_clients_guide_prints_what_the_guide_says(node:
         assert run(write, node) == ""
         assert watcher.line() == "changed votes 41\n"
     assert run(listing, node) == "votes\t41\n"
-    for said in ("value <Empty>", "empty;empty;value 1", "changed votes 1"):
-        assert f"`{said}`" in SESSION
+    for output in ("value <Empty>", "empty;empty;value 1", "changed votes 1"):
+        assert f"`{output}`" in SESSION
 
 
 def test_the_python_program_shows_each_change(node: Process) -> None:

@@ -154,11 +154,11 @@ async def test_long_responses_arrive_compressed(
     is_twisted = adapter is for_twisted
     kind: Any = (for_twisted if is_twisted else for_asyncio)._WebSocket
     name = "dataReceived" if is_twisted else "data_received"
-    usual = getattr(kind, name)
+    original = getattr(kind, name)
 
     def counted(socket: object, data: bytes) -> None:
         sizes.append(len(data))
-        usual(socket, data)
+        original(socket, data)
 
     async def scenario() -> None:
         db = await done(adapter.connect(url, "board", token="tok"))

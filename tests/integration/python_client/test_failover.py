@@ -64,12 +64,12 @@ def test_no_increment_is_lost_or_repeated_and_each_watch_ends_with_the_final_sta
             nodes.start(primary)
             nodes.wait_until_formed()
         db.set("stop", True)
-        told = {
+        notifications = {
             name: json.loads(one.communicate(timeout=LIMIT)[0]) for name, one in programs.items()
         }
         nodes.wait_until_equal()
         state = db.query("*")
-        for name, report in told.items():
+        for name, report in notifications.items():
             assert report["sums"] == list(range(1, state[f"count/{name}"] + 1)), name
             assert report["picture"] == state, name
         print(f"{KILLS} kills: {state}")

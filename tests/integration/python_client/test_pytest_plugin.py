@@ -118,8 +118,8 @@ def connection_to(url: str) -> socket.socket:
 def test_each_worker_has_a_node_and_each_test_an_empty_database(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(USING)
     workers = "-p", "xdist.plugin", "-n", "2"
-    said = python(tmp_path, *PYTEST, *workers, NUN_DURABILITY="nonsense", NUN_UNKNOWN="1")
-    assert "4 passed" in said
+    output = python(tmp_path, *PYTEST, *workers, NUN_DURABILITY="nonsense", NUN_UNKNOWN="1")
+    assert "4 passed" in output
     urls = set((tmp_path / "urls").read_text().split())
     assert len(urls) == 2
     for url in urls:
@@ -135,8 +135,8 @@ def test_a_run_without_the_fixture_loads_no_client(tmp_path: Path) -> None:
 def test_the_log_of_a_node_that_does_not_start_is_shown(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test_it(nuntwist_db): pass")
     (tmp_path / "twisted.py").write_text("raise SystemExit('Twisted is ' + 'broken')")
-    said = python(tmp_path, *PYTEST, status=1, PYTHONPATH=str(tmp_path))
-    assert "did not start. This is its log:\nTwisted is broken" in said
+    output = python(tmp_path, *PYTEST, status=1, PYTHONPATH=str(tmp_path))
+    assert "did not start. This is its log:\nTwisted is broken" in output
 
 
 def test_tests_run_jobs_and_show_their_own_part_of_the_log(tmp_path: Path) -> None:
@@ -144,9 +144,9 @@ def test_tests_run_jobs_and_show_their_own_part_of_the_log(tmp_path: Path) -> No
     (tmp_path / ".env").write_text("SHOP_KEY=real")
     (tmp_path / "functions.py").write_text(FUNCTIONS)
     (tmp_path / "test_it.py").write_text(WITH_JOBS)
-    said = python(tmp_path, *PYTEST, status=1)
-    assert "2 failed, 3 passed" in said
-    _, *reports = said.split("Captured log of the nuntwist node")
+    output = python(tmp_path, *PYTEST, status=1)
+    assert "2 failed, 3 passed" in output
+    _, *reports = output.split("Captured log of the nuntwist node")
     for mark, report in zip(["one", "two"], reports, strict=True):
         assert f"stdout: printed {mark}" in report
         assert f"info  root: logged {mark}" in report

@@ -70,19 +70,19 @@ def test_the_code_of_a_user_passes_mypy_strict(tmp_path: Path) -> None:
 
 
 def test_the_documented_limits_match_the_code() -> None:
-    told = (
+    output = (
         f"| {requests.MAX_WAITING:,} pending requests",
         f"| {state.MAX_MESSAGES:,} unread messages of a listener, "
         f"or {state.MAX_MESSAGE_BYTES >> 20} MiB",
         f"| {state.MAX_REMOVED:,} unread removals",
     )
     reference = (ROOT / "docs/reference/python.md").read_text()
-    assert [text for text in told if text not in GUIDE + reference] == []
+    assert [text for text in output if text not in GUIDE + reference] == []
 
 
 def test_the_fastapi_service_passes_its_tests() -> None:
-    said = python(EXAMPLES / "fastapi_service", *PYTEST, PYTHONDONTWRITEBYTECODE="1")
-    assert "3 passed" in said
+    output = python(EXAMPLES / "fastapi_service", *PYTEST, PYTHONDONTWRITEBYTECODE="1")
+    assert "3 passed" in output
 
 
 def test_the_rules_of_the_qa_example_pass_their_tests() -> None:

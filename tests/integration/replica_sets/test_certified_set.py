@@ -70,9 +70,9 @@ class CertifiedSet(NodeSet):
         self.where = where
         self.own, self.other = Authority(where / "ca"), Authority(where / "other", "other")
         self.ports = free_ports(4)
-        made = [self._made(place) for place in range(4)]
-        self.stranger = made.pop()
-        super().__init__(made, [self.address(place) for place in range(3)])
+        created = [self._made(place) for place in range(4)]
+        self.stranger = created.pop()
+        super().__init__(created, [self.address(place) for place in range(3)])
 
     def address(self, place: int, files: str = FILES) -> str:
         """Return the TLS address at which other nodes reach a node."""
@@ -87,14 +87,18 @@ class CertifiedSet(NodeSet):
         """Issue a new certificate for a running node, and wait until the node has reloaded it."""
         process = self.processes[place]
         self.own.issue(process.directory)
-        told = process.log.count("reloaded the certificate of ssl:")
+        reloads = process.log.count("reloaded the certificate of ssl:")
         process.send_signal(signal.SIGHUP)
-        wait_until(lambda: process.log.count("reloaded the certificate of ssl:") > told, "a line")
+        wait_until(
+            lambda: process.log.count("reloaded the certificate of ssl:") > reloads, "a line"
+        )
 
     def standing(self) -> list[tuple[Any, ...]]:
         """Return each member's view of the replica set: its id, epoch, primary and last entry."""
         states = [self.state(place) for place in range(3)]
-        return [(one["set_id"], one["epoch"], one["primary"], one["last"]) for one in states]
+        return [
+            (state["set_id"], state["epoch"], state["primary"], state["last"]) for state in states
+        ]
 
     def afresh(self) -> None:
         """Erase all data, issue valid certificates, and form a new replica set of three nodes."""

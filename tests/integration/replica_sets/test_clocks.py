@@ -55,8 +55,8 @@ def set_clock(nodes: Nodes, place: int, seconds: int) -> None:
     """Offset a node's wall clock by ``seconds``, and check that the offset has taken effect."""
     (nodes.processes[place].directory / "clock").write_text(f"{seconds:+d}\n")
     with nodes.admin(place, "use-db d t") as client:
-        told = client.ask("debug list-dbs json")[0].partition(b" ")[2]
-    (selected,) = [one["last_selected"] for one in json.loads(told) if one["name"] == "d"]
+        reported = client.ask("debug list-dbs json")[0].partition(b" ")[2]
+    (selected,) = [one["last_selected"] for one in json.loads(reported) if one["name"] == "d"]
     off = datetime.fromisoformat(selected).timestamp() - time.time()
     assert abs(off - seconds) < 10.0
 

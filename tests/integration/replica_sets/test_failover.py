@@ -75,12 +75,12 @@ def fail_over(nodes: Nodes, writers: list[Writer], *, cut: bool) -> dict[str, fl
     nodes.switch.heal()
     times = {}
     for name in DATABASES:
-        left = [one for one in writers if one.place != primary and one.database == name]
+        left = [writer for writer in writers if writer.place != primary and writer.database == name]
         wait_until(partial(first_done, left, dead), "a write at a survivor")
         first = first_done(left, dead)
         assert first is not None
         times[name] = first - lost
-    wait_for_more([one for one in writers if one.place != primary])
+    wait_for_more([writer for writer in writers if writer.place != primary])
     nodes.start(primary)
     nodes.wait_until_formed()
     return times
@@ -88,7 +88,7 @@ def fail_over(nodes: Nodes, writers: list[Writer], *, cut: bool) -> dict[str, fl
 
 def wait_for_more(writers: list[Writer]) -> None:
     """Wait until each writer has completed ``ENOUGH`` more writes."""
-    before = [len(one.done) for one in writers]
+    before = [len(writer.done) for writer in writers]
     pairs = list(zip(writers, before, strict=True))
     wait_until(lambda: all(len(one.done) >= n + ENOUGH for one, n in pairs), "more writes")
 
@@ -97,13 +97,13 @@ def has_tail(nodes: Nodes, writers: list[Writer], primary: int) -> bool:
     """Isolate the primary from the other nodes, and return whether it then acknowledged a write
     that it could not replicate."""
     nodes.switch.isolate(primary)
-    its = [one for one in writers if one.place == primary and one.database == "none"]
+    its = [writer for writer in writers if writer.place == primary and writer.database == "none"]
     cut_off = time.monotonic()
     wait_until(lambda: first_done(its, cut_off) or time.monotonic() > cut_off + LEASE, "its lease")
     return first_done(its, cut_off) is not None
 
 
-def told(what: str, times: list[float]) -> None:
+def print_times(what: str, times: list[float]) -> None:
     """Print statistics of the failover times."""
     print(
         f"\n{what}: {len(times)} kills, a write at a survivor after"
@@ -116,13 +116,15 @@ def told(what: str, times: list[float]) -> None:
 def documented(writers: list[Writer]) -> None:
     """Assert that the writers got only documented errors."""
     for writer in writers:
-        for answer in writer.others:
-            assert answer == "lost" or answer.startswith(DOCUMENTED), answer
+        for response in writer.others:
+            assert response == "lost" or response.startswith(DOCUMENTED), response
 
 
 def acknowledged(writers: list[Writer], database: str) -> set[bytes]:
     """Return the acknowledged writes of a database."""
-    return {write.text for one in writers if one.database == database for write in one.done}
+    return {
+        write.text for writer in writers if writer.database == database for write in writer.done
+    }
 
 
 def test_killed_primaries_lose_no_majority_write_and_save_the_other_lost_writes(
@@ -135,8 +137,8 @@ def test_killed_primaries_lose_no_majority_write_and_save_the_other_lost_writes(
     with Nodes(tmp_path, NUN_WRITE_CONCERN="primary") as nodes:
         nodes.start_at_once()
         nodes.wait_until_formed()
-        made = [f"create-db {name} {TOKEN} {strategy}" for name, strategy in DATABASES.items()]
-        nodes.admin(nodes.primary(), *made)
+        created = [f"create-db {name} {TOKEN} {strategy}" for name, strategy in DATABASES.items()]
+        nodes.admin(nodes.primary(), *created)
         nodes.wait_until_equal()
         every = [
             Writer(nodes, place, name, *(["write-concern majority"] if name == "most" else []))
@@ -146,7 +148,7 @@ def test_killed_primaries_lose_no_majority_write_and_save_the_other_lost_writes(
         with writing(every) as writers:
             times = [fail_over(nodes, writers, cut=number % 2 == 1) for number in range(KILLS)]
         for name, concern in (("most", "majority"), ("none", "primary")):
-            told(concern, [each[name] for each in times])
+            print_times(concern, [each[name] for each in times])
         documented(writers)
         nodes.wait_until_equal()
         no_majority_lost(nodes, acknowledged(writers, "most"))
@@ -169,7 +171,7 @@ def test_the_default_settings_lose_no_acknowledged_write(tmp_path: Path) -> None
                     time.sleep(LEASE / 2)
                 nodes.kill(primary)
                 nodes.switch.heal()
-                wait_for_more([one for one in writers if one.place != primary])
+                wait_for_more([writer for writer in writers if writer.place != primary])
                 nodes.start(primary)
                 nodes.wait_until_formed()
         documented(writers)
@@ -191,22 +193,22 @@ def accounted_for(nodes: Nodes, writers: list[Writer]) -> None:
     """Assert that every acknowledged write that a failover discarded was saved in a divergent
     file."""
     disks = [DiskFiles(str(process.data), create=False) for process in nodes.processes]
-    kept = values_in_tails(disks)
+    saved = values_in_tails(disks)
     primary = nodes.processes[nodes.primary()]
     lost = set[bytes]()
     for name in ("newer", "none"):
         done = acknowledged(writers, name)
         gone = missing(primary.select(name), done)
         print(f"{name}: {len(done)} acknowledged, {len(gone)} lost, all in divergent files")
-        assert gone <= kept, sorted(gone - kept)[:10]
+        assert gone <= saved, sorted(gone - saved)[:10]
         lost |= gone
     if KILLS > 1:
         assert lost, "primaries that were cut off before they died have lost nothing"
 
 
-def comes(client: Lines, key: str, answer: bytes) -> None:
+def comes(client: Lines, key: str, response: bytes) -> None:
     """Assert that a secondary returns the expected response for a key within two seconds."""
-    wait_until(lambda: client.ask(f"get {key}") == [answer, OK], f"{key} at a secondary", 2.0)
+    wait_until(lambda: client.ask(f"get {key}") == [response, OK], f"{key} at a secondary", 2.0)
 
 
 def one_life(nodes: Nodes, number: int) -> float:
@@ -250,7 +252,7 @@ def test_repeated_kills_and_restarts_of_the_primary_fail_no_write(nodes: Nodes) 
     nodes.wait_until_formed()
     nodes.admin(nodes.primary(), f"create-db d {TOKEN}")
     nodes.wait_until_equal()
-    told("rounds", [one_life(nodes, number) for number in range(ROUNDS)])
+    print_times("rounds", [one_life(nodes, number) for number in range(ROUNDS)])
     nodes.wait_until_equal()
 
 
@@ -317,10 +319,10 @@ def test_a_primary_with_workers_responds_when_both_secondaries_are_dead(tmp_path
         # Usually the write is still waiting for a majority when the primary steps down, so its
         # outcome is unknown. If the primary stepped down before the write arrived, it has refused
         # the write.
-        is_in_flight = writer.answer()[-1].startswith(b"error outcome unknown: this node")
+        is_in_flight = writer.response()[-1].startswith(b"error outcome unknown: this node")
         assert reader.ask("get a")[0].startswith(b"error unav" if is_in_flight else b"value 1")
         assert reader.ask("get b") == [b"value 1\n", OK]
         # Repeat the request, because either the main process or the worker may receive it.
         for _ in range(10):
-            answers = node.post(f"use-db d {TOKEN}; get a").split(";")
-            assert answers[1].startswith(("unavailable", "value 1"))
+            responses = node.post(f"use-db d {TOKEN}; get a").split(";")
+            assert responses[1].startswith(("unavailable", "value 1"))

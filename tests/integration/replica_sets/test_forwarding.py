@@ -67,14 +67,14 @@ class Writer:
             try:
                 client.send(b"increment %b\n" % self.key.encode() * left)
                 while left:
-                    answer = client.answer()[-1]
+                    response = client.response()[-1]
                     left -= 1
-                    if answer == b"ok \n":
+                    if response == b"ok \n":
                         self.done += 1
-                    elif UNKNOWN in answer:
+                    elif UNKNOWN in response:
                         self.unknown += 1
                     else:
-                        self.refused.add(answer)
+                        self.refused.add(response)
             except TimeoutError:
                 self.hung = True
                 raise

@@ -40,9 +40,9 @@ class Faults:
     :ivar made: how often each kind of fault was injected.
     """
 
-    def __init__(self, nodes: Nodes, chance: random.Random) -> None:
+    def __init__(self, nodes: Nodes, rng: random.Random) -> None:
         self._nodes = nodes
-        self._chance = chance
+        self._rng = rng
         self.made = Counter[str]()
         self._kinds: dict[str, Callable[[int], None]] = {
             "kill": self._kill,
@@ -60,10 +60,10 @@ class Faults:
         recovered."""
         if not self._left:
             self._left = list(self._kinds)
-            self._chance.shuffle(self._left)
+            self._rng.shuffle(self._left)
         kind = self._left.pop()
         place = self._nodes.primary()
-        if self._chance.random() < 0.2:
+        if self._rng.random() < 0.2:
             place = self._another(place)
         self._kinds[kind](place)
         self._nodes.switch.heal()
@@ -71,10 +71,10 @@ class Faults:
         self._nodes.wait_until_formed()
 
     def _another(self, place: int) -> int:
-        return self._chance.choice([other for other in range(3) if other != place])
+        return self._rng.choice([other for other in range(3) if other != place])
 
     def _wait(self) -> None:
-        time.sleep(self._chance.uniform(0.7, 2.0))
+        time.sleep(self._rng.uniform(0.7, 2.0))
 
     def _kill(self, place: int) -> None:
         self._nodes.kill(place)
@@ -108,7 +108,7 @@ class Faults:
         self._wait()
 
 
-def record(nodes: Nodes, chance: random.Random) -> tuple[list[Historian], Counter[str]]:
+def record(nodes: Nodes, rng: random.Random) -> tuple[list[Historian], Counter[str]]:
     """Run clients on all nodes while faults are injected.
 
     :return: the stopped clients, and how often each kind of fault was injected.
@@ -120,16 +120,16 @@ def record(nodes: Nodes, chance: random.Random) -> tuple[list[Historian], Counte
         return [f"{group}.{number}" for number in range(KEYS)]
 
     clients = [
-        Historian(nodes, number % 3, "d", number, random.Random(chance.random()), keys, kinds)
+        Historian(nodes, number % 3, "d", number, random.Random(rng.random()), keys, kinds)
         for number, kinds in enumerate([KINDS] * (CLIENTS - 3) + [(GET,)] * 3)
     ]
     for client in clients:
         client.start()
-    faults = Faults(nodes, chance)
+    faults = Faults(nodes, rng)
     try:
         while time.monotonic() < began + SECONDS or answered(clients) < ENOUGH:
             assert time.monotonic() < began + SECONDS + LIMIT, "too few are answered"
-            time.sleep(chance.uniform(0.2, 0.8))
+            time.sleep(rng.uniform(0.2, 0.8))
             faults.one()
     finally:
         for client in clients:
@@ -170,7 +170,7 @@ def test_what_clients_see_while_nodes_and_links_fail_is_linearizable(tmp_path: P
         nodes.wait_until_formed()
         nodes.admin(nodes.primary(), f"create-db d {TOKEN}")
         nodes.wait_until_equal()
-        clients, made = record(nodes, random.Random(SEED))
+        clients, created = record(nodes, random.Random(SEED))
         seen = merge(client.history for client in clients)
         (tmp_path / "history.jsonl").write_text(seen.to_lines())
         end = last_reads(nodes, set(seen.by_key()))
@@ -178,9 +178,9 @@ def test_what_clients_see_while_nodes_and_links_fail_is_linearizable(tmp_path: P
         whole = merge([seen, end])
         (tmp_path / "history.jsonl").write_text(whole.to_lines())
         fates = Counter(operation.fate.value for operation in whole.operations)
-        print(f"{dict(made)}; {dict(fates)}")
+        print(f"{dict(created)}; {dict(fates)}")
         report = check(whole)
-        told = f"NUNTWIST_HISTORY_SEED={SEED}, {tmp_path}/history.jsonl: {report}"
-        assert report.verdict is Verdict.LINEARIZABLE, told
+        description = f"NUNTWIST_HISTORY_SEED={SEED}, {tmp_path}/history.jsonl: {report}"
+        assert report.verdict is Verdict.LINEARIZABLE, description
         for process in nodes.processes:
             no_trace_of_trouble(process.log, allowed=["cannot be reached"])

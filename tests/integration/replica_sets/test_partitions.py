@@ -25,8 +25,8 @@ PARTED = 1.6
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FarNodes]:
     """Three nodes, each in its own network namespace, which all tests share."""
-    if (why := why_not()) is not None:
-        pytest.skip(why)
+    if (reason := why_not()) is not None:
+        pytest.skip(reason)
     with FarNodes(tmp_path_factory.mktemp("machines")) as nodes:
         primary = nodes.form()
         nodes.admin(primary, "create-db d t newer", "create-db n t none").close()
@@ -94,16 +94,16 @@ def test_an_isolated_primary_is_replaced_and_saves_its_unreplicated_writes(nodes
     """The old primary saves each write that only it accepted in a divergent file, where a node
     records the writes that a failover discarded."""
     before = nodes.primary()
-    kept = tails(nodes, before)
+    saved = tails(nodes, before)
     epoch = nodes.state(before)["epoch"]
     with nodes.admin(before, "use-db n t", "write-concern primary") as client:
         assert written(client, "both", "1")
         nodes.wait_until_equal()
         nodes.network.isolate(before)
         client.send(b"".join(b"set lone%d lone%d\n" % (n, n) for n in range(50)))
-        answers = [client.answer() for _ in range(50)]
+        responses = [client.response() for _ in range(50)]
         # All 50 writes succeed, unless isolating the node took so long that it has stepped down.
-        lone = [f"lone{number}" for number, answer in enumerate(answers) if answer == [OK]]
+        lone = [f"lone{number}" for number, response in enumerate(responses) if response == [OK]]
         assert lone
     after = another(nodes, before)
     with nodes.admin(after, "use-db n t") as client:
@@ -121,7 +121,7 @@ def test_an_isolated_primary_is_replaced_and_saves_its_unreplicated_writes(nodes
     assert values(nodes, "n", "both") == [b"value 2\n"] * 3
     assert values(nodes, "n", "through") == [b"value 3\n"] * 3
     assert values(nodes, "n", "lone0") == [b"value <Empty>\n"] * 3
-    (tail,) = tails(nodes, before) - kept
+    (tail,) = tails(nodes, before) - saved
     held = tail.read_bytes()
     assert [key for key in lone if key.encode() not in held] == []
     assert f"{len(lone)} entries after" in nodes.processes[before].log
@@ -141,8 +141,8 @@ def test_a_primary_that_can_send_but_not_receive_steps_down(nodes: FarNodes) -> 
         nodes.wait_until_equal()
         for other in others(before):
             nodes.network.cut(other, before)
-        answer = client.ask("set k 2")[-1]
-        assert answer.startswith((b"error outcome unknown", b"error no primary"))
+        response = client.ask("set k 2")[-1]
+        assert response.startswith((b"error outcome unknown", b"error no primary"))
     after = another(nodes, before)
     with nodes.admin(after, "use-db d t") as client:
         assert written(client, "k", "3")

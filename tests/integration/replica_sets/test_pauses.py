@@ -46,13 +46,13 @@ class Counting(threading.Thread):
 
     def run(self) -> None:
         while not self._ended.is_set():
-            answer = self._client.ask(f"increment {self.key} 1")[-1]
-            if answer == b"ok \n":
+            response = self._client.ask(f"increment {self.key} 1")[-1]
+            if response == b"ok \n":
                 self.sure += 1
-            elif answer.startswith(b"error outcome unknown"):
+            elif response.startswith(b"error outcome unknown"):
                 self.unknown += 1
-            elif not answer.startswith(UNKNOWN):
-                self.others.append(answer)
+            elif not response.startswith(UNKNOWN):
+                self.others.append(response)
 
     def end(self) -> None:
         self._ended.set()
@@ -86,12 +86,12 @@ def test_a_primary_that_was_paused_and_replaced_serves_no_stale_read(nodes: Node
         time.sleep(0.5 * number)
         nodes.go_on(before)
         began = time.monotonic()
-        *_, said, closing = [b"", *reader.answer()]
-        assert (said == b"value new%d\n" % number) or closing.startswith(UNKNOWN)
+        *_, output, closing = [b"", *reader.response()]
+        assert (output == b"value new%d\n" % number) or closing.startswith(UNKNOWN)
         for writer in writers:
-            (answer,) = writer.answer()
-            assert answer == b"ok \n" or answer.startswith(UNKNOWN)
-        print(f"answered {time.monotonic() - began:.2f} s after it went on: {said!r} {closing!r}")
+            (response,) = writer.response()
+            assert response == b"ok \n" or response.startswith(UNKNOWN)
+        print(f"answered {time.monotonic() - began:.2f} s after it went on: {output!r} {closing!r}")
         assert time.monotonic() - began < 6.0
         for one in load:
             one.end()
@@ -121,7 +121,7 @@ def test_a_pause_of_the_primary_within_the_silence_timeout_causes_no_election(no
         writer.send(b"set large%d %b\n" % (number, b"x" * 900_000))
     time.sleep(3.0)
     nodes.go_on(primary)
-    assert [writer.answer() for writer in large_writers] == [[b"ok \n"]] * 12
+    assert [writer.response() for writer in large_writers] == [[b"ok \n"]] * 12
     for one in load:
         one.end()
         assert (one.unknown, one.others) == (0, [])
@@ -145,8 +145,8 @@ def test_a_paused_secondary_catches_up(nodes: Nodes) -> None:
         assert client.ask(f"set w {number}") == [b"ok \n"]
         time.sleep(0.02)
     nodes.go_on(place)
-    heard = [watcher.line() for _ in range(2 * number)][::2]
-    assert heard == [b"changed w %d\n" % n for n in range(1, number + 1)]
+    received = [watcher.line() for _ in range(2 * number)][::2]
+    assert received == [b"changed w %d\n" % n for n in range(1, number + 1)]
     nodes.wait_until_formed()
     nodes.wait_until_equal()
     assert (nodes.primaries(), nodes.state(primary)["epoch"]) == ([primary], epoch)

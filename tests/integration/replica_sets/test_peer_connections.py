@@ -294,7 +294,7 @@ def test_nodes_connect_to_each_other_and_keep_one_connection_per_pair(
     # A peer connection is not counted as a client.
     assert all(place.node.node.counters.connections == 0 for place in places)
     assert not any(place.factory.clients for place in places)
-    assert [why for why in reasons(logged) if "has been silent" not in why] == []
+    assert [reason for reason in reasons(logged) if "has been silent" not in reason] == []
     yield close_all(places)
 
 
@@ -380,7 +380,7 @@ def test_peers_detect_a_partition_and_reconnect_when_it_ends(
 
 
 @pytest.mark.parametrize(
-    ("sent", "answer"),
+    ("sent", "response"),
     [
         (b"GET / HTTP/1.1\r\n\r\n", b"error this port takes commands, not HTTP"),
         (b"peer rubbish\n", b"refused that is no line of the handshake\n"),
@@ -390,12 +390,12 @@ def test_peers_detect_a_partition_and_reconnect_when_it_ends(
 )
 @pytest_twisted.inlineCallbacks
 def test_http_and_invalid_peer_handshakes_are_refused_and_disconnected(
-    sent: bytes, answer: bytes
+    sent: bytes, response: bytes
 ) -> Steps:
     (place,) = yield opened(1)
-    told = yield deferToThread(_talk, _connect(place), sent)
-    assert told.removeprefix(b"ok \n").startswith(answer)
-    assert (told == b"ok \n") == (answer == b"")
+    output = yield deferToThread(_talk, _connect(place), sent)
+    assert output.removeprefix(b"ok \n").startswith(response)
+    assert (output == b"ok \n") == (response == b"")
     yield until(lambda: not place.factory.clients, "its end")
     yield close_all([place])
 
@@ -498,9 +498,9 @@ def test_a_peer_that_is_refused_over_tls_is_disconnected_promptly(certificate: P
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     watch = Watch()
-    told = yield deferToThread(_talk, lambda: context.wrap_socket(plain()), b"peer rubbish\n")
+    output = yield deferToThread(_talk, lambda: context.wrap_socket(plain()), b"peer rubbish\n")
     assert watch.stop() < CLOSING_SECONDS / 2
-    assert told == b"ok \nrefused that is no line of the handshake\n"
+    assert output == b"ok \nrefused that is no line of the handshake\n"
     yield close_all([place])
 
 
@@ -574,8 +574,8 @@ def test_a_node_with_a_certificate_is_connected(
         with Lines(context.wrap_socket(plain(), server_hostname="127.0.0.1")) as client:
             return client.ask("ping")
 
-    told = yield deferToThread(ask)
-    assert told == [b"pong\n", b"ok \n"]
+    output = yield deferToThread(ask)
+    assert output == [b"pong\n", b"ok \n"]
     yield close_all([first, second])
 
 
@@ -596,15 +596,15 @@ def test_a_node_without_a_valid_certificate_is_refused_and_both_sides_log_it(
         address = authorities.address(second, files)
     first.peering.set_addresses([address])
     yield until(lambda: any(reasons(logged)) and refusals(logged), "lines in the log of both")
-    (why,) = [one for one in reasons(logged) if one]
+    (reason,) = [one for one in reasons(logged) if one]
     assert first.connections == second.connections == {}
     if kind == "of another authority":
         assert refusals(logged)[0].startswith("a certificate that cannot be used: ")
-        assert "unknown ca" in why
+        assert "unknown ca" in reason
         assert "that an authority in NUN_PEER_CA has signed" in remedies(logged)[0]
     else:
         assert refusals(logged)[0].startswith("no certificate: ")
-        assert "links need a certificate that NUN_PEER_CA has signed" in why
+        assert "links need a certificate that NUN_PEER_CA has signed" in reason
     assert second.node.node.counters.nodes_refused >= 1
     yield close_all([first, second])
 
@@ -624,7 +624,7 @@ def test_each_connection_attempt_reads_the_certificate_again(
     yield until(lambda: first.connections and second.connections, "a connection")
     files[1].write_bytes(b"rubbish")
     first.connections[2].drop("to be made again")
-    yield until(lambda: any("cannot be used" in why for why in reasons(logged)), "a line")
+    yield until(lambda: any("cannot be used" in reason for reason in reasons(logged)), "a line")
     authorities.own.issue(where)
     yield until(lambda: first.connections and second.connections, "a connection")
     yield close_all([first, second])

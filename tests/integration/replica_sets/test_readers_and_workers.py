@@ -121,7 +121,9 @@ def nodes(kind: dict[str, str], start: Start, tmp_path: Path) -> Iterator[Nodes]
     (plugins / "told_plugin.py").write_text(LISTENER)
     addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
     settings = {"NUN_PRESENCE_GRACE": "1", **(kind or {"NUN_REPLICATE_ADDR": ",".join(addresses)})}
-    members = [start(variables={**settings, "NUN_TCP_ADDR": one}, setup=SETUP) for one in addresses]
+    members = [
+        start(variables={**settings, "NUN_TCP_ADDR": address}, setup=SETUP) for address in addresses
+    ]
     settings |= {"PYTHONPATH": f"{ROOT}:{tmp_path}", "NUN_PLUGINS": "told"}
     reader = start("--role", "reader", "--workers", "2", variables=settings)
     worker_of(reader)
@@ -240,10 +242,10 @@ def test_the_last_node_on_an_engine_finishes_the_writes_of_its_worker_when_it_st
         node.create("d")
         with on_worker(node, "use-db d tok") as page:
             page.socket.sendall(frame(b"increment n") * 1000)
-            page.answer()
+            page.response()
             node.send_signal(signal.SIGTERM)
-            answers = [payload for opcode, payload in page.rest() if opcode == TEXT]
-        assert (node.wait(), set(answers)) == (0, {OK})
+            responses = [payload for opcode, payload in page.rest() if opcode == TEXT]
+        assert (node.wait(), set(responses)) == (0, {OK})
         no_trace_of_trouble(node.log)
 
 

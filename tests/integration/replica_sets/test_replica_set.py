@@ -114,8 +114,8 @@ def test_an_isolated_primary_moves_its_unreplicated_writes_to_a_file_and_logs_it
     assert nodes.admin(primary, "use-db d t").ask("get k") == [b"value kept\n", b"ok \n"]
     log = nodes.processes[primary].log
     assert "entries after 6 that other nodes may not have" in log
-    kept = [p.name for p in nodes.processes[primary].data.iterdir() if "divergent" in p.name]
-    assert len(kept) == 1
+    saved = [p.name for p in nodes.processes[primary].data.iterdir() if "divergent" in p.name]
+    assert len(saved) == 1
 
 
 @pytest.mark.parametrize("settings", [{"NUN_WRITE_CONCERN": "primary"}])
@@ -159,7 +159,7 @@ def test_a_node_that_joins_late_gets_a_full_sync(nodes: Nodes) -> None:
     admin = nodes.admin(primary, "create-db d t", "use-db d t")
     admin.send(b"".join(b"set k%d %b\n" % (n, b"x" * 200) for n in range(3_000)))
     for _ in range(3_000):
-        assert admin.answer() == [b"ok \n"]
+        assert admin.response() == [b"ok \n"]
     # The log starts a new segment only after the current one has been flushed.
     wait_until(lambda: admin.ask("set more 1") and is_in_parts(admin), "a second segment")
     nodes.wait_until_equal()
@@ -195,8 +195,8 @@ def test_a_joining_node_with_its_own_data_sets_that_data_aside(nodes: Nodes) -> 
     for place in (0, 2):
         assert nodes.admin(place, "use-db d t").ask("get k") == [b"value first\n", b"ok \n"]
         assert nodes.admin(place).ask("use-db e t")[-1] != b"ok \n"
-    kept = [p.name for p in nodes.processes[2].data.iterdir() if "divergent" in p.name]
-    assert kept == ["divergent-1-1.op"]
+    saved = [p.name for p in nodes.processes[2].data.iterdir() if "divergent" in p.name]
+    assert saved == ["divergent-1-1.op"]
 
 
 @steadily(Nodes.forget)

@@ -101,7 +101,7 @@ def elections(nodes: Nodes) -> list[list[str]]:
     for place in nodes.running:
         with nodes.admin(place) as client:
             client.send(b"debug elections\n")
-            lines = [line.decode().strip() for line in client.answer()]
+            lines = [line.decode().strip() for line in client.response()]
             assert (lines[0], lines[-1]) == ("elections", "ok")
             found.append(lines[1:-1])
     return found
@@ -131,8 +131,8 @@ def test_nodes_started_at_once_form_one_replica_set(nodes: Nodes) -> None:
     nodes.start_at_once()
     nodes.wait_until_formed()
     primary = nodes.primary()
-    told = elections(nodes)
-    for place, lines in enumerate(told):
+    election_history = elections(nodes)
+    for place, lines in enumerate(election_history):
         assert [line for line in lines if not TRANSITION.match(line)] == []
         # Only changes of the role are logged. The steps between them are only for debugging.
         roles = [line for line in lines if ROLE.search(line.partition(",")[0])]

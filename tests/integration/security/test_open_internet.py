@@ -118,7 +118,7 @@ class Scene:
     def write(self, values: dict[str, Any]) -> None:
         """Let Ann set keys one by one, and wait until Eve's node has them."""
         for key, value in values.items():
-            assert kind(answer := self.ann.call("set", key=key, value=value)) is None, answer
+            assert kind(response := self.ann.call("set", key=key, value=value)) is None, response
         wait_until(lambda: self._here.call("get", key=key).get("version"), "the last key")
 
     def stored(self, pattern: str) -> dict[str, Any]:
@@ -150,9 +150,9 @@ def stage(
         scene.close()
 
 
-def kind(answer: Any) -> str | None:
+def kind(response: Any) -> str | None:
     """Return the kind of an error, or None for a result."""
-    return answer["data"]["kind"] if "message" in answer else None
+    return response["data"]["kind"] if "message" in response else None
 
 
 def sets(values: dict[str, Any]) -> list[dict[str, Any]]:
@@ -179,7 +179,7 @@ def qa(stage: Callable[[str], Scene], name: str) -> Scene:
 def test_a_user_cannot_remove_or_change_the_question_of_another_user(qa: Scene, name: str) -> None:
     key, before = f"questions/{name}", qa.stored("questions/*")
     mine = {"text": "Mine", "author": qa.eve.user}
-    answers = [
+    responses = [
         qa.eve.call("remove", key=key),
         qa.eve.call("remove", pattern="questions/*"),
         qa.eve.call("transaction", operations=[{"op": "remove", "key": key}]),
@@ -187,7 +187,7 @@ def test_a_user_cannot_remove_or_change_the_question_of_another_user(qa: Scene, 
         qa.eve.call("merge", key=key, value=mine),
         qa.eve.call("merge", key=key, value={}, ttl_ms=1),
     ]
-    assert [kind(answer) for answer in answers] == ["forbidden"] * 6
+    assert [kind(response) for response in responses] == ["forbidden"] * 6
     assert qa.stored("questions/*") == before
 
 
@@ -252,9 +252,9 @@ def test_the_votes_of_others_do_not_leak(qa: Scene, name: str) -> None:
             qa.eve.call("transaction", operations=[{"op": "check", "key": key, "if_exists": True}]),
         ]
 
-    answers = probes(f"votes/{name}/{qa.ann.user}")
-    assert {kind(answer) for answer in answers} == {"forbidden"}
-    assert answers == probes(f"votes/{name}/anon:nobody")
+    responses = probes(f"votes/{name}/{qa.ann.user}")
+    assert {kind(response) for response in responses} == {"forbidden"}
+    assert responses == probes(f"votes/{name}/anon:nobody")
     for pattern in ("*", "v*", f"votes/{name}/*", f"votes/{name}/{qa.eve.user}*"):
         assert kind(qa.eve.call("get", pattern=pattern, count=True)) == "forbidden"
 
@@ -301,18 +301,18 @@ def test_a_removed_member_gets_no_more_changes_and_cannot_rejoin(boards: Scene, 
     secret = sets({f"cards/{place}/2": {"text": "secret"}})
     assert kind(boards.ann.call("transaction", operations=secret + removals)) is None
     eve.read_until(lambda message: message.get("method") == "ended")
-    answers = [
+    responses = [
         eve.call("get", key=f"cards/{place}/2"),
         eve.call("watch", patterns=[cards]),
         eve.call("set", key=f"cards/{place}/3", value={"text": "I am back"}),
         eve.call("set", key=member, value="Eve"),
         eve.call("transaction", operations=sets({f"invites/{place}/shared": True, member: "Eve"})),
     ]
-    assert [kind(answer) for answer in answers] == ["forbidden"] * 5
+    assert [kind(response) for response in responses] == ["forbidden"] * 5
     assert f"cards/{place}/2" in boards.stored(cards)
-    heard = json.dumps(eve.heard)
-    assert "shared" in heard
-    assert "secret" not in heard
+    received = json.dumps(eve.heard)
+    assert "shared" in received
+    assert "secret" not in received
 
 
 def test_a_member_cannot_query_or_watch_a_pattern_beyond_the_board(
@@ -343,9 +343,9 @@ def test_another_board_does_not_leak_through_errors_or_queries(boards: Scene, na
             eve.call("set", key=f"members/{place}/{eve.user}/shared", value="Eve"),
         ]
 
-    answers = probes(f"{name}2")
-    assert {kind(answer) for answer in answers} == {"forbidden"}
-    assert answers == probes("none")
+    responses = probes(f"{name}2")
+    assert {kind(response) for response in responses} == {"forbidden"}
+    assert responses == probes("none")
     beyond = {"from": f"cards/{name}/2", "to": "z"}
     assert eve.call("get", pattern=f"cards/{name}/*", **beyond)["entries"] == []
 
@@ -380,9 +380,9 @@ def test_a_former_owner_does_not_see_new_invitations(boards: Scene, name: str) -
     boards.write({f"invites/{place}/secret": True})
     assert kind(eve.call("set", key=f"boards/{place}", value=board)) == "forbidden"
     assert kind(eve.call("remove", pattern=f"invites/{place}/*")) == "forbidden"
-    heard = json.dumps(eve.heard)
-    assert "ended" in heard
-    assert "secret" not in heard
+    received = json.dumps(eve.heard)
+    assert "ended" in received
+    assert "secret" not in received
 
 
 # -- the pages -------------------------------------------------------------------------------------

@@ -50,17 +50,17 @@ def test_a_worker_enforces_claims_and_bans_over_websocket_and_rest(
 
     def call(method: str, **params: Any) -> Any:
         page.send(json.dumps({"id": 1, "method": method, "params": params}))
-        answer = json.loads(page.next()[1])
-        return answer[0] if isinstance(answer, list) else answer
+        reply = json.loads(page.next()[1])
+        return reply[0] if isinstance(reply, list) else reply
 
     def write(by: str) -> tuple[bool, int]:
         """Write over both transports. Return the WebSocket write's success, and the REST status."""
-        answer = call("set", key="posts/1", value={"by": by})
+        reply = call("set", key="posts/1", value={"by": by})
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         rest.request("PUT", "/v1/db/d/keys/posts/1", json.dumps({"by": by}), headers)
         response = rest.getresponse()
-        assert "claims.name" not in f"{answer} {response.read()!r}"
-        return "result" in answer, response.status
+        assert "claims.name" not in f"{reply} {response.read()!r}"
+        return "result" in reply, response.status
 
     with page, closing(rest):
         assert call("login", database="d", token=token)["result"]["user"] == "signed:ann"

@@ -32,7 +32,7 @@ OK, MOVED = b"HTTP/1.1 200 OK\r\n", b"HTTP/1.1 302 Found\r\nLocation: %b\r\n\r\n
 ZIPPED = OK + b"Content-Encoding: gzip\r\n\r\n"
 # For each path, the start of the response and the bytes that then repeat forever. None means that
 # the server stalls.
-ANSWERS = {
+RESPONSES = {
     "/plain": (OK + b"Content-Length: 2\r\n\r\n{}", b""),
     "/zipped": (ZIPPED + gzip.compress(b"{}"), b""),
     "/moved": (MOVED % b"/plain", b""),
@@ -53,7 +53,7 @@ class Handler(StreamRequestHandler):
 
     def handle(self) -> None:
         with contextlib.suppress(OSError):
-            start, repeated = ANSWERS[self.rfile.readline().split()[1].decode()]
+            start, repeated = RESPONSES[self.rfile.readline().split()[1].decode()]
             while self.rfile.readline().strip():
                 pass
             self.wfile.write(start)
@@ -174,10 +174,10 @@ def call(node: Process, login: dict[str, str], method: str, **params: Any) -> li
     with connect("ws://{}:{}/v1/ws".format(*node.address("WebSocket")), proxy=None) as page:
         for name, given in (("login", {"database": "d", **login}), (method, params)):
             page.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": name, "params": given}))
-            while "id" not in (answer := json.loads(page.recv(LIMIT))):
+            while "id" not in (response := json.loads(page.recv(LIMIT))):
                 pass
-            assert "result" in answer, answer
-            results.append(answer["result"])
+            assert "result" in response, response
+            results.append(response["result"])
     return results
 
 

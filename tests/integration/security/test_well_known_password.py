@@ -47,12 +47,12 @@ def is_accepted(client: socket.socket, request: bytes, success: bytes, refusal: 
     """Send a request, and return whether the response has the ``success`` text or ``refusal``."""
     with client:
         client.sendall(request)
-        answer = b""
-        while success not in answer and refusal not in answer:
+        response = b""
+        while success not in response and refusal not in response:
             data = client.recv(4096)
-            assert data, answer
-            answer += data
-    return refusal not in answer
+            assert data, response
+            response += data
+    return refusal not in response
 
 
 def connect(node: Process, port: str) -> socket.socket:

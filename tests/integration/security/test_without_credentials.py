@@ -119,10 +119,10 @@ def test_another_site_cannot_probe_keys_with_an_image_or_a_script(node: Process)
 def test_a_page_cannot_post_commands_to_the_tcp_port(node: Process) -> None:
     with socket.create_connection(node.address("TCP"), LIMIT) as client:
         client.sendall(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\nauth nun nun-pwd\n")
-        with client.makefile("rb") as answers:
-            assert answers.readline() == b"ok \n"
-            assert answers.readline().startswith(b"error this port takes commands, not HTTP")
-            assert answers.read() == b""
+        with client.makefile("rb") as responses:
+            assert responses.readline() == b"ok \n"
+            assert responses.readline().startswith(b"error this port takes commands, not HTTP")
+            assert responses.read() == b""
 
 
 def test_nun_allowed_origins_admits_only_the_listed_pages(tmp_path: Path) -> None:

@@ -123,7 +123,7 @@ def missing(gap: str) -> int:
 def fail_to_log_in(client: Lines, times: int) -> None:
     client.send(b"auth nobody wrong\n" * times)
     for _ in range(times):
-        assert client.answer()[0] == b"invalid auth\n"
+        assert client.response()[0] == b"invalid auth\n"
 
 
 @needs_proc

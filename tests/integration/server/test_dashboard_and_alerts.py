@@ -92,7 +92,7 @@ def test_the_rules_are_valid_and_pass_their_tests() -> None:
 def test_each_alert_has_a_test_and_is_documented() -> None:
     alerts = {rule["alert"] for rule in GROUP["rules"]}
     tests = yaml.safe_load((DEPLOY / "alerts.test.yml").read_text())["tests"]
-    assert {case["alertname"] for one in tests for case in one["alert_rule_test"]} == alerts
+    assert {case["alertname"] for test in tests for case in test["alert_rule_test"]} == alerts
     page = (ROOT / "docs/operations/monitoring.md").read_text()
     assert set(re.findall(r"`(Nuntwist\w+)`", page)) == alerts
 
@@ -104,13 +104,17 @@ def test_each_panel_and_each_selector_of_an_alert_finds_data(
 ) -> None:
     queries = [as_sent(target["expr"]) for target in TARGETS]
     queries += [found[0] for rule in GROUP["rules"] for found in SELECTOR.finditer(rule["expr"])]
-    queries = [one for one in queries if has_workers or not one.startswith("nuntwist_worker_")]
+    queries = [
+        query for query in queries if has_workers or not query.startswith("nuntwist_worker_")
+    ]
     inputs = []
     for name, labels in scrape(nodes, has_workers):
         pairs = ",".join(f"{label}={json.dumps(value)}" for label, value in labels.items())
         # Every series grows, so that its rate is above zero.
         inputs.append({"series": f"{name}{{{pairs}}}", "values": "1+1x5"})
-    cases = [{"expr": f"absent({one})", "eval_time": "5m", "exp_samples": []} for one in queries]
+    cases = [
+        {"expr": f"absent({query})", "eval_time": "5m", "exp_samples": []} for query in queries
+    ]
     test = {"interval": "1m", "input_series": inputs, "promql_expr_test": cases}
     (tmp_path / "test.yml").write_text(yaml.safe_dump({"tests": [test]}))
     promtool("test", "rules", tmp_path / "test.yml")

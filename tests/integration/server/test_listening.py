@@ -50,9 +50,9 @@ def _request(connection: socket.socket, body: bytes) -> bytes:
         b"POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b"
         % (len(body), body)
     )
-    head, _, answer = read_to_end(connection).partition(b"\r\n\r\n")
+    head, _, response = read_to_end(connection).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 ")
-    return answer
+    return response
 
 
 def _converse(line: Lines, frames: Frames) -> None:
@@ -120,7 +120,7 @@ def new_certificate(where: Path) -> tuple[Path, Path]:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     now = datetime.datetime.now(datetime.UTC)
-    made = (
+    created = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -135,7 +135,7 @@ def new_certificate(where: Path) -> tuple[Path, Path]:
     key_path.write_bytes(
         key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
-    certificate_path.write_bytes(made.public_bytes(pem))
+    certificate_path.write_bytes(created.public_bytes(pem))
     return key_path, certificate_path
 
 
@@ -158,7 +158,7 @@ def test_every_transport_works_over_tls(start: Start, certificate: tuple[Path, P
     lines = Lines(connect("TCP"))
     lines.send(b"".join(b"ping\n" for _ in range(1_000)))
     for _ in range(1_000):
-        assert lines.answer() == [b"pong\n", OK]
+        assert lines.response() == [b"pong\n", OK]
     node.send_signal(signal.SIGTERM)
     assert lines.rest() == b""
     lines.close()

@@ -14,10 +14,10 @@ from tests.support.processes.harness import ANY_PORT
 def get(address: tuple[str, int], path: str) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection(*address, timeout=30)
     connection.request("GET", path)
-    answer = connection.getresponse()
-    body = answer.read()
+    response = connection.getresponse()
+    body = response.read()
     connection.close()
-    return answer.status, body
+    return response.status, body
 
 
 @pytest.mark.smoke

@@ -65,22 +65,24 @@ class Player:
     def step(self, row: dict[str, Any], limit: float = LIMIT) -> None:
         """Run one step, and compare the received messages with the recorded ones."""
         name, kind = row["conn"], row["by"]
-        got: dict[str, list[str]] = {}
+        received: dict[str, list[str]] = {}
         text = row["send"]
         for number, one in enumerate(self._ids, 1):
             text = text.replace(f"@{number}", one)
         if kind == "close":
             self._connections.pop(name).s.close()
         elif kind == "http":
-            got[name] = [self._transcript.post(self._ports, text)]
+            received[name] = [self._transcript.post(self._ports, text)]
         else:
             self._connection(name, kind).send(text)
         wanted = [row["got"], *row.get("or", [])]
         try:
-            wait_until(lambda: self._fits(got, wanted), "the answer", limit)
+            wait_until(lambda: self._fits(received, wanted), "the answer", limit)
         except AssertionError:
-            raise AssertionError(f"{name} {kind} {text!r}\ngot  {got}\nwant {wanted}") from None
-        for found in self._transcript.re.findall(r"\d{12,}", json.dumps(got)):
+            raise AssertionError(
+                f"{name} {kind} {text!r}\ngot  {received}\nwant {wanted}"
+            ) from None
+        for found in self._transcript.re.findall(r"\d{12,}", json.dumps(received)):
             if found not in self._ids:
                 self._ids.append(found)
 
@@ -159,9 +161,9 @@ def test_twenty_thousand_pipelined_commands_get_their_responses_in_order(
     # Send from a thread, so that full socket buffers cannot cause a deadlock.
     sender = threading.Thread(target=client.socket.sendall, args=(data,))
     sender.start()
-    got = b"".join(b"".join(client.answer()) for _ in commands)
+    received = b"".join(b"".join(client.response()) for _ in commands)
     sender.join(LIMIT)
-    assert got == expected
+    assert received == expected
     assert client.ask("get total") == [b"value 5000\n", OK]
     client.close()
 
@@ -171,8 +173,8 @@ def test_a_writer_that_watches_sees_its_events_before_its_ok(shared: Process) ->
     shared.create("own")
     with shared.select("own") as client:
         client.send(b"watch k\nset k 1\nset k 2\nremove k\nget k\n")
-        got = b"".join(client.line() for _ in range(11))
-    assert got == (
+        received = b"".join(client.line() for _ in range(11))
+    assert received == (
         b"ok \n"
         b"changed k 1\nchanged-version k 0 1\nok \n"
         b"changed k 2\nchanged-version k 1 2\nok \n"
@@ -190,9 +192,9 @@ def test_a_client_that_half_closes_gets_every_response(shared: Process) -> None:
             b"".join(b"set k%d %d\n" % (n, n) for n in range(3_000)) + b"get k2999\nkeys k299\n"
         )
         client.socket.shutdown(socket.SHUT_WR)
-        got = client.rest()
+        received = client.rest()
     keys = b",".join(sorted([b"k299"] + [b"k%d" % n for n in range(2990, 3000)]))
-    assert got == (
+    assert received == (
         b"error Invalid token \nok \n" + OK * 3_000 + b"value 2999\nok \nkeys ," + keys + b"\nok \n"
     )
 
@@ -310,7 +312,7 @@ def test_setting_the_token_key_replaces_the_token_and_hides_its_value(shared: Pr
 def _listening(node: Process) -> set[tuple[str, int]]:
     """Return the address and the port of each listening socket of a node."""
     sockets = psutil.Process(node.pid).net_connections("tcp")
-    return {tuple(one.laddr) for one in sockets if one.status == psutil.CONN_LISTEN}
+    return {tuple(socket.laddr) for socket in sockets if socket.status == psutil.CONN_LISTEN}
 
 
 def test_without_configuration_it_listens_on_loopback_only_and_warns(

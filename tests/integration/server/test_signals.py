@@ -48,12 +48,12 @@ def test_a_shutdown_closes_each_kind_of_connection_cleanly(node: Process) -> Non
     node.create("d")
     line, frames, half = node.select("d"), node.ws(), node.ws()
     assert frames.ask("use-db d tok; watch k")[:1] == [OK]
-    assert frames.answer() == [OK]
+    assert frames.response() == [OK]
     half.socket.sendall(frame(b"get k")[:3])
     raw = socket.create_connection(node.address("WebSocket"), LIMIT)
-    kept = http.client.HTTPConnection(*node.address("HTTP"), timeout=LIMIT)
-    kept.request("POST", "/", b"ping")
-    assert kept.getresponse().read() == b"pong\n"
+    idle_connection = http.client.HTTPConnection(*node.address("HTTP"), timeout=LIMIT)
+    idle_connection.request("POST", "/", b"ping")
+    assert idle_connection.getresponse().read() == b"pong\n"
     node.send_signal(signal.SIGTERM)
     assert line.rest() == b""
     for client in (frames, half):
@@ -61,7 +61,7 @@ def test_a_shutdown_closes_each_kind_of_connection_cleanly(node: Process) -> Non
         assert (opcode, close_code(payload)) == (CLOSE, GOING_AWAY)
         assert payload[2:] == b"the node is stopping"
     assert raw.recv(1) == b""
-    assert kept.sock.recv(1) == b""
+    assert idle_connection.sock.recv(1) == b""
     assert node.wait() == 0
     no_trace_of_trouble(node.log)
 
@@ -80,18 +80,18 @@ def _stopped_within_hashes(node: Process) -> bool:
     assert line.ask(f"auth {USER} {PASSWORD}")[0] == b"valid auth\n"
     assert frames.ask(f"auth {USER} {PASSWORD}")[0] == b"valid auth\n"
     line.send(b"ping\n" + b"\n".join(SLOW) + b"\nping\n")
-    assert line.answer() == [b"pong\n", OK]
+    assert line.response() == [b"pong\n", OK]
     frames.socket.sendall(frame(b"ping") + frame(b"; ".join(SLOW).replace(b"in-", b"ws-")))
-    assert frames.answer() == [b"pong\n", OK]
+    assert frames.response() == [b"pong\n", OK]
     node.send_signal(signal.SIGTERM)
     wait_until(lambda: "stopping on" in node.log, "the stop to begin")
     assert node.child is not None
     _refused(node)
     at_work = node.child.poll() is None
-    assert [line.answer() for _ in SLOW] == [CREATED] * HASHES
-    assert line.answer() == [b"pong\n", OK]
+    assert [line.response() for _ in SLOW] == [CREATED] * HASHES
+    assert line.response() == [b"pong\n", OK]
     assert line.rest() == b""
-    assert [frames.answer() for _ in SLOW] == [CREATED] * HASHES
+    assert [frames.response() for _ in SLOW] == [CREATED] * HASHES
     ((opcode, payload),) = frames.rest()
     assert (opcode, close_code(payload)) == (CLOSE, GOING_AWAY)
     assert node.wait() == 0
@@ -118,15 +118,15 @@ def _refused(node: Process) -> None:
 
 def test_a_shutdown_finishes_a_running_http_request(node: Process) -> None:
     body = "; ".join(["auth admin s3cr3t-pwd", *(one.decode() for one in SLOW)])
-    answers: list[str] = []
-    request = threading.Thread(target=lambda: answers.append(node.post(body)))
+    responses: list[str] = []
+    request = threading.Thread(target=lambda: responses.append(node.post(body)))
     request.start()
     with node.tcp() as watcher:
         watcher.ask(f"auth {USER} {PASSWORD}")
         wait_until(lambda: b"in-flight-0 " in b"".join(watcher.ask("debug list-dbs")), "a first")
         node.send_signal(signal.SIGTERM)
         request.join(LIMIT)
-    assert answers == ["valid auth\n" + ";create-db success\n" * HASHES]
+    assert responses == ["valid auth\n" + ";create-db success\n" * HASHES]
     assert node.wait() == 0
 
 
@@ -157,7 +157,7 @@ def test_a_shutdown_under_load_acknowledges_exactly_the_stored_writes(
     writer.start()
     try:
         for _ in range(2_000):
-            assert client.answer() == [OK]
+            assert client.response() == [OK]
         node.send_signal(signal.SIGTERM)
         acknowledged = 2_000 + _count_to_the_end(client, by)
     finally:
@@ -169,7 +169,7 @@ def test_a_shutdown_under_load_acknowledges_exactly_the_stored_writes(
     with node.select("d") as reader:
         reader.send(b"".join(b"get k%d\n" % n for n in range(acknowledged)))
         for number in range(acknowledged):
-            assert reader.answer() == [b"value %d\n" % number, OK]
+            assert reader.response() == [b"value %d\n" % number, OK]
         # No write was stored without being acknowledged.
         assert reader.ask(f"get k{acknowledged}") == [b"value <Empty>\n", OK]
 
@@ -209,7 +209,7 @@ def test_a_stop_writes_a_snapshot_and_the_next_start_replays_nothing(start: Star
     with node.select("d") as client:
         client.send(b"".join(b"set k%d %d\n" % (n, n) for n in range(5_000)))
         for _ in range(5_000):
-            assert client.answer() == [OK]
+            assert client.response() == [OK]
     assert node.stop() == 0
     assert list(node.data.glob("database-*.manifest"))
     node.start()
@@ -227,12 +227,12 @@ def test_a_second_signal_does_not_interrupt_the_shutdown(node: Process) -> None:
     with node.tcp() as line:
         line.ask(f"auth {USER} {PASSWORD}")
         line.send(b"ping\n" + b"\n".join(SLOW) + b"\n")
-        assert line.answer() == [b"pong\n", OK]
+        assert line.response() == [b"pong\n", OK]
         node.send_signal(signal.SIGTERM)
         wait_until(lambda: "stopping on" in node.log, "the stop to begin")
         node.send_signal(signal.SIGINT)
         node.send_signal(signal.SIGTERM)
-        assert [line.answer() for _ in SLOW] == [CREATED] * HASHES
+        assert [line.response() for _ in SLOW] == [CREATED] * HASHES
     assert node.wait() == 0
     no_trace_of_trouble(node.log)
 

@@ -21,9 +21,9 @@ def test_a_node_with_full_memory_refuses_writes_but_can_snapshot_and_restart(
         node.create("app")
         with node.select("app") as client:
             stored = 0
-            while (answer := client.ask(f"set k{stored} {value}")) == [OK]:
+            while (response := client.ask(f"set k{stored} {value}")) == [OK]:
                 stored += 1
-            assert b"the memory of the node is full" in answer[0]
+            assert b"the memory of the node is full" in response[0]
             assert stored > 100
             client.ask(f"auth {USER} {PASSWORD}")
             assert client.ask("snapshot") == [OK]

@@ -45,8 +45,8 @@ def test_the_validator_example_refuses_bad_cards_and_adds_the_author(tmp_path: P
         user = "create-user ana p;set-permissions ana rw *"
         post(at[3013], f"{ADMIN}create-db board t;use-db board t;{user}")
         assert "a card needs a text" in post(at[3013], "use-db board t;set cards/1 {}")
-        answer = post(at[3013], 'use-db board ana p;set cards/1 {"text":"tea"};get cards/1')
-        assert 'value {"text":"tea","author":"ana"}' in answer
+        response = post(at[3013], 'use-db board ana p;set cards/1 {"text":"tea"};get cards/1')
+        assert 'value {"text":"tea","author":"ana"}' in response
 
 
 def test_the_web_example_counts_votes_and_keeps_them_across_a_restart(tmp_path: Path) -> None:
@@ -54,8 +54,8 @@ def test_the_web_example_counts_votes_and_keeps_them_across_a_restart(tmp_path: 
         try:
             with urlopen(
                 Request(f"http://127.0.0.1:{at[8080][1]}{path}", method=method), None, LIMIT
-            ) as answer:
-                return bytes(answer.read())
+            ) as response:
+                return bytes(response.read())
         except HTTPError as error:
             with error:
                 return b"%d" % error.code

@@ -213,8 +213,8 @@ def test_a_node_does_not_change_the_timers_or_the_clock_of_other_services(tmp_pa
     try:
         assert select.select([process.stdout], [], [], 30)[0], "the earlier timer never fired"
         assert process.stdout.readline() in ("fired\n", "fired doIteration\n")
-        with urlopen(f"http://127.0.0.1:{port}/", timeout=30) as answer:
-            assert answer.read() == b"next door"
+        with urlopen(f"http://127.0.0.1:{port}/", timeout=30) as response:
+            assert response.read() == b"next door"
         process.send_signal(signal.SIGTERM)
         output, errors = process.communicate(timeout=60)
     finally:

@@ -61,8 +61,8 @@ def lines_of(node: Process, name: str) -> dict[str, tuple[str, int]]:
 
 def databases(node: Process) -> list[str]:
     """The names of all databases."""
-    answer = post(node.address("HTTP"), f"auth {USER} {PASSWORD}; debug list-dbs")
-    return [line.split(" : ")[0] for line in answer.splitlines()[2:] if " : " in line]
+    response = post(node.address("HTTP"), f"auth {USER} {PASSWORD}; debug list-dbs")
+    return [line.split(" : ")[0] for line in response.splitlines()[2:] if " : " in line]
 
 
 @pytest.fixture
@@ -189,9 +189,9 @@ def test_a_restore_on_a_fresh_node_brings_back_keys_versions_users_and_strategie
         "empty;value-version 7 é; |,x\n;value <Empty>\n;empty;keys ,$connections,k\n"
     )
     own = f"auth {USER} {PASSWORD}; use-db $admin {PASSWORD}; get own; debug list-dbs"
-    answer = post(fresh.address("HTTP"), own)
-    assert answer.startswith("valid auth\n;empty;value value\n;")
-    assert "safe : newer\nshop : none\n" in answer
+    response = post(fresh.address("HTTP"), own)
+    assert response.startswith("valid auth\n;empty;value value\n;")
+    assert "safe : newer\nshop : none\n" in response
     refused = run(fresh, "restore", file)
     is_refused(refused, "database already exists: $admin holds keys; --force replaces databases.")
     no_trace_of_trouble(fresh.log)
@@ -278,8 +278,8 @@ def test_ctrl_c_leaves_no_partial_backup(
     assert [*tmp_path.glob("x.nun*")] == []
     # A node allows four backups at once, and the interrupted one must not count among them.
     for _ in range(4):
-        answer = post(node.address("HTTP"), f"auth {USER} {PASSWORD}; backup-begin")
-        word, _, _ = answer.removeprefix("valid auth\n;").split()
+        response = post(node.address("HTTP"), f"auth {USER} {PASSWORD}; backup-begin")
+        word, _, _ = response.removeprefix("valid auth\n;").split()
         assert word == "backup"
     no_trace_of_trouble(node.log)
 

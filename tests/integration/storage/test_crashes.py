@@ -32,17 +32,17 @@ def test_a_node_killed_at_random_moments_loses_no_acknowledged_write() -> None:
     seed = int(os.environ.get("NUNTWIST_CRASH_SEED") or random.SystemRandom().randrange(1_000_000))
     print(f"NUNTWIST_CRASH_SEED={seed} repeats the schedule")
     with Campaign(seed, ROOT) as campaign:
-        told = campaign.run(KILLS, float(os.environ.get("NUNTWIST_CRASH_SECONDS", "0")))
-    print(told)
-    assert told.kills.total() >= KILLS
+        summary = campaign.run(KILLS, float(os.environ.get("NUNTWIST_CRASH_SECONDS", "0")))
+    print(summary)
+    assert summary.kills.total() >= KILLS
     # In a long run, check that the test really covered every kind of kill, snapshots and several
     # log segments.
     if CAMPAIGN:
-        assert {*KINDS, "start-up"} <= set(told.kills), told
-        assert told.acknowledged > 50 * KILLS, told
-        assert told.snapshots >= told.kills["taken"] > KILLS / 12, told
-        assert told.dropped > KILLS / 5, told
-        assert len(told.segments) > 3, told
+        assert {*KINDS, "start-up"} <= set(summary.kills), summary
+        assert summary.acknowledged > 50 * KILLS, summary
+        assert summary.snapshots >= summary.kills["taken"] > KILLS / 12, summary
+        assert summary.dropped > KILLS / 5, summary
+        assert len(summary.segments) > 3, summary
 
 
 def test_the_same_seed_repeats_the_schedule_and_the_commands() -> None:
@@ -156,12 +156,12 @@ def test_the_check_of_a_node_detects_a_lost_write_and_keeps_the_evidence(
         tamper(node.data, earlier)
         with pytest.raises(AssertionError) as caught:
             campaign.judged(campaign.start_and_check)
-        told = str(caught.value)
-        assert "tcp: what was found is not what 1 to 1 of its commands leave" in told
-        assert "red/tcp-1: ('last', " in told
-        assert "NUNTWIST_CRASH_SEED=5 repeats the schedule" in told
-        place = re.search(r"are in (\S+)$", told)
+        summary = str(caught.value)
+        assert "tcp: what was found is not what 1 to 1 of its commands leave" in summary
+        assert "red/tcp-1: ('last', " in summary
+        assert "NUNTWIST_CRASH_SEED=5 repeats the schedule" in summary
+        place = re.search(r"are in (\S+)$", summary)
         assert place is not None
-        for kept in ("history.json", "left", "node/dbs", "node/log-3"):
-            assert (Path(place[1]) / kept).exists()
+        for saved in ("history.json", "left", "node/dbs", "node/log-3"):
+            assert (Path(place[1]) / saved).exists()
     assert not campaign.directory.exists()

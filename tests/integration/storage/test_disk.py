@@ -125,18 +125,18 @@ def test_the_birth_time_of_a_file_changes_with_a_copy_but_not_with_a_move(tmp_pa
     """The birth time therefore shows whether a data directory was restored from a copy."""
     files = DiskFiles(str(tmp_path / "a"))
     replace_durably(files, "x", b"x")
-    made = files.born("x")
-    if not made:
+    created = files.born("x")
+    if not created:
         pytest.skip("this file system does not tell when a file was made")
     # Wait 50 ms, because file timestamps have a resolution of several milliseconds.
-    while time.time_ns() < made + 50_000_000:
+    while time.time_ns() < created + 50_000_000:
         time.sleep(0.01)
     with (tmp_path / "a" / "x").open("ab") as file:
         file.write(b"more")
     shutil.copytree(tmp_path / "a", tmp_path / "b")
-    assert DiskFiles(str(tmp_path / "b")).born("x") > made
+    assert DiskFiles(str(tmp_path / "b")).born("x") > created
     (tmp_path / "a").rename(tmp_path / "c")
-    assert DiskFiles(str(tmp_path / "c")).born("x") == made
+    assert DiskFiles(str(tmp_path / "c")).born("x") == created
 
 
 HOLD = """
@@ -280,12 +280,12 @@ while True:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as child:
         assert child.stdout is not None
-        told = [int(child.stdout.readline()) for _ in range(200)]
+        acknowledged = [int(child.stdout.readline()) for _ in range(200)]
         child.send_signal(signal.SIGKILL)
         rest = child.stdout.read().splitlines(keepends=True)
-    told += [int(line) for line in rest if line.endswith(b"\n")]
+    acknowledged += [int(line) for line in rest if line.endswith(b"\n")]
     log = FileOplog(DiskFiles(str(tmp_path)), 1)
     log.open()
-    assert log.count >= told[-1]
+    assert log.count >= acknowledged[-1]
     assert log.count % 7 == 0
     assert all_of(log) == run(1, log.count)

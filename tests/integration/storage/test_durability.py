@@ -44,16 +44,16 @@ KEYS = 20
 
 def commands_of(name: str, seed: int) -> Iterator[str]:
     """Generate a writer's commands, which are the same for the same name and seed."""
-    chance = random.Random(f"{name} {seed}")
+    rng = random.Random(f"{name} {seed}")
     for number in range(1_000_000):
-        key = f"{name}-{chance.randrange(KEYS)}"
-        kind = chance.randrange(10)
+        key = f"{name}-{rng.randrange(KEYS)}"
+        kind = rng.randrange(10)
         if kind == 0:
             yield f"remove {key}"
         elif kind == 1:
-            yield f"increment {name}-total {chance.randrange(-5, 100)}"
+            yield f"increment {name}-total {rng.randrange(-5, 100)}"
         else:
-            yield f"set {key} {number}{'.' * chance.randrange(60)}"
+            yield f"set {key} {number}{'.' * rng.randrange(60)}"
 
 
 def apply(state: State, command: str) -> None:
@@ -103,10 +103,10 @@ class Writer(threading.Thread):
     def write(self, texts: list[str]) -> None:
         raise NotImplementedError
 
-    def take(self, answer: object) -> None:
+    def take(self, response: object) -> None:
         """Record the response to one command."""
-        if answer != [OK]:
-            self.wrong.append(answer)
+        if response != [OK]:
+            self.wrong.append(response)
         self.acknowledged += 1
 
     def check(self, found: State) -> None:
@@ -132,7 +132,7 @@ class LineWriter(Writer):
     def write(self, texts: list[str]) -> None:
         self._client.send("".join(f"{text}\n" for text in texts).encode())
         while self.acknowledged < self.sent - self.batch:
-            self.take(self._client.answer())
+            self.take(self._client.response())
 
 
 class FrameWriter(Writer):
@@ -145,7 +145,7 @@ class FrameWriter(Writer):
     def write(self, texts: list[str]) -> None:
         self._client.socket.sendall(b"".join(frame(text.encode()) for text in texts))
         while self.acknowledged < self.sent - self.batch:
-            self.take(self._client.answer())
+            self.take(self._client.response())
 
 
 class RequestWriter(Writer):
@@ -191,13 +191,13 @@ def contents(node: Process) -> State:
         client.send("".join(f"get {name}\n" for name in names).encode())
         values = {}
         for name in names:
-            value, closing = client.answer()
+            value, closing = client.response()
             values[name] = value.decode().removeprefix("value ").removesuffix("\n")
         return values
 
 
 def _has_done(writers: Sequence[Writer], enough: int) -> bool:
-    done = [one.acknowledged for one in writers]
+    done = [writer.acknowledged for writer in writers]
     return sum(done) >= enough and all(done)
 
 
@@ -217,7 +217,7 @@ def test_a_node_killed_during_writes_loses_no_acknowledged_write(
     node.create("d")
     earlier: State = {}
     for seed in range(4 if durability == "os" else 2):
-        chance = random.Random(f"{seed} {snapshots}")
+        rng = random.Random(f"{seed} {snapshots}")
         writers = [
             LineWriter(node, f"tcp-a{seed}", seed),
             LineWriter(node, f"tcp-b{seed}", seed),
@@ -228,7 +228,7 @@ def test_a_node_killed_during_writes_loses_no_acknowledged_write(
         threads: list[threading.Thread] = [*writers, *([taker] if snapshots else [])]
         for thread in threads:
             thread.start()
-        enough = chance.randrange(1_000, 8_000)
+        enough = rng.randrange(1_000, 8_000)
         wait_until(partial(_has_done, writers, enough), f"{enough} acknowledgements")
         if snapshots:
             # Slow the writers down. If snapshots lag, the log reaches twice its size limit, and the
@@ -377,10 +377,10 @@ def test_a_full_disk_refuses_writes_while_reads_and_watches_continue(
         assert client.ask("set k before") == [OK]
         assert watcher.line() + watcher.line() == b"changed k before\nchanged-version k 0 before\n"
         written = 0
-        while (answer := client.ask(f"set filler{written} {'x' * 20_000}")) == [OK]:
+        while (response := client.ask(f"set filler{written} {'x' * 20_000}")) == [OK]:
             written += 1
             assert written < 100, "the disk does not get full"
-        assert answer == [FULL]
+        assert response == [FULL]
         # Small writes fill the remaining space, and then fail too, on every transport.
         for small in ("set small " + "y" * 100, "set s"):
             while client.ask(small) == [OK]:
@@ -400,7 +400,7 @@ def test_a_full_disk_refuses_writes_while_reads_and_watches_continue(
         # Of several pipelined commands, only the write is refused.
         client.send(b"get k\nset k lost\nget k\n")
         value = [b"value before\n", OK]
-        assert [client.answer() for _ in range(3)] == [value, [FULL], value]
+        assert [client.response() for _ in range(3)] == [value, [FULL], value]
         # Watches still work on a full disk. A new connection changes `$connections`, which is not
         # stored, so the watcher gets that event. It must get none for the refused writes to `k`.
         with node.select("d"):
@@ -411,11 +411,11 @@ def test_a_full_disk_refuses_writes_while_reads_and_watches_continue(
             assert not any(b"changed k" in line or b"removed" in line for line in lines)
         ballast.unlink()
         wait_until(lambda: client.ask("set k after") == [OK], "room on the disk")
-        got = b""
-        while not got.endswith(b"changed-version k 1 after\n"):
+        received = b""
+        while not received.endswith(b"changed-version k 1 after\n"):
             line = watcher.line()
-            got += b"" if b"$connections" in line else line
-        assert got == b"changed k after\nchanged-version k 1 after\n"
+            received += b"" if b"$connections" in line else line
+        assert received == b"changed k after\nchanged-version k 1 after\n"
         assert "No space left on device" in node.log
         assert "Traceback" not in node.log
         held = contents(node)

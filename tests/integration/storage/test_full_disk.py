@@ -60,7 +60,7 @@ def fill(disk: Path) -> None:
 class Persistent(threading.Thread):
     """A client that writes continuously, and retries each refused write.
 
-    :ivar kept: the acknowledged keys and values.
+    :ivar saved: the acknowledged keys and values.
     :ivar refused_at: the monotonic time of the last refused write.
     :ivar taken_at: the monotonic time of the last acknowledged write.
     :ivar ended: the error that stopped the client, if any.
@@ -69,9 +69,9 @@ class Persistent(threading.Thread):
     def __init__(self, node: Process, name: str) -> None:
         super().__init__(daemon=True)
         self.client = node.select("d")
-        self.kept: dict[str, str] = {}
+        self.saved: dict[str, str] = {}
         self.refused_at = self.taken_at = 0.0
-        self.answers: set[bytes] = set()
+        self.responses: set[bytes] = set()
         self.stopping = False
         self.pause = 0.0
         self.ended: BaseException | None = None
@@ -86,14 +86,14 @@ class Persistent(threading.Thread):
                 # detected.
                 tried += 1
                 key, value = f"{self._key}-{number}", f"{tried}-{VALUE}"
-                (answer,) = self.client.ask(f"set {key} {value}")
-                if answer == OK:
-                    self.kept[key] = value
+                (response,) = self.client.ask(f"set {key} {value}")
+                if response == OK:
+                    self.saved[key] = value
                     self.taken_at = time.monotonic()
                     number += 1
                     time.sleep(self.pause)
                 else:
-                    self.answers.add(answer)
+                    self.responses.add(response)
                     self.refused_at = time.monotonic()
                     time.sleep(AGAIN)
         except (OSError, AssertionError) as error:
@@ -109,7 +109,7 @@ def values(client: Lines, names: list[str]) -> dict[str, str]:
     client.send("".join(f"get {name}\n" for name in names).encode())
     found = {}
     for name in names:
-        value, closing = client.answer()
+        value, closing = client.response()
         assert closing == OK
         found[name] = value.decode().removeprefix("value ").removesuffix("\n")
     return found
@@ -137,16 +137,16 @@ def test_a_full_disk_refuses_writes_and_they_resume_when_space_is_freed(
         for writer in writers:
             writer.start()
         wait_until(lambda: all(one.is_refused() for one in writers), "a full disk")
-        kept = sum(len(one.kept) for one in writers)
-        assert kept > SIZE // 4 // len(VALUE)
+        saved = sum(len(one.saved) for one in writers)
+        assert saved > SIZE // 4 // len(VALUE)
         for writer in writers:
-            assert all(b"storage unavailable: " in answer for answer in writer.answers)
+            assert all(b"storage unavailable: " in response for response in writer.responses)
         # Reads and watches still work.
         assert reader.ask("get there") == [b"value before\n", OK]
         for writer in writers:
             # Check each writer's last acknowledged write. A writer that started late may have none.
-            last = list(writer.kept)[-1:]
-            assert values(reader, last) == {name: writer.kept[name] for name in last}
+            last = list(writer.saved)[-1:]
+            assert values(reader, last) == {name: writer.saved[name] for name in last}
         assert reader.ask("watch there") == [OK]
         with node.select("d"):
             lines = [watcher.line()]
@@ -159,7 +159,7 @@ def test_a_full_disk_refuses_writes_and_they_resume_when_space_is_freed(
         freed = time.monotonic()
         ballast.unlink()
         wait_until(lambda: all(one.taken_at > freed for one in writers), "writes to go on", WITHIN)
-        wait_until(lambda: sum(len(one.kept) for one in writers) > kept + 30, "more writes")
+        wait_until(lambda: sum(len(one.saved) for one in writers) > saved + 30, "more writes")
         for writer in writers:
             writer.stopping = True
             writer.join(WITHIN)
@@ -167,7 +167,7 @@ def test_a_full_disk_refuses_writes_and_they_resume_when_space_is_freed(
         assert "writes: taken" in node.admin("oplog-state")
         expected = {"there": "before"}
         for writer in writers:
-            expected |= writer.kept
+            expected |= writer.saved
         assert values(reader, names_of(reader)) == expected
         no_trace_of_trouble(node.log, allowed=TROUBLE)
         for end in (node.kill, node.stop):
@@ -209,7 +209,7 @@ def test_a_replica_set_survives_one_full_disk_and_recovers_from_three(tmp_path: 
     with ExitStack() as stack:
         nodes = stack.enter_context(Nodes(tmp_path, NUN_WRITE_CONCERN="majority"))
         processes = nodes.processes
-        disks = [stack.enter_context(small_disk(one.data)) for one in processes]
+        disks = [stack.enter_context(small_disk(process.data)) for process in processes]
         first = nodes.form()
         other = processes[first - 1]
         other.create("d")
@@ -224,7 +224,7 @@ def test_a_replica_set_survives_one_full_disk_and_recovers_from_three(tmp_path: 
         nodes.kill(first)
         nodes.start(first)
         assert reads(other)
-        assert not any(writes(one) for one in processes if one is not processes[first])
+        assert not any(writes(process) for process in processes if process is not processes[first])
         with processes[first].tcp() as client:
             # Without a primary the restarted node cannot catch up, and says so.
             assert client.ask("use-db d tok")[0].startswith(b"error unavailable: ")

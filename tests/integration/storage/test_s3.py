@@ -109,7 +109,9 @@ class Writing:
         self._thread.join(LIMIT)
         assert not self._thread.is_alive()
         self._client.close()
-        return sum(one for one in self.seconds if one > 0.1) / (time.monotonic() - self._began)
+        return sum(second for second in self.seconds if second > 0.1) / (
+            time.monotonic() - self._began
+        )
 
 
 def take(node: Process, what: str = "$admin", whole: bool = False) -> str:
@@ -194,7 +196,7 @@ def test_a_node_without_local_data_restores_everything_from_s3(
         for number in range(3_000):
             client.send(b"set k-%d v-%d\n" % (number, number))
         for _ in range(3_000):
-            client.answer()
+            client.response()
     first.admin("use-db two tok", "set a 1")
     first.admin("drop-db gone")
     assert take(first) == "valid auth\n;empty"
@@ -340,7 +342,7 @@ def test_connections_to_s3_that_are_cut_during_snapshots_corrupt_nothing(
     node = start(variables=snapshot_settings(proxy.url, prefix, NUN_DECLUTTER_INTERVAL="0.05"))
     for name in ("d", "e"):
         node.create(name)
-    chance = random.Random(seed := random.randrange(1 << 32))
+    rng = random.Random(seed := random.randrange(1 << 32))
     print(f"seed {seed}")
     writers = [Writing(node, "d", 2_000), Writing(node, "e", 3)]
     seen = set()
@@ -350,7 +352,7 @@ def test_connections_to_s3_that_are_cut_during_snapshots_corrupt_nothing(
         wait_until(lambda: proxy.passed, "a request")
         # Wait longer before the cut as the loop goes on, so that some snapshots complete even on a
         # slow machine.
-        time.sleep(chance.random() * 0.06 * 2 ** (cuts // CUTS))
+        time.sleep(rng.random() * 0.06 * 2 ** (cuts // CUTS))
         cuts += 1
         proxy.cut()
         if cuts == 1:
@@ -414,19 +416,19 @@ def test_only_one_of_two_nodes_with_the_same_prefix_can_write_snapshots(
     nodes = [start(variables=settings) for _ in range(2)]
     for name, node in zip("ab", nodes, strict=True):
         node.create(name)
-    answers = [""] * 2
+    responses = [""] * 2
 
     def race(number: int) -> None:
-        answers[number] = take(nodes[number])
+        responses[number] = take(nodes[number])
 
     threads = [threading.Thread(target=race, args=(number,)) for number in range(2)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(LIMIT)
-    said = [take(node) for node in nodes]
-    (lost,) = [number for number in range(2) if not said[number].endswith("empty")]
-    assert f"the snapshots in s3://{BUCKET}/{prefix} are not those of this data" in said[lost]
+    output = [take(node) for node in nodes]
+    (lost,) = [number for number in range(2) if not output[number].endswith("empty")]
+    assert f"the snapshots in s3://{BUCKET}/{prefix} are not those of this data" in output[lost]
     assert "empty" in nodes[lost].admin(f"use-db {'ab'[lost]} tok", "set k 1")
     read = manifests(objects_under(s3.client, prefix))
     assert [one.header.name for one in read.values()] == [b"$admin", b"ba"[lost : lost + 1]]

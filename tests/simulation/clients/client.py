@@ -33,19 +33,19 @@ TOKEN: Final = "t"
 OPERATOR: Final = 100
 """The host number from which the simulated operator connects. Clients have higher host numbers."""
 
-_ANSWER: Final = re.compile(r"(.*\n)*?(ok |error .*)\n")
+_RESPONSE: Final = re.compile(r"(.*\n)*?(ok |error .*)\n")
 
 
 class Request(Protocol):
     """Sends the commands of an operator, each after the response to the previous one.
 
-    :ivar answers: the greeting, and the responses so far.
+    :ivar responses: the greeting, and the responses so far.
     """
 
     transport: Any
 
     def __init__(self, network: Network, address: str, commands: Sequence[str]) -> None:
-        self.answers: list[str] = []
+        self.responses: list[str] = []
         self._commands = list(commands)
         self._rest = ""
         self._is_over = False
@@ -54,9 +54,9 @@ class Request(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         self._rest += data.decode()
-        while answer := _ANSWER.match(self._rest):
-            self._rest = self._rest[answer.end() :]
-            self.answers.append(answer[0])
+        while response := _RESPONSE.match(self._rest):
+            self._rest = self._rest[response.end() :]
+            self.responses.append(response[0])
             if self._commands:
                 self.transport.write(self._commands.pop(0).encode() + b"\n")
             else:
@@ -82,11 +82,11 @@ def ask(network: Network, address: str, commands: Sequence[str]) -> list[str]:
     request = Request(network, address, commands)
     for seconds in request.wait():
         network.clock.advance(seconds)
-    answers = request.answers[1:]
-    if len(answers) < len(commands):
-        raise Violation(f"no answer to {commands[len(answers) :]}")
+    responses = request.responses[1:]
+    if len(responses) < len(commands):
+        raise Violation(f"no answer to {commands[len(responses) :]}")
     network.clock.advance(0.1)
-    return answers
+    return responses
 
 
 class Connection(Protocol):
@@ -132,14 +132,14 @@ class Client:
         self.promises = cluster.invariants.promises
         self.number = number
         self.process = Process(cluster.clock)
-        self.chance = cluster.chance(f"client {number}")
+        self.rng = cluster.rng(f"client {number}")
         self.connection: Connection | None = None
         self.stopped = False
         self._timer = self.process.callLater(0.0, self._connect)
 
     def _connect(self) -> None:
         if not self.stopped:
-            self.place = self.chance.choice(self.cluster.places)
+            self.place = self.rng.choice(self.cluster.places)
             connected = self.cluster.network.connect(
                 self.number, self.process, address_of(self.place), lambda: Connection(self)
             )
@@ -153,7 +153,7 @@ class Client:
 
     def connected(self) -> None:
         """Begin the login on a new connection."""
-        self._answer = ""
+        self._response = ""
         # The node sends its greeting without a request. The empty first item is a placeholder that
         # consumes the greeting as if it were a response.
         self._next = ["", f"use-db {self.database} {TOKEN}", *self.first()]
@@ -165,15 +165,15 @@ class Client:
 
     def received(self, message: Any) -> None:
         """Handle one line of a response."""
-        self._answer += message + "\n"
+        self._response += message + "\n"
         if message != "ok " and not message.startswith("error "):
             return
-        answer, self._answer = self._answer, ""
+        response, self._response = self._response, ""
         if not self._next:
-            self.answered(answer)
+            self.on_response(response)
             return
         self._next.pop(0)
-        if not answer.startswith("ok "):
+        if not response.startswith("ok "):
             self.give_up()
         elif self._next:
             self.say(self._next[0])
@@ -196,7 +196,7 @@ class Client:
         if connection is not None:
             connection.transport.loseConnection()
         self.unanswered()
-        self.wait(self.chance.uniform(0.05, 0.5), self._connect)
+        self.wait(self.rng.uniform(0.05, 0.5), self._connect)
 
     def stop(self) -> None:
         """Close the connection for good."""
@@ -212,7 +212,7 @@ class Client:
     def ready(self) -> None:
         """Called when the connection is ready for commands."""
 
-    def answered(self, answer: str) -> None:
+    def on_response(self, response: str) -> None:
         """Called with the response to the last command."""
 
     def unanswered(self) -> None:

@@ -43,21 +43,21 @@ class ConflictWriter(Client):
 
     def ready(self) -> None:
         """Send the next command after a short time."""
-        self.wait(self.chance.expovariate(6.0), self._ask)
+        self.wait(self.rng.expovariate(6.0), self._ask)
 
     def _ask(self) -> None:
-        kind = self.chance.choice((SET, SET_SAFE, SET_SAFE, SET_SAFE, REMOVE))
-        key = f"k{self.chance.randrange(self.plan.keys)}"
+        kind = self.rng.choice((SET, SET_SAFE, SET_SAFE, SET_SAFE, REMOVE))
+        key = f"k{self.rng.randrange(self.plan.keys)}"
         self._asked += 1
         value = f"{self.number}.{self._asked}!"
         self._value = None if kind == REMOVE else value.encode()
-        version = self.chance.choice((-5, -5, 0, 3, 100))
+        version = self.rng.choice((-5, -5, 0, 3, 100))
         text = {SET: f"set {key} {value}", REMOVE: f"remove {key}"}
         self.say(text.get(kind, f"set-safe {key} {version} {value}"))
 
-    def answered(self, answer: str) -> None:
+    def on_response(self, response: str) -> None:
         """Record the acknowledged write, or the reported conflict."""
-        line = answer.removesuffix("\n")
+        line = response.removesuffix("\n")
         if line == "ok ":
             if self._value is not None:
                 self.promises.answered_write(self._value, True)
@@ -73,7 +73,7 @@ class Arbiter(Client):
     """A client that is notified of conflicting writes, and decides which value each key gets.
 
     :ivar given: maps each value that the arbiter has sent to the number of its conflict.
-    :ivar always_answers: whether the arbiter never pauses and never disconnects.
+    :ivar always_responds: whether the arbiter never pauses and never disconnects.
     """
 
     database = CONFLICT_DATABASE
@@ -81,7 +81,7 @@ class Arbiter(Client):
     def __init__(self, cluster: Cluster, number: int) -> None:
         super().__init__(cluster, number)
         self.given: dict[bytes, bytes] = {}
-        self.always_answers = False
+        self.always_responds = False
 
     def first(self) -> list[str]:
         """Return the commands that register a new connection as an arbiter."""
@@ -96,40 +96,40 @@ class Arbiter(Client):
 
     def ready(self) -> None:
         """Schedule the resolution of the next conflict, usually after a short delay."""
-        chance = self.chance
-        if self.always_answers or chance.random() > 0.05:
-            self.wait(chance.uniform(0.02, 0.3), self._decide)
+        rng = self.rng
+        if self.always_responds or rng.random() > 0.05:
+            self.wait(rng.uniform(0.02, 0.3), self._decide)
         else:
             # Stay silent for a while, and then either continue or disconnect.
-            end = chance.choice((self._decide, self.give_up))
-            self.wait(chance.uniform(1.0, 6.0), end)
+            end = rng.choice((self._decide, self.give_up))
+            self.wait(rng.uniform(1.0, 6.0), end)
 
     def _decide(self) -> None:
         if not self._open:
             self.ready()
             return
-        chance = self.chance
+        rng = self.rng
         number = next(iter(self._open))
-        if chance.random() < 0.2:
-            number = chance.choice(list(self._open))
+        if rng.random() < 0.2:
+            number = rng.choice(list(self._open))
         version, key = self._open[number]
-        if chance.random() < 0.3:
-            version = chance.choice(("-1", "0", "50"))
+        if rng.random() < 0.3:
+            version = rng.choice(("-1", "0", "50"))
         value = f"{self.number}.{len(self.given) + 1}!"
         self.given[value.encode()] = number
-        self._answering = number, value.encode()
+        self._responding = number, value.encode()
         self.say(f"resolve {number.decode()} {CONFLICT_DATABASE} {key} {version} {value}")
 
-    def answered(self, answer: str) -> None:
+    def on_response(self, response: str) -> None:
         """Handle the response to ``resolve``, and record the chosen value as an acknowledged
         write."""
-        number, value = self._answering
-        if answer == "ok \n":
+        number, value = self._responding
+        if response == "ok \n":
             self.promises.answered_write(value, True)
-        elif not answer.startswith("error no such conflict"):
+        elif not response.startswith("error no such conflict"):
             self.give_up()
             return
-        if self.chance.random() < 0.9:
+        if self.rng.random() < 0.9:
             # One time in ten, keep the resolved conflict in the list, to test that a second
             # ``resolve`` for it does no harm.
             self._open.pop(number, None)

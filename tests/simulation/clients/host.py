@@ -50,15 +50,15 @@ class PlainHost:
         network: Network,
         number: int,
         process: Process,
-        chance: random.Random,
+        rng: random.Random,
         settings: Settings,
         received: Callable[[bytes], None] = lambda message: None,
     ) -> None:
-        self._network, self._number, self._chance = network, number, chance
+        self._network, self._number, self._rng = network, number, rng
         self.process, self.received = process, received
         self.place = _place_of(settings.urls[0])
         self.socket: _WebSocket | None = None
-        self.core = Connection(settings, self, chance)
+        self.core = Connection(settings, self, rng)
 
     def seconds(self) -> float:
         return self.process.seconds()
@@ -83,8 +83,8 @@ class PlainHost:
             return
         # Like real clients, send a close frame only half of the time. Its code is 1000 (normal) or
         # 1001 (going away, which browsers send).
-        if is_final and socket.is_open and self._chance.random() < 0.5:
-            code = self._chance.choice((1000, 1001))
+        if is_final and socket.is_open and self._rng.random() < 0.5:
+            code = self._rng.choice((1000, 1001))
             socket.transport.write(client_frame(code.to_bytes(2), CLOSE))
         socket.transport.loseConnection()
 
@@ -111,7 +111,7 @@ class PlainHost:
                 end.process.run(lambda: end.open and getattr(end.protocol, name)())
 
         call("pauseProducing")
-        end.process.clock.callLater(self._chance.uniform(0.05, 1.0), call, "resumeProducing")
+        end.process.clock.callLater(self._rng.uniform(0.05, 1.0), call, "resumeProducing")
 
 
 class Host(PlainHost):
@@ -124,16 +124,16 @@ class Host(PlainHost):
         self,
         nodes: Nodes,
         number: int,
-        chance: random.Random,
+        rng: random.Random,
         user: str,
         received: Callable[[bytes], None],
         token: str = TOKEN,
     ) -> None:
         # Each node is listed twice, so that a session may reconnect to the node that it has left.
-        places = chance.sample([*nodes.places] * 2, 2 * len(nodes.places))
+        places = rng.sample([*nodes.places] * 2, 2 * len(nodes.places))
         settings = Settings([url_of(place) for place in places], DATABASE, token, user)
         network = nodes.network
-        super().__init__(network, number, Process(network.clock), chance, settings, received)
+        super().__init__(network, number, Process(network.clock), rng, settings, received)
 
     def send(self, message: bytes) -> None:
         assert self.socket is not None
@@ -141,8 +141,8 @@ class Host(PlainHost):
         # Delay some numbered writes and retries, so that later ones overtake them. The real client
         # never reorders writes, but a node must stay safe if a client does.
         share = 0.1 if b'"again":true' in message else 0.01 if b'"once":' in message else 0.0
-        if self._chance.random() < share:
-            self.process.callLater(self._chance.uniform(0.0, 0.3), write, frame)
+        if self._rng.random() < share:
+            self.process.callLater(self._rng.uniform(0.0, 0.3), write, frame)
         else:
             write(frame)
 

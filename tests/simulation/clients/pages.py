@@ -81,7 +81,7 @@ class Page:
     :ivar checked: how often a watch of a pattern was compared with the database.
     :ivar windows_checked: how often a live query was compared with the database.
     :ivar given_up: how many writes have timed out after they were sent.
-    :ivar answers_lost: how many retries came after their saved responses had expired.
+    :ivar responses_lost: how many retries came after their saved responses had expired.
     :ivar gone: the sessions that were closed.
     """
 
@@ -92,11 +92,11 @@ class Page:
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self.cluster, self.plan, self.number = cluster, cluster.plan, number
-        self.chance = cluster.chance(f"client {number}")
+        self.rng = cluster.rng(f"client {number}")
         self._states = cluster.invariants.states
         self._user, self._token = self._choose_login()
         self._patterns, self._pairs = self._choose_keys()
-        self.checked = self.windows_checked = self.given_up = self.answers_lost = 0
+        self.checked = self.windows_checked = self.given_up = self.responses_lost = 0
         self.gone: list[Session] = []
         self.views: list[View] = []
         self.is_writing = True
@@ -109,24 +109,22 @@ class Page:
     def _choose_keys(self) -> tuple[list[str], list[str]]:
         """Return the patterns to watch, and the key prefixes for transactions. Each transaction
         writes the two keys ``PREFIXa`` and ``PREFIXb``."""
-        patterns = ["*"] if self._user else self.chance.choice(PATTERNS)
+        patterns = ["*"] if self._user else self.rng.choice(PATTERNS)
         return patterns, [f"pair/{number}" for number in range(3)]
 
     def _begin(self) -> None:
         """Begin a new session."""
-        chance = self.chance
+        rng = self.rng
         self.session = Session(f"{self.number}.{len(self.gone)}")
-        self._host = Host(
-            self.cluster, self.number, chance, self._user, self._received, self._token
-        )
+        self._host = Host(self.cluster, self.number, rng, self._user, self._received, self._token)
         self._core, self._position = self._host.core, ""
         # Let the guest user choose only queries of keys that it may read, because the node would
         # refuse the others.
         allowed = [one for one in QUERIES if not self._user or one["pattern"] in ("*", *READABLE)]
-        stored = {one.pattern: one for one in self.views if not one.query and chance.random() < 0.5}
-        self._slow = [View(one) for one in self._patterns[: self.slow_readers]]
-        self.views = [View(one, stored=stored.get(one)) for one in self._patterns]
-        self.views += [View(q["pattern"], q) for q in chance.sample(allowed, self.live_queries)]
+        stored = {one.pattern: one for one in self.views if not one.query and rng.random() < 0.5}
+        self._slow = [View(pattern) for pattern in self._patterns[: self.slow_readers]]
+        self.views = [View(pattern, stored=stored.get(pattern)) for pattern in self._patterns]
+        self.views += [View(q["pattern"], q) for q in rng.sample(allowed, self.live_queries)]
         for view in (*self.views, *self._slow):
             self._core.subscribe(view)
         self.session.must_show = self.shows_presence
@@ -167,8 +165,8 @@ class Page:
             self._fail(f"was told the position {position}, which no log has")
         self.checked += view.query is None
         self.windows_checked += view.query is not None
-        if (why := self._difference(view, content)) is not None:
-            self._fail(why)
+        if (reason := self._difference(view, content)) is not None:
+            self._fail(reason)
 
     def _difference(self, view: View, content: Picture) -> str | None:
         return view.difference(self._states.part(content, self._shown(view)))
@@ -180,28 +178,28 @@ class Page:
     # -- actions -------------------------------------------------------------------------------
 
     def _act_soon(self) -> None:
-        seconds = self.chance.expovariate(self.writes_a_second)
+        seconds = self.rng.expovariate(self.writes_a_second)
         self._timer = self._host.process.callLater(seconds, self._act)
 
     def _act(self) -> None:
-        chance = self.chance
+        rng = self.rng
         for view in self._slow:
-            if chance.random() < 0.3 and view.read(self._core.state.position):
+            if rng.random() < 0.3 and view.read(self._core.state.position):
                 self._check(view, view.picture.position)
         self._act_soon()
         if self.session.must_show:
             self.session.must_show = False
             self._write("set", key=self.session.presence, value=self.number, ephemeral=True)
-        if self.session.is_forgotten or (self.is_writing and chance.random() < 0.01):
+        if self.session.is_forgotten or (self.is_writing and rng.random() < 0.01):
             self.stop()
             self.gone.append(self.session)
             self._begin()
         elif self.is_writing:
             if len(self.session.writes) < 8:
-                is_burst = self.plan.bursts > 0 and chance.random() < self.plan.bursts
-                (Page._increment_often if is_burst else chance.choice(self._kinds))(self)
+                is_burst = self.plan.bursts > 0 and rng.random() < self.plan.bursts
+                (Page._increment_often if is_burst else rng.choice(self._kinds))(self)
             for disturb in (self._host.cut, self._host.read_slowly, self._watch_anew):
-                if chance.random() < 0.02:
+                if rng.random() < 0.02:
                     disturb()
 
     def _watch_anew(self) -> None:
@@ -212,12 +210,12 @@ class Page:
         self._core.subscribe(self.views[0])
 
     def _write(self, method: str, **params: Any) -> None:
-        session, core, chance = self.session, self._core, self.chance
+        session, core, rng = self.session, self._core, self.rng
         session.last += 1
         session.writes[session.last] = method
         timeout = None
-        if "ephemeral" not in params and chance.random() < 0.1:
-            timeout = chance.choice((0.001, 0.005, 0.1, 1.0)) * SPEED
+        if "ephemeral" not in params and rng.random() < 0.1:
+            timeout = rng.choice((0.001, 0.005, 0.1, 1.0)) * SPEED
         if "value" in params:
             params["value"] = encode(params["value"])
         core.wait(
@@ -227,20 +225,20 @@ class Page:
         )
 
     def _set(self) -> None:
-        self._write("set", key=f"card/{self.chance.randrange(5)}", value={"by": self.session.last})
+        self._write("set", key=f"card/{self.rng.randrange(5)}", value={"by": self.session.last})
 
     def _set_big(self) -> None:
         text = f"{self.session.name} {self.session.last} ".ljust(BIG, "x")
-        self._write("set", key=f"big/{self.chance.randrange(12)}", value=text)
+        self._write("set", key=f"big/{self.rng.randrange(12)}", value=text)
 
     def _merge(self) -> None:
-        self._write("merge", key=f"card/{self.chance.randrange(5)}", value={str(self.number): 1})
+        self._write("merge", key=f"card/{self.rng.randrange(5)}", value={str(self.number): 1})
 
     def _remove(self) -> None:
-        self._write("remove", key=f"card/{self.chance.randrange(5)}")
+        self._write("remove", key=f"card/{self.rng.randrange(5)}")
 
     def _set_for_a_while(self) -> None:
-        key, ttl = f"short/{self.chance.randrange(3)}", self.chance.randrange(100, 3000)
+        key, ttl = f"short/{self.rng.randrange(3)}", self.rng.randrange(100, 3000)
         self._write("set", key=key, value=self.session.last, ttl_ms=ttl)
 
     def _increment(self) -> None:
@@ -253,9 +251,9 @@ class Page:
 
     def _transact(self) -> None:
         operations: list[dict[str, Any]]
-        pair, value = self.chance.choice(self._pairs), [self.session.name, self.session.last]
+        pair, value = self.rng.choice(self._pairs), [self.session.name, self.session.last]
         keys = [pair + letter for letter in "ab"]
-        if self.chance.random() < 0.2:
+        if self.rng.random() < 0.2:
             operations = [{"op": "remove", "key": key} for key in keys]
         else:
             operations = [{"op": "set", "key": key, "value": encode(value)} for key in keys]
@@ -288,8 +286,8 @@ class Page:
             # disk is full). So do not count an increment, and write the ephemeral key again.
             session.increments -= method == "increment"
             session.must_show |= is_presence
-        elif self.plan.loses_answers and "no longer saved" in str(outcome):
-            self.answers_lost += 1
+        elif self.plan.loses_responses and "no longer saved" in str(outcome):
+            self.responses_lost += 1
             session.must_show |= is_presence
         elif isinstance(outcome, OutcomeUnknown) and "no longer saved" in str(outcome):
             # The node no longer knows this session, so the client has to begin a new one.
@@ -326,9 +324,9 @@ class Page:
             what = self.session.writes or "its connection"
             return f"page {self.number} waits for {what} ({self._core.problem})"
         for view in self.views:
-            why = self._difference(view, content) if view.is_live else "waits for a watch"
-            if why is not None:
-                return f"page {self.number} does not see the last state: it {why}"
+            reason = self._difference(view, content) if view.is_live else "waits for a watch"
+            if reason is not None:
+                return f"page {self.number} does not see the last state: it {reason}"
         for session in self.gone:
             if session.presence in content:
                 return f"{session.presence} is there, and its page is gone"
@@ -340,8 +338,8 @@ class Page:
         """Check that each acknowledged increment ran once, and every other one at most once."""
         for session in (*self.gone, self.session):
             _, value = content.get(session.counter, ("", 0))
-            least = max(session.sums, default=0) if self.plan.keeps_all else 0
-            if not least <= value <= session.increments:
+            minimum = max(session.sums, default=0) if self.plan.keeps_all else 0
+            if not minimum <= value <= session.increments:
                 self._fail(f"{session.counter} is {value}, after {session.increments} increments")
 
 

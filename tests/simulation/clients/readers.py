@@ -15,7 +15,7 @@ from nuntwist.client.errors import NuntwistError, Unavailable
 from nuntwist.client.values import Body
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
-from tests.simulation.clients.windows import Answer, Query, answer_of
+from tests.simulation.clients.windows import Query, Response, response_of
 from tests.simulation.cluster import Cluster
 
 QUERIES: Final[list[Query]] = [
@@ -39,8 +39,8 @@ class QueryReader:
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self._cluster, self._number = cluster, number
-        self._chance = cluster.chance(f"client {number}")
-        self._host = Host(cluster, number, self._chance, "", lambda _: None)
+        self._rng = cluster.rng(f"client {number}")
+        self._host = Host(cluster, number, self._rng, "", lambda _: None)
         self.checked = 0
         self._host.core.start()
         self._act()
@@ -51,27 +51,27 @@ class QueryReader:
         self._host.core.close()
 
     def _act(self) -> None:
-        chance, core = self._chance, self._host.core
-        self._timer = self._host.process.callLater(chance.expovariate(QUERIES_A_SECOND), self._act)
+        rng, core = self._rng, self._host.core
+        self._timer = self._host.process.callLater(rng.expovariate(QUERIES_A_SECOND), self._act)
         if core.status != "online" or any(core.requests):
             return
-        if chance.random() < 0.05:
+        if rng.random() < 0.05:
             self._host.cut()
             return
         # The read concern applies only to the current connection, so use ``ask``, which does not
         # retry a request after a reconnect.
-        query = chance.choice(QUERIES)
+        query = rng.choice(QUERIES)
         core.requests.ask("command", {"text": "read-concern linearizable"}, lambda _: None)
-        core.requests.ask("get", query, partial(self._answered, query, self._committed()))
+        core.requests.ask("get", query, partial(self._on_response, query, self._committed()))
 
     def _committed(self) -> int:
         """Return the highest log index that any node has both committed and applied."""
         set_id = self._cluster.invariants.promises.set_id
         nodes = [node for node in self._cluster.nodes if node.running and node.set_id == set_id]
         journals = [node.node.journal for node in nodes]
-        return max((min(one.committed, one.index) for one in journals), default=0)
+        return max((min(journal.committed, journal.index) for journal in journals), default=0)
 
-    def _answered(self, query: Query, committed: int, outcome: Body | NuntwistError) -> None:
+    def _on_response(self, query: Query, committed: int, outcome: Body | NuntwistError) -> None:
         invariants = self._cluster.invariants
         if isinstance(outcome, Unavailable) or invariants.is_set_back:
             return
@@ -82,10 +82,12 @@ class QueryReader:
         content = invariants.states.at(outcome.position)
         if content is None:
             self._fail(f"was told the position {outcome.position}, which no log has")
-        found: Answer = outcome.count
+        found: Response = outcome.count
         if not query.get("count"):
-            found = [(one.key, (one.version, json.decode(one.value))) for one in outcome.entries]
-        if found != (expected := answer_of(query, content)):
+            found = [
+                (entry.key, (entry.version, json.decode(entry.value))) for entry in outcome.entries
+            ]
+        if found != (expected := response_of(query, content)):
             self._fail(f"got a wrong answer for {query}: {found!s:.400}, not {expected!s:.400}")
         self.checked += 1
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nuntwist.client import watches
 from nuntwist.client.state import Watch
 from nuntwist.client.values import Entry
-from tests.simulation.clients.windows import Answer, Query, answer_of
+from tests.simulation.clients.windows import Query, Response, response_of
 from tests.simulation.states import Picture
 
 
@@ -67,7 +67,7 @@ class View(Watch):
         if self._problem is not None:
             return self._problem
         if self.query is not None:
-            shown, expected = self._window(self.query), answer_of(self.query, content)
+            shown, expected = self._window(self.query), response_of(self.query, content)
             if shown == expected:
                 return None
             return f"has a wrong window for {self.query}: {shown!s:.400}, not {expected!s:.400}"
@@ -80,7 +80,7 @@ class View(Watch):
                 return f"sees a part of a transaction: {key}"
         return None
 
-    def _window(self, query: Query) -> Answer:
+    def _window(self, query: Query) -> Response:
         if query.get("count"):
             return self.picture.count
         levels = self.picture.prefixes

@@ -33,22 +33,22 @@ class RulesAdmin:
     """
 
     def __init__(self, cluster: Cluster, number: int) -> None:
-        self._chance = cluster.chance(f"client {number}")
-        self._host = Host(cluster, number, self._chance, USER, lambda _: None, PASSWORD)
+        self._rng = cluster.rng(f"client {number}")
+        self._host = Host(cluster, number, self._rng, USER, lambda _: None, PASSWORD)
         self.changes = 0
         self._host.core.start()
         self._change()
 
     def _change(self) -> None:
         core, params = self._host.core, {"text": rules_counting(COUNTED[self.changes % 2])}
-        self._timer = self._host.process.callLater(self._chance.uniform(1.0, 4.0), self._change)
+        self._timer = self._host.process.callLater(self._rng.uniform(1.0, 4.0), self._change)
         core.wait(
             lambda reply: core.submit(Request("set_rules", params, Kind.READ, reply)),
             5.0,
-            self._answered,
+            self._on_response,
         )
 
-    def _answered(self, outcome: Body | NuntwistError) -> None:
+    def _on_response(self, outcome: Body | NuntwistError) -> None:
         self.changes += isinstance(outcome, Body)
 
     def stop(self) -> None:
@@ -92,9 +92,9 @@ class Visitor(Page):
                 self._fail("was sent a secret after its removal")
             self.secrets_seen += entry.key.startswith("secrets/")
         self.views = [
-            one
-            for one in self.views
-            if not (one.pattern == SECRETS and isinstance(one.error, Forbidden))
+            view
+            for view in self.views
+            if not (view.pattern == SECRETS and isinstance(view.error, Forbidden))
         ]
         super()._received(text)
 
@@ -114,34 +114,34 @@ class Visitor(Page):
             super()._finished(number, is_presence, outcome)
 
     def _post(self) -> None:
-        key = f"posts/{self.chance.randrange(POSTS)}"
-        if self.chance.random() < 0.1:
+        key = f"posts/{self.rng.randrange(POSTS)}"
+        if self.rng.random() < 0.1:
             self._write("remove", key=key)
         else:
             self._write("set", key=key, value={"total": 99, "by": self.session.last})
 
     def _like(self) -> None:
-        chance = self.chance
-        key = f"{chance.choice(COUNTED)}/{chance.randrange(POSTS)}/{self._me}"
-        lifetime = chance.choice(({}, {"ephemeral": True}, {"ttl_ms": chance.randrange(50, 2000)}))
-        if chance.random() < 0.4:
+        rng = self.rng
+        key = f"{rng.choice(COUNTED)}/{rng.randrange(POSTS)}/{self._me}"
+        lifetime = rng.choice(({}, {"ephemeral": True}, {"ttl_ms": rng.randrange(50, 2000)}))
+        if rng.random() < 0.4:
             self._write("remove", key=key)
         else:
             self._write("set", key=key, value=True, **lifetime)
 
     def _change_a_member(self) -> None:
-        user = f"signed:{self.chance.randrange(self.plan.visitors)}"
+        user = f"signed:{self.rng.randrange(self.plan.visitors)}"
         comes, goes = f"members/{user}", f"secrets/{user}"
-        if self.chance.random() < 0.35:
+        if self.rng.random() < 0.35:
             comes, goes = goes, comes
         operations = [
             {"op": "set", "key": comes, "value": encode(1)},
             {"op": "remove", "key": goes},
         ]
-        self._write("transaction", operations=self.chance.sample(operations, 2))
+        self._write("transaction", operations=self.rng.sample(operations, 2))
 
     def _watch_secrets(self) -> None:
-        if all(one.pattern != SECRETS for one in self.views):
+        if all(view.pattern != SECRETS for view in self.views):
             self._watch(View(SECRETS))
 
     _kinds = (

@@ -13,7 +13,7 @@ from tests.simulation.states import Picture
 
 Query: TypeAlias = dict[str, Any]
 """The parameters of a query, as they are sent. The pattern ends with ``*``."""
-Answer: TypeAlias = int | list[tuple[str, object]]
+Response: TypeAlias = int | list[tuple[str, object]]
 """The result of a query: a count, or a list that has each key with its version and value, and each
 prefix of a shallow query with its count."""
 
@@ -33,7 +33,7 @@ QUERIES: Final[list[Query]] = [
 enter and leave the results."""
 
 
-def answer_of(query: Query, content: Picture) -> Answer:
+def response_of(query: Query, content: Picture) -> Response:
     """Compute the result of a query by sorting all keys."""
     prefix, member = query["pattern"][:-1], query.get("order_by")
     ranks = {

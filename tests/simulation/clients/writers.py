@@ -42,31 +42,31 @@ class Writer(Client):
 
     def ready(self) -> None:
         """Send the next command after a short time."""
-        self.wait(self.chance.expovariate(20.0), self._ask)
+        self.wait(self.rng.expovariate(20.0), self._ask)
 
     def _ask(self) -> None:
-        chance = self.chance
-        kind = chance.choice(self._kinds)
-        number = chance.randrange(self.plan.keys)
+        rng = self.rng
+        kind = rng.choice(self._kinds)
+        number = rng.randrange(self.plan.keys)
         # Remove only keys that begin with "r", which nobody watches. A removed key starts again at
         # version 0, and a watcher would mistake that for an event out of order.
-        key = {INCREMENT: "n", REMOVE: "r"}.get(kind, chance.choice("kkrn"))
+        key = {INCREMENT: "n", REMOVE: "r"}.get(kind, rng.choice("kkrn"))
         value = f"{self.number}.{len(self._history.operations)}"
         if key == "n" and kind in (SET, SET_SAFE):
             key = "k"
-        amount = chance.randrange(1, 9) if kind == INCREMENT else chance.randrange(0, 30)
+        amount = rng.randrange(1, 9) if kind == INCREMENT else rng.randrange(0, 30)
         operation = self._history.call(
             self.number, kind, f"{key}{number}".encode(), value.encode(), amount
         )
         self._operation = operation
         self.say(operation.command())
 
-    def answered(self, answer: str) -> None:
+    def on_response(self, response: str) -> None:
         """Record the response, and continue."""
         operation, self._operation = self._operation, None
         assert operation is not None
-        self._history.close(operation, answer)
-        if operation.answer == DONE and operation.kind in (SET, SET_SAFE):
+        self._history.close(operation, response)
+        if operation.response == DONE and operation.kind in (SET, SET_SAFE):
             self.promises.answered_write(operation.value, self._majority)
         if operation.fate is Fate.ANSWERED:
             self.ready()
@@ -98,7 +98,7 @@ class Watcher(Client):
 
     def ready(self) -> None:
         """Wait for events, and leave after a while."""
-        self.wait(self.chance.uniform(1.0, 20.0), self.give_up)
+        self.wait(self.rng.uniform(1.0, 20.0), self.give_up)
 
     def received(self, message: str) -> None:
         if message.startswith(("changed", "removed ")):

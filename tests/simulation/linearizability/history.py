@@ -55,7 +55,7 @@ This error is a valid response only to a read."""
 _EMPTY: Final = "<Empty>"
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The response to an operation.
 
     :ivar word: ``ok``, ``value``, ``value-version``, ``conflict`` or ``not numeric``.
@@ -68,9 +68,9 @@ class Answer(NamedTuple):
     version: int = 0
 
 
-DONE: Final = Answer("ok")
-CONFLICT: Final = Answer("conflict")
-NOT_NUMERIC: Final = Answer("not numeric")
+DONE: Final = Response("ok")
+CONFLICT: Final = Response("conflict")
+NOT_NUMERIC: Final = Response("not numeric")
 
 
 class Fate(StrEnum):
@@ -91,7 +91,7 @@ class Operation:
     :ivar amount: the version of set-safe, or the amount of increment.
     :ivar called: when it was sent, in the order of the history.
     :ivar closed: when its outcome was known; infinite before that.
-    :ivar answer: the response, if there was one.
+    :ivar response: the response, if there was one.
     """
 
     client: int
@@ -102,7 +102,7 @@ class Operation:
     called: float
     closed: float = math.inf
     fate: Fate = Fate.OPEN
-    answer: Answer | None = None
+    response: Response | None = None
 
     def command(self) -> str:
         """The text of the command."""
@@ -116,18 +116,16 @@ class Operation:
         return f"{self.kind} {key}"
 
     def __str__(self) -> str:
-        if self.answer is None:
-            said = self.fate.value
+        if self.response is None:
+            output = self.fate.value
         else:
-            said = self.answer.word
-            if said in ("value", "value-version"):
-                value = self.answer.value
-                said = _EMPTY if value is None else value.decode("utf-8", "replace")
-                if self.answer.word == "value-version":
-                    said += f" at version {self.answer.version}"
-        return (
-            f"client {self.client}, {self.called:g} to {self.closed:g}: {self.command()} -> {said}"
-        )
+            output = self.response.word
+            if output in ("value", "value-version"):
+                value = self.response.value
+                output = _EMPTY if value is None else value.decode("utf-8", "replace")
+                if self.response.word == "value-version":
+                    output += f" at version {self.response.version}"
+        return f"client {self.client}, {self.called:g} to {self.closed:g}: {self.command()} -> {output}"
 
 
 class History:
@@ -161,15 +159,15 @@ class History:
 
         :raise ValueError: the text is not a valid response to this kind of operation.
         """
-        answer = read_answer(operation.kind, text)
-        if isinstance(answer, Fate):
-            self.close_without(operation, answer)
+        response = read_response(operation.kind, text)
+        if isinstance(response, Fate):
+            self.close_without(operation, response)
         else:
-            self.close_with(operation, answer)
+            self.close_with(operation, response)
 
-    def close_with(self, operation: Operation, answer: Answer) -> None:
+    def close_with(self, operation: Operation, response: Response) -> None:
         """Record a parsed response."""
-        operation.answer = answer
+        operation.response = response
         self.close_without(operation, Fate.ANSWERED)
 
     def close_without(self, operation: Operation, fate: Fate) -> None:
@@ -194,7 +192,9 @@ class History:
 
     def to_lines(self) -> str:
         """The history as text: a JSON object for each operation."""
-        lines = (json.dumps(asdict(one), default=bytes.decode) for one in self.operations)
+        lines = (
+            json.dumps(asdict(operation), default=bytes.decode) for operation in self.operations
+        )
         return "".join(f"{line}\n" for line in lines)
 
 
@@ -220,7 +220,7 @@ def merge(histories: Iterable[History]) -> History:
     return merged
 
 
-def read_answer(kind: str, text: str) -> Answer | Fate:
+def read_response(kind: str, text: str) -> Response | Fate:
     """Parse the response to one command of a TCP client.
 
     :raise ValueError: the text is not a valid response to this kind of operation.
@@ -234,23 +234,25 @@ def read_answer(kind: str, text: str) -> Answer | Fate:
         if word == "value-version":
             version, _, value = value.partition(" ")
         if word in ("value", "value-version"):
-            return Answer(word, None if value == _EMPTY else value.encode(), int(version))
+            return Response(word, None if value == _EMPTY else value.encode(), int(version))
     elif closing.startswith("error "):
-        said = closing.removeprefix("error ").strip()
-        if said == "Invalid version!":
+        output = closing.removeprefix("error ").strip()
+        if output == "Invalid version!":
             return CONFLICT
-        if said == "Key is not numeric":
+        if output == "Key is not numeric":
             return NOT_NUMERIC
-        if said.startswith("outcome unknown"):
+        if output.startswith("outcome unknown"):
             return Fate.UNKNOWN
-        if said.startswith(REFUSALS) or (kind.startswith("get") and said.startswith(STALLED_READ)):
+        if output.startswith(REFUSALS) or (
+            kind.startswith("get") and output.startswith(STALLED_READ)
+        ):
             return Fate.REFUSED
     raise ValueError(f"{kind} was answered {text!r}")
 
 
 def _operation(fields: dict[str, Any]) -> Operation:
-    if fields["answer"] is not None:
-        word, value, version = fields["answer"]
-        fields["answer"] = Answer(word, None if value is None else value.encode(), version)
+    if fields["response"] is not None:
+        word, value, version = fields["response"]
+        fields["response"] = Response(word, None if value is None else value.encode(), version)
     fields.update(key=fields["key"].encode(), value=fields["value"].encode())
     return Operation(**{**fields, "fate": Fate(fields["fate"])})

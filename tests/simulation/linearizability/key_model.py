@@ -20,8 +20,8 @@ from tests.simulation.linearizability.history import (
     NOT_NUMERIC,
     REMOVE,
     SET,
-    Answer,
     Operation,
+    Response,
 )
 
 State: TypeAlias = tuple[bytes | None, int]
@@ -34,7 +34,7 @@ _NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,40}\Z")
 _LIMIT: Final = 1 << 63
 
 
-def perform(state: State, operation: Operation) -> tuple[State, Answer]:
+def perform(state: State, operation: Operation) -> tuple[State, Response]:
     """Apply an operation.
 
     :return: the new state, and the response.
@@ -42,9 +42,9 @@ def perform(state: State, operation: Operation) -> tuple[State, Answer]:
     kind = operation.kind
     value, version = state
     if kind == GET:
-        return state, Answer("value", value)
+        return state, Response("value", value)
     if kind == GET_SAFE:
-        return state, Answer("value-version", value, 1 if value is None else version)
+        return state, Response("value-version", value, 1 if value is None else version)
     if kind == SET:
         return (operation.value, version + 1), DONE
     if kind == INCREMENT:
@@ -59,7 +59,7 @@ def perform(state: State, operation: Operation) -> tuple[State, Answer]:
     return (operation.value, asked + 1), DONE
 
 
-def _increment(state: State, amount: int) -> tuple[State, Answer]:
+def _increment(state: State, amount: int) -> tuple[State, Response]:
     value, version = state
     if value is not None and _NUMBER.match(value) is None:
         return state, NOT_NUMERIC

@@ -158,14 +158,14 @@ class _Class(NamedTuple):
 
 
 def _classes(operations: Sequence[Operation]) -> list[_Class]:
-    read = {one.answer.value for one in operations if one.answer is not None}
+    read = {one.response.value for one in operations if one.response is not None}
     written = Counter(one.value for one in operations if one.kind in (SET, SET_SAFE))
     kinds = {one.kind for one in operations}
     found: dict[str, _Class] = {}
     # Number from ``len(operations)``, because the lower bits of the mask ``_Order.taken`` belong to
     # the operations that have a response.
     for number, operation in enumerate(operations, len(operations)):
-        if operation.answer is not None:
+        if operation.response is not None:
             continue
         effect, must_be_seen = operation, False
         if operation.kind in (SET, SET_SAFE) and INCREMENT not in kinds:
@@ -186,7 +186,7 @@ class _Search:
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.steps = 0
         self._operations = operations
-        self._answered = [one for one in operations if one.answer is not None]
+        self._answered = [operation for operation in operations if operation.response is not None]
         self._classes = _classes(operations)
         self._furthest: tuple[Operation, _Order] | None = None
 
@@ -220,12 +220,12 @@ class _Search:
                 continue
             if operation.closed < deadline:
                 deadline, due = operation.closed, operation
-            seen.append(operation.answer)
+            seen.append(operation.response)
             self.steps += 1
-            state, answer = perform(order.state, operation)
-            if answer == operation.answer:
+            state, response = perform(order.state, operation)
+            if response == operation.response:
                 yield _Order(taken | 1 << number, state, (order, operation))
-        values = {answer.value for answer in seen if answer is not None}
+        values = {response.value for response in seen if response is not None}
         one_failed = CONFLICT in seen or NOT_NUMERIC in seen
         for effect, must_be_seen, members in self._classes:
             free = [(bit, one) for bit, one in members if one.called <= deadline and ~taken & bit]

@@ -44,17 +44,17 @@ class BadLine:
         self,
         sites: Sequence[Site],
         ends: Sequence[Site],
-        chance: random.Random,
+        rng: random.Random,
         trace: Callable[[str], None],
     ) -> None:
-        self._source, self._target = chance.sample(ends, 2)
-        self._chance, self._trace, self._network = chance, trace, sites[0].network
+        self._source, self._target = rng.sample(ends, 2)
+        self._rng, self._trace, self._network = rng, trace, sites[0].network
         pairs = permutations(sites, 2)
         self._between = {(a, b) for one, other in pairs for a in one.places for b in other.places}
         places = {*self._source.places, *self._target.places}
         self._line = {way for way in self._between if places.issuperset(way)}
-        self._long, self._versions = chance.choice(KEYS), count()
-        self._host = Host(self._source, PLACE, chance, "", lambda message: None)
+        self._long, self._versions = rng.choice(KEYS), count()
+        self._host = Host(self._source, PLACE, rng, "", lambda message: None)
 
     def run(self) -> None:
         """Write the keys while all links are down, keep breaking one link until they have arrived
@@ -93,24 +93,24 @@ class BadLine:
             self._network.clock.advance(0.5)
             if not (missing := _missing(self._source)):
                 return
-            for key in self._chance.sample(missing, len(missing)):
+            for key in self._rng.sample(missing, len(missing)):
                 self._write(key)
         raise Violation("the backlog could not be written")
 
     def _keep_breaking(self) -> None:
-        chance, clock = self._chance, self._network.clock
-        kills = chance.sample(range(2, 12), chance.randrange(4))
+        rng, clock = self._rng, self._network.clock
+        kills = rng.sample(range(2, 12), rng.randrange(4))
         # In some runs, trim the source's log, which forces the sync to send all keys. Repeated
         # trimming also removes the log position at which that sync began.
-        cleanings = chance.choice(((), (), (0,), range(MAX_BREAKS)))
+        cleanings = rng.choice(((), (), (0,), range(MAX_BREAKS)))
         for number in range(MAX_BREAKS):
             if number in cleanings:
                 for node in self._source.nodes:
                     if node.running:
                         node.process.run(node.snapshot)
             if number in kills:
-                clock.callLater(chance.uniform(0.0, SECONDS), self._kill)
-            for key in (self._long, *chance.sample(KEYS, 5)):
+                clock.callLater(rng.uniform(0.0, SECONDS), self._kill)
+            for key in (self._long, *rng.sample(KEYS, 5)):
                 self._write(key)
             clock.advance(SECONDS)
             self._break(self._line)
@@ -121,7 +121,7 @@ class BadLine:
         raise Violation(f"a line that keeps breaking makes no progress: {len(missing)} are missing")
 
     def _kill(self) -> None:
-        site = self._chance.choice((self._source, self._target))
+        site = self._rng.choice((self._source, self._target))
         if (primary := site.primary()) is not None:
             self._trace(f"FAULT crash {primary.place}")
             primary.crash()

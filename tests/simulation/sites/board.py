@@ -18,7 +18,7 @@ from nuntwist.access.rules.parser import stored_form, text_of
 from nuntwist.base.log_entry import Epoch
 from nuntwist.client.requests import Kind, Request
 from nuntwist.client.values import encode
-from nuntwist.database.database import RULES_KEY, Database
+from nuntwist.database.database import RULES_KEY, StoredDatabase
 from nuntwist.links.entries import Entry
 from nuntwist.links.site import record_of
 from nuntwist.protocol.calls import requests
@@ -42,13 +42,13 @@ class Board:
     """Writes cards and votes at all sites, and checks each node after each step."""
 
     def __init__(
-        self, sites: Sequence[Site], chance: random.Random, trace: Callable[[str], None]
+        self, sites: Sequence[Site], rng: random.Random, trace: Callable[[str], None]
     ) -> None:
-        self._sites, self._chance, self._trace = sites, chance, trace
-        self._hosts = [Host(s, FIRST_PLACE + s.number, chance, "", lambda _: None) for s in sites]
+        self._sites, self._rng, self._trace = sites, rng, trace
+        self._hosts = [Host(s, FIRST_PLACE + s.number, rng, "", lambda _: None) for s in sites]
         self._votes = {
             f"cards/{card}": [f"votes/{card}/{user}" for user in range(VOTERS)]
-            for card in range(chance.choice((1, 2, 4)))
+            for card in range(rng.choice((1, 2, 4)))
         }
         self._numbers = 0
         # Maps the id (replica id, log index) of each write of a card to the unique number that the
@@ -70,10 +70,10 @@ class Board:
 
     def write_during(self, seconds: float, count: int) -> None:
         """Schedule ``count`` writes at random times within ``seconds``."""
-        for host in self._chance.choices(self._hosts, k=count):
-            host.process.callLater(self._chance.uniform(0.0, seconds), self._submit, host)
+        for host in self._rng.choices(self._hosts, k=count):
+            host.process.callLater(self._rng.uniform(0.0, seconds), self._submit, host)
 
-    def check_end(self, databases: Sequence[Database]) -> None:
+    def check_end(self, databases: Sequence[StoredDatabase]) -> None:
         """Check that all sites store the same writes for each card and each non-ephemeral vote."""
         keys = [key for card, votes in self._votes.items() for key in (card, *votes)]
         held = [{key: set(_entries(database, key)) for key in keys} for database in databases]
@@ -82,16 +82,16 @@ class Board:
                 raise Violation(f"the sites differ in {key}: {[site[key] for site in held]}")
 
     def _submit(self, host: Host) -> None:
-        chance, card = self._chance, self._chance.choice(list(self._votes))
-        is_card = chance.random() < 0.35
-        params: dict[str, Any] = {"key": card if is_card else chance.choice(self._votes[card])}
-        method = "remove" if chance.random() < (0.15 if is_card else 0.35) else "set"
+        rng, card = self._rng, self._rng.choice(list(self._votes))
+        is_card = rng.random() < 0.35
+        params: dict[str, Any] = {"key": card if is_card else rng.choice(self._votes[card])}
+        method = "remove" if rng.random() < (0.15 if is_card else 0.35) else "set"
         if method == "set":
             self._numbers += 1
             params["value"] = encode({"number": self._numbers} if is_card else True)
-            if chance.random() < 0.2:
-                params["ttl_ms"] = chance.randrange(50, 2_000)
-            elif not is_card and chance.random() < 0.15:
+            if rng.random() < 0.2:
+                params["ttl_ms"] = rng.randrange(50, 2_000)
+            elif not is_card and rng.random() < 0.15:
                 params["ephemeral"] = True
         if host.core.status == "online":
             host.core.submit(Request(method, params, Kind.UNNUMBERED, lambda outcome: None))
@@ -105,7 +105,7 @@ class Board:
         node: SimulatedNode,
         usual: Callable[..., object],
         author: object,
-        database: Database,
+        database: StoredDatabase,
         asked: Sequence[requests.Write],
     ) -> object:
         key, write = asked[0].key.decode(), asked[0]
@@ -141,7 +141,7 @@ class Board:
                 raise Violation(f"a count is wrong: {where}, and {card} is {value!r}")
 
 
-def _entries(database: Database, key: str) -> list[Entry]:
+def _entries(database: StoredDatabase, key: str) -> list[Entry]:
     return [] if is_ephemeral(database, key) else list(record_of(database, key.encode()).entries)
 
 

@@ -41,11 +41,11 @@ class Faults:
         self,
         sites: Sequence[Site],
         edges: Sequence[tuple[Site, Site]],
-        chance: random.Random,
+        rng: random.Random,
         trace: Callable[[str], None],
         days: int = 0,
     ) -> None:
-        self._sites, self._edges, self._chance = sites, edges, chance
+        self._sites, self._edges, self._rng = sites, edges, rng
         self._trace, self._offset = trace, days * 86_400.0
         self._network = sites[0].network
         self._copied: set[Site] = set()
@@ -55,10 +55,10 @@ class Faults:
         """Inject the named faults for ``seconds``; then end them, and start the nodes that are
         down."""
         for site in self._sites:
-            skew = self._chance.choice(SKEWS)
+            skew = self._rng.choice(SKEWS)
             for node in site.nodes:
                 node.wall_offset = self._offset + skew
-        latency = self._chance.choice((0.005, 0.03, 0.08))
+        latency = self._rng.choice((0.005, 0.03, 0.08))
         for one, other in self._edges:
             self._delay(_ways(one.places, other.places), latency)
         self._follow(self._cause(faults))
@@ -77,20 +77,20 @@ class Faults:
             self._network.clock.callLater(seconds, self._follow, steps)
 
     def _cause(self, faults: Sequence[str]) -> Steps:
-        between = self._chance.choice((0.15, 0.3, 0.6))
+        between = self._rng.choice((0.15, 0.3, 0.6))
         while faults:
-            yield self._chance.expovariate(1.0 / between)
-            self._follow(getattr(self, f"do_{self._chance.choice(faults)}")())
+            yield self._rng.expovariate(1.0 / between)
+            self._follow(getattr(self, f"do_{self._rng.choice(faults)}")())
 
     def _up_to(self, seconds: float) -> float:
-        return self._chance.uniform(0.02, seconds)
+        return self._rng.uniform(0.02, seconds)
 
     def _node(self) -> tuple[Site, SimulatedNode]:
-        site = self._chance.choice(self._sites)
-        return site, self._chance.choice(site.nodes)
+        site = self._rng.choice(self._sites)
+        return site, self._rng.choice(site.nodes)
 
     def _edge(self) -> tuple[set[tuple[int, int]], str]:
-        one, other = self._chance.choice(self._edges)
+        one, other = self._rng.choice(self._edges)
         return _ways(one.places, other.places), f"{one.number}-{other.number}"
 
     def _drop(self, ways: set[tuple[int, int]]) -> None:
@@ -105,7 +105,7 @@ class Faults:
         yield self._up_to(seconds)
         # Half of the time, drop the blocked connections. Otherwise they survive, and their queued
         # data arrives late.
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._drop(ways)
         self._network.restore_ways(ways)
 
@@ -119,7 +119,7 @@ class Faults:
 
     def do_isolate(self) -> Steps:
         """Block all traffic between one site and the other sites."""
-        site = self._chance.choice(self._sites)
+        site = self._rng.choice(self._sites)
         self._trace(f"FAULT isolate {site.number}")
         others = [place for one in self._sites if one is not site for place in one.places]
         return self._cut(_ways(site.places, others), 3.0)
@@ -143,7 +143,7 @@ class Faults:
         """Kill a node. A standalone node may also lose power, and with it the end of its log."""
         site, node = self._node()
         if node.running:
-            is_power = len(site.nodes) == 1 and self._chance.random() < 0.6
+            is_power = len(site.nodes) == 1 and self._rng.random() < 0.6
             self._trace(f"FAULT {'power' if is_power else 'crash'} {node.place}")
             node.crash(power_lost=is_power)
             yield self._up_to(1.0)
@@ -176,9 +176,9 @@ class Faults:
         if (primary := site.primary()) is None:
             return
         self._trace(f"FAULT failover {primary.place}")
-        ways = _ways([primary.place], [one for one in site.places if one != primary.place])
+        ways = _ways([primary.place], [place for place in site.places if place != primary.place])
         self._network.cut |= ways
-        is_killed = self._chance.random() < 0.5
+        is_killed = self._rng.random() < 0.5
         yield self._up_to(0.6 if is_killed else 4.0)
         if is_killed and primary.running:
             primary.crash()
@@ -190,13 +190,13 @@ class Faults:
     def do_clock(self) -> None:
         """Move the wall clock of a node forward or back."""
         _, node = self._node()
-        node.wall_offset = self._offset + self._chance.choice(SKEWS)
+        node.wall_offset = self._offset + self._rng.choice(SKEWS)
         self._trace(f"FAULT clock {node.place} {node.wall_offset}")
 
     def do_clean(self) -> None:
         """Take snapshots and trim the logs at one site. Its syncs to other sites then cannot read
         the changes from the log, and must list all keys."""
-        site = self._chance.choice(self._sites)
+        site = self._rng.choice(self._sites)
         self._trace(f"FAULT clean {site.number}")
         for node in site.nodes:
             if node.running and not node.stopping:
@@ -205,7 +205,7 @@ class Faults:
     def do_restore(self) -> Steps:
         """Copy the data directory of a standalone node, and later restore the node from that
         copy."""
-        site = self._chance.choice([one for one in self._sites if len(one.nodes) == 1])
+        site = self._rng.choice([one for one in self._sites if len(one.nodes) == 1])
         (node,) = site.nodes
         if site in self._copied:
             return

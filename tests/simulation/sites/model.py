@@ -55,7 +55,7 @@ class Switch(Enum):
     NO_SWEEP = auto()
     """Planted bug: after a sync that lists all of the source's keys, the receiver keeps the
     unlisted keys, although the source has removed them."""
-    NO_ANSWER = auto()
+    NO_RESPONSE = auto()
     """Planted bug: a site that receives an outdated write does not send the current state of the
     key back."""
     LOG_ALL = auto()
@@ -163,7 +163,7 @@ class Surroundings:
         receiver. A real site omits some of them, so the rules must hold both ways.
     """
 
-    chance: random.Random
+    rng: random.Random
     off: frozenset[Switch] = frozenset()
     now: int = 1000
     replica_ids: int = 0
@@ -249,7 +249,7 @@ class Site:
 
     def __init__(self, name: int, around: Surroundings) -> None:
         self.name, self.around, self.off = name, around, around.off
-        self.skew = around.chance.choice((0, 0, -500, 30, 500))
+        self.skew = around.rng.choice((0, 0, -500, 30, 500))
         self.log: list[Record] = []
         self.first = self.replica_id = self.epoch = 0
         self.has_changed = False
@@ -326,16 +326,16 @@ class Site:
             return
         own = next((e for e in held if e.run and e.replica_id == self.replica_id), None)
         new = self._new_entry()
-        stamp, kept = max([new.stamp, *(e.stamp + 1 for e in held)]), shown_deadline(held)
+        stamp, remaining = max([new.stamp, *(e.stamp + 1 for e in held)]), shown_deadline(held)
         new = new._replace(
-            run=(new.replica_id, new.n), total=by, stamp=stamp, expires=expires or kept
+            run=(new.replica_id, new.n), total=by, stamp=stamp, expires=expires or remaining
         )
         if own is not None and own.run:
             is_cancelled = best_cuts(held).get(own.run, (0, 0))[0] >= own.n
             if not is_cancelled or Switch.NO_FRESH_RUN in self.off:
                 new = new._replace(run=own.run, total=own.total + by, renews=own.renews)
         others = held - {own}
-        if new.expires != kept and Switch.NO_RENEWAL not in self.off:
+        if new.expires != remaining and Switch.NO_RENEWAL not in self.off:
             new = new._replace(renews=frozenset(e[:2] for e in visible(held)))
         has_deadline = new.expires or any(e.expires for e in others)
         new = new._replace(renews=new.renews & {e[:2] for e in others if has_deadline})
@@ -368,13 +368,13 @@ class Site:
     def merge(self, key: str, theirs: Entries, context: VersionVector) -> None:
         """Merge another site's entries and version vector of a key."""
         mine, known = self.entries(key), self.context(key)
-        kept = {e for e in mine if e in theirs or not covers(context, e)}
-        kept |= {e for e in theirs if Switch.NO_VECTOR in self.off or not covers(known, e)}
+        remaining = {e for e in mine if e in theirs or not covers(context, e)}
+        remaining |= {e for e in theirs if Switch.NO_VECTOR in self.off or not covers(known, e)}
         if Switch.DROP_SIBLINGS in self.off:
-            kept -= set(ranked(kept)[1:])
-        is_stale = Switch.NO_ANSWER not in self.off and not theirs <= kept
-        if kept != mine or is_stale or Switch.LOG_ALL in self.off:
-            self._put(key, kept, join(known, context))
+            remaining -= set(ranked(remaining)[1:])
+        is_stale = Switch.NO_RESPONSE not in self.off and not theirs <= remaining
+        if remaining != mine or is_stale or Switch.LOG_ALL in self.off:
+            self._put(key, remaining, join(known, context))
 
     def finish(self, source: int, vector: VersionVector, position: Position) -> None:
         """End a sync: adopt the source's version vector and log position, and drop the per-key
@@ -425,7 +425,7 @@ def sync_steps(source: Site, target: Site) -> Iterator[None]:
     if Switch.POSITION_FIRST in off:
         target.finish(source.name, {}, position)
     order = sorted(names)
-    source.around.chance.shuffle(order)
+    source.around.rng.shuffle(order)
     for key in order:
         yield
         entries, context = source.entries(key), source.context(key)

@@ -37,10 +37,10 @@ WHOLE: Final = 99
 """A number of steps that is enough to finish any sync."""
 
 
-def edges_of(shape: str, sites: int, chance: random.Random) -> list[tuple[int, int]]:
+def edges_of(shape: str, sites: int, rng: random.Random) -> list[tuple[int, int]]:
     """Return the pairs of sites that are linked in a topology of ``SHAPES``. Sites are numbered
     from 0."""
-    order = chance.sample(range(sites), sites)
+    order = rng.sample(range(sites), sites)
     if shape == "mesh":
         return [(one, other) for one in range(sites) for other in range(one)]
     if shape == "star":
@@ -76,18 +76,18 @@ class ModelRun:
         has_ttls: bool = False,
     ) -> None:
         self._has_ttls = has_ttls
-        self._chance = chance = random.Random(seed)
-        self._around = Surroundings(chance, frozenset(off), skips_copies=skips_copies)
-        self._sites = [make_site(name, self._around) for name in range(chance.choice((3, 4)))]
-        self._edges = edges_of(chance.choice(SHAPES), len(self._sites), chance)
-        self._steps = chance.choice((30, 60, 120, 200))
-        self._keys = "abcdef"[: chance.choice((1, 2, 3, 6))]
+        self._rng = rng = random.Random(seed)
+        self._around = Surroundings(rng, frozenset(off), skips_copies=skips_copies)
+        self._sites = [make_site(name, self._around) for name in range(rng.choice((3, 4)))]
+        self._edges = edges_of(rng.choice(SHAPES), len(self._sites), rng)
+        self._steps = rng.choice((30, 60, 120, 200))
+        self._keys = "abcdef"[: rng.choice((1, 2, 3, 6))]
         # Each run has its own mix of events, because some failures need many events of one kind.
-        self._counting = chance.choice((0, 0.4, 0.8))
-        self._crashing = chance.choice((0, 0.02, 0.05))
-        self._cleaning = chance.choice((0, 0, 0.3))
-        self._steps_without_writes = chance.choice((0, self._steps // 4))
-        self._setting = chance.choice((0.7, 0.7, 0.2))
+        self._counting = rng.choice((0, 0.4, 0.8))
+        self._crashing = rng.choice((0, 0.02, 0.05))
+        self._cleaning = rng.choice((0, 0, 0.3))
+        self._steps_without_writes = rng.choice((0, self._steps // 4))
+        self._setting = rng.choice((0.7, 0.7, 0.2))
         self._syncs: dict[tuple[int, int], Iterator[None]] = {}
         self._down: set[frozenset[int]] = set()
         self._writes: list[Write] = []
@@ -107,49 +107,49 @@ class ModelRun:
         return None
 
     def _step(self, may_write: bool) -> None:
-        chance = self._chance
-        self._around.now += chance.randrange(3)
-        site, dice = chance.choice(self._sites), chance.random()
-        if self._has_ttls and chance.random() < 0.5:
+        rng = self._rng
+        self._around.now += rng.randrange(3)
+        site, dice = rng.choice(self._sites), rng.random()
+        if self._has_ttls and rng.random() < 0.5:
             self._expire(site)
         if dice < self._crashing:
             self._crash(site)
         elif dice < 0.33:
-            if chance.random() < self._cleaning:
+            if rng.random() < self._cleaning:
                 site.first = len(site.log)
             elif may_write:
                 self._write(site)
         elif dice < 0.38:
-            edge = frozenset(chance.choice(self._edges))
+            edge = frozenset(rng.choice(self._edges))
             self._down ^= {edge}
             self._hang_up(edge)
         elif dice < 0.40:
             site.first = len(site.log)
         elif dice < 0.41:
-            self._edges = edges_of(chance.choice(SHAPES), len(self._sites), chance)
+            self._edges = edges_of(rng.choice(SHAPES), len(self._sites), rng)
             self._syncs.clear()
         elif dice < 0.47:
-            self._pass_the_horizon(site, chance.choice(self._keys))
+            self._pass_the_horizon(site, rng.choice(self._keys))
         else:
-            source, target = chance.sample(chance.choice(self._edges), 2)
+            source, target = rng.sample(rng.choice(self._edges), 2)
             if frozenset((source, target)) not in self._down:
-                self._advance(source, target, chance.choice((1, 2, 3, WHOLE, WHOLE)))
+                self._advance(source, target, rng.choice((1, 2, 3, WHOLE, WHOLE)))
 
     def _crash(self, site: Site) -> None:
         had = len(site.log)
-        length = self._chance.choice((had, max(0, had - 2), self._chance.randrange(had)))
+        length = self._rng.choice((had, max(0, had - 2), self._rng.randrange(had)))
         for write in self._writes:
             write.is_lost |= write.site == site.name and write.index > length
         site.go_back(length)
         self._hang_up(frozenset((site.name,)))
 
     def _write(self, site: Site) -> None:
-        chance, number = self._chance, len(self._writes) + 1
-        key = chance.choice(self._keys)
+        rng, number = self._rng, len(self._writes) + 1
+        key = rng.choice(self._keys)
         before, expires = read(site, key), 0
-        if self._has_ttls and chance.random() < 0.4:
-            expires = self._around.now + site.skew + chance.randrange(1, 40)
-        if chance.random() < self._counting:
+        if self._has_ttls and rng.random() < 0.4:
+            expires = self._around.now + site.skew + rng.randrange(1, 40)
+        if rng.random() < self._counting:
             write = Write(number, site.name, key, "increment", by=4**self._increments)
             self._increments += 1
             expected = expires or shown_deadline(site.entries(key))
@@ -159,7 +159,7 @@ class ModelRun:
             if expected:
                 winner, counted = divmod(shown(site.entries(key)) or 0, 1 << BASE)
                 write.mortal = Reading(frozenset((winner,)), counted)
-        elif chance.random() < self._setting:
+        elif rng.random() < self._setting:
             write = Write(number, site.name, key, "set", before)
             write.mortal = Reading(frozenset((number,) if expires else ()))
             site.write(key, number << BASE, expires)
@@ -177,7 +177,7 @@ class ModelRun:
 
     def _expire(self, site: Site) -> None:
         for key in filter(site.due, self._keys):
-            before, writes = read(site, key), [one for one in self._writes if one.key == key]
+            before, writes = read(site, key), [write for write in self._writes if write.key == key]
             site.expire(key)
             removed = check_expiry(writes, before, read(site, key))
             number, index = len(self._writes) + 1, len(site.log)
@@ -189,7 +189,7 @@ class ModelRun:
         def is_removed_counter() -> bool:
             return bool(site.entries(key)) and shown(site.entries(key)) is None
 
-        if is_removed_counter() and self._chance.random() < 0.5:
+        if is_removed_counter() and self._rng.random() < 0.5:
             self._down.clear()
             self._exchange_all()
             self._exchange_all()

@@ -105,7 +105,7 @@ class OrderedSite(Site):
                 del self.log[-2]
 
     def go_back(self, length: int) -> None:
-        self.bookmarks = [one for one in self.bookmarks if one[0] <= length]
+        self.bookmarks = [bookmark for bookmark in self.bookmarks if bookmark[0] <= length]
         self._last = [one for one in self._last if one[1].n <= length]
         super().go_back(length)
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Literal
 
 from nuntwist.base.log_entry import EXPIRED, VALUE, Epoch
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.links.entries import ranked
 from nuntwist.links.site import record_of
 from nuntwist.protocol.calls import requests
@@ -24,18 +24,18 @@ from tests.simulation.sites.site import Site, database_of, is_leading
 from tests.simulation.sites.writes import NOTHING, Reading, Write, check_expiry, check_replaced
 
 
-def values_of(database: Database, keys: Sequence[str]) -> dict[str, int]:
+def values_of(database: StoredDatabase, keys: Sequence[str]) -> dict[str, int]:
     """Return the values of those keys that exist."""
     return {key: int(value) for key in keys if (value := database.value(key.encode())) is not None}
 
 
-def is_ephemeral(database: Database, key: str) -> bool:
+def is_ephemeral(database: StoredDatabase, key: str) -> bool:
     """Return whether a key is ephemeral, so that it ends with its session."""
     lifetime = database.lifetimes.of(database.find(key.encode()))
     return lifetime is not None and bool(lifetime.owner)
 
 
-def read(database: Database, key: str) -> Reading:
+def read(database: StoredDatabase, key: str) -> Reading:
     """Return what clients see of a key, including its concurrent values. An ephemeral key counts as
     missing.
 
@@ -48,7 +48,7 @@ def read(database: Database, key: str) -> Reading:
     if winner < 0:
         raise Violation(f"an ephemeral value of {key} has left its session")
     candidates = ranked(record_of(database, key.encode()).entries)
-    sets = [int(one.value or b"") // SET_UNIT for one in candidates]
+    sets = [int(candidate.value or b"") // SET_UNIT for candidate in candidates]
     if [winner] != (sets[:1] or [0]):
         raise Violation(f"a sum is wrong: {key} is {entry[VALUE]!r} with the sets {sets}")
     return Reading(frozenset(sets) - {0}, counted)
@@ -112,8 +112,8 @@ class Observer:
         if epoch not in self._terms:
             self._trace(f"node {node.place} leads from {node.node.journal.index}")
             self.mark_lost(node)
-            kept = [write for write in self.writes if not write.is_lost]
-            by_key = {key: [write for write in kept if write.key == key] for key in self._keys}
+            remaining = [write for write in self.writes if not write.is_lost]
+            by_key = {key: [write for write in remaining if write.key == key] for key in self._keys}
             self._terms[epoch] = _Term(by_key)
         return self._terms[epoch]
 
@@ -127,7 +127,9 @@ class Observer:
         for database in sites._sites:
             sites.of(database)
 
-    def _site_of(self, node: SimulatedNode, usual: Callable[..., Any], database: Database) -> Any:
+    def _site_of(
+        self, node: SimulatedNode, usual: Callable[..., Any], database: StoredDatabase
+    ) -> Any:
         site = usual(database)
         if site is not None and "expire" not in vars(site):
             site.expire = partial(self._expire, node, site.expire, database)
@@ -137,7 +139,7 @@ class Observer:
         self,
         node: SimulatedNode,
         usual: Callable[[bytes, int], None],
-        database: Database,
+        database: StoredDatabase,
         name: bytes,
         now: int,
     ) -> None:
@@ -160,7 +162,7 @@ class Observer:
         node: SimulatedNode,
         usual: Callable[..., object],
         author: object,
-        database: Database,
+        database: StoredDatabase,
         asked: Sequence[requests.Write],
     ) -> object:
         key = asked[0].key.decode()

@@ -32,33 +32,33 @@ class Workload:
     :param has_many_ttls: whether half of the sets, and some increments, have a TTL.
     """
 
-    def __init__(self, chance: random.Random, has_many_ttls: bool = False) -> None:
-        self._chance, self._has_many_ttls = chance, has_many_ttls
-        self.keys = [f"key/{number}" for number in range(chance.choice((1, 2, 4, 8, 16)))]
-        self._counting = chance.choice((0.0, 0.3, 0.7))
-        self._removing = chance.choice((0.2, 0.2, 0.6))
-        self._expiring = 0.5 if has_many_ttls else chance.choice((0.0, 0.2))
+    def __init__(self, rng: random.Random, has_many_ttls: bool = False) -> None:
+        self._rng, self._has_many_ttls = rng, has_many_ttls
+        self.keys = [f"key/{number}" for number in range(rng.choice((1, 2, 4, 8, 16)))]
+        self._counting = rng.choice((0.0, 0.3, 0.7))
+        self._removing = rng.choice((0.2, 0.2, 0.6))
+        self._expiring = 0.5 if has_many_ttls else rng.choice((0.0, 0.2))
         self._sets = 0
         self._increments = Counter[str]()
 
     def next(self, site: int) -> tuple[str, dict[str, Any]]:
         """Return the method and the parameters of a write."""
-        chance = self._chance
-        key = chance.choice(self.keys)
-        if chance.random() < 0.04:
-            key = chance.choice((key, f"here/{site}"))
+        rng = self._rng
+        key = rng.choice(self.keys)
+        if rng.random() < 0.04:
+            key = rng.choice((key, f"here/{site}"))
             return "set", {"key": key, "value": encode(EPHEMERAL), "ephemeral": True}
-        if chance.random() < self._counting and self._increments[key] < MAX_INCREMENTS:
+        if rng.random() < self._counting and self._increments[key] < MAX_INCREMENTS:
             self._increments[key] += 1
             number = self._increments[key]
             ttl = {"ttl_ms": 150 * number} if self._has_many_ttls and number % 3 == 0 else {}
             return "increment", {"key": key, "by": 4 ** (number - 1), **ttl}
-        if chance.random() < self._removing:
+        if rng.random() < self._removing:
             return "remove", {"key": key}
         self._sets += 1
         params: dict[str, Any] = {"key": key, "value": encode(self._sets * SET_UNIT)}
-        if chance.random() < self._expiring:
-            params["ttl_ms"] = chance.randrange(50, 2_000)
+        if rng.random() < self._expiring:
+            params["ttl_ms"] = rng.randrange(50, 2_000)
         return "set", params
 
 
@@ -73,12 +73,12 @@ class Page:
         self,
         site: Site,
         number: int,
-        chance: random.Random,
+        rng: random.Random,
         workload: Workload,
         state_at: Callable[[str], dict[str, int] | None],
     ) -> None:
-        self.site, self._chance, self._workload, self._state_at = site, chance, workload, state_at
-        self._host = Host(site, number, chance, "", self._received)
+        self.site, self._rng, self._workload, self._state_at = site, rng, workload, state_at
+        self._host = Host(site, number, rng, "", self._received)
         self._core, self._view = self._host.core, View("*")
         self.compared = 0
         self._core.subscribe(self._view)

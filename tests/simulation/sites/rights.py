@@ -16,7 +16,7 @@ from nuntwist.access.rules.parser import stored_form, text_of
 from nuntwist.base.log_entry import Epoch
 from nuntwist.client.requests import Kind, Request
 from nuntwist.client.values import encode
-from nuntwist.database.database import RULES_KEY, Database
+from nuntwist.database.database import RULES_KEY, StoredDatabase
 from nuntwist.protocol.calls import requests
 from nuntwist.protocol.calls.results import Written
 from tests.simulation.acknowledged_writes import Violation
@@ -54,10 +54,10 @@ class Rights:
     """
 
     def __init__(
-        self, sites: Sequence[Site], chance: random.Random, trace: Callable[[str], None]
+        self, sites: Sequence[Site], rng: random.Random, trace: Callable[[str], None]
     ) -> None:
-        self._sites, self._chance, self._trace = sites, chance, trace
-        self._hosts = [Host(s, FIRST_PLACE + s.number, chance, "", lambda _: None) for s in sites]
+        self._sites, self._rng, self._trace = sites, rng, trace
+        self._hosts = [Host(s, FIRST_PLACE + s.number, rng, "", lambda _: None) for s in sites]
         self.keys: list[str] = []
         self._changes: dict[Site, list[Change]] = {site: [] for site in sites}
         # Maps each key to the earlier changes of rights (such as memberships and bans) that a site
@@ -81,22 +81,22 @@ class Rights:
 
     def write_during(self, seconds: float, count: int) -> None:
         """Schedule ``count`` bursts of writes at random times, most of them at one site."""
-        busy = self._chance.choice(self._sites)
+        busy = self._rng.choice(self._sites)
         for _ in range(count):
-            site = self._chance.choice((busy, busy, self._chance.choice(self._sites)))
-            site.network.clock.callLater(self._chance.uniform(0.0, seconds), self._burst, site)
+            site = self._rng.choice((busy, busy, self._rng.choice(self._sites)))
+            site.network.clock.callLater(self._rng.uniform(0.0, seconds), self._burst, site)
 
     def _burst(self, site: Site) -> None:
-        host, primary, chance = self._hosts[site.number], site.primary(), self._chance
+        host, primary, rng = self._hosts[site.number], site.primary(), self._rng
         if host.core.status != "online" or primary is None:
             return
         database = database_of(primary)
         members = [key for key in self.keys if key.startswith(MEMBER) and _has(database, key)]
         writes: list[tuple[str, dict[str, Any]]] = []
-        if members and chance.random() < 0.5:
-            writes.append(("remove", {"key": chance.choice(members)}))
-        kinds = [] if writes else [chance.choice((MEMBER, MEMBER, BAN))]
-        for kind in kinds + chance.choices((DOCUMENT, DOCUMENT, CARD), k=chance.randrange(4)):
+        if members and rng.random() < 0.5:
+            writes.append(("remove", {"key": rng.choice(members)}))
+        kinds = [] if writes else [rng.choice((MEMBER, MEMBER, BAN))]
+        for kind in kinds + rng.choices((DOCUMENT, DOCUMENT, CARD), k=rng.randrange(4)):
             self.keys.append(f"{kind}{len(self.keys)}")
             writes.append(("set", {"key": self.keys[-1], "value": encode(1)}))
         for method, params in writes:
@@ -112,7 +112,7 @@ class Rights:
         node: SimulatedNode,
         usual: Callable[..., object],
         author: object,
-        database: Database,
+        database: StoredDatabase,
         asked: Sequence[requests.Write],
     ) -> object:
         key, journal = asked[0].key.decode(), node.node.journal
@@ -130,7 +130,7 @@ class Rights:
             self._set_twice.add(key)
         else:
             changes = self._changes[site]
-            self._earlier[key] = [one for one in changes if _is_due(key, one, node)]
+            self._earlier[key] = [change for change in changes if _is_due(key, change, node)]
         if not key.startswith(DOCUMENT) and (had or not is_removal):
             self._changes[site].append(Change(key, is_removal, journal.epoch, journal.index))
         return outcome
@@ -162,7 +162,7 @@ def _is_due(key: str, change: Change, node: SimulatedNode) -> bool:
     return is_ahead and (is_there or change.epoch == journal.epoch)
 
 
-def _has(database: Database | None, key: str) -> bool:
+def _has(database: StoredDatabase | None, key: str) -> bool:
     return database is not None and database.value(key.encode()) is not None
 
 

@@ -25,7 +25,7 @@ from unittest.mock import patch
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.links import dialer, exchange, sync
 from nuntwist.links.entries import next_deadline
 from nuntwist.links.site import record_of
@@ -86,27 +86,27 @@ class SitesRun:
         self._errors: list[str] = []
         self._faults_end = 0.0
         self._clock = HeapClock()
-        self._network = Network(self._clock, self._chance("network"))
-        chance = self._chance("plan")
+        self._network = Network(self._clock, self._rng("network"))
+        rng = self._rng("plan")
         config = NodeConfig(
-            write_concern=chance.choice(("primary", "primary", "majority")),
-            durability=chance.choice(("os", "interval")),
+            write_concern=rng.choice(("primary", "primary", "majority")),
+            durability=rng.choice(("os", "interval")),
             max_oplog_bytes=1 << 20,
         )
-        sizes = [3, *[1] * chance.choice((2, 3))]
+        sizes = [3, *[1] * rng.choice((2, 3))]
         self._sites = [
-            Site(number, size, config, self._network, self._chance(f"site {number}"))
+            Site(number, size, config, self._network, self._rng(f"site {number}"))
             for number, size in enumerate(sizes)
         ]
-        pairs = edges_of(SHAPES[seed % len(SHAPES)], len(sizes), chance)
+        pairs = edges_of(SHAPES[seed % len(SHAPES)], len(sizes), rng)
         # The first site of each pair opens the connection.
         self._edges = [
             (self._sites[one], self._sites[other])
-            for one, other in (chance.sample(pair, 2) for pair in pairs)
+            for one, other in (rng.sample(pair, 2) for pair in pairs)
         ]
-        self._faults = chance.sample(FAULTS, chance.choice((3, 6, len(FAULTS))))
-        self._days = [0, BEYOND_THE_HORIZON] if chance.random() < 0.2 else [0]
-        self._workload = Workload(self._chance("workload"), has_many_ttls=seed % 4 == 3)
+        self._faults = rng.sample(FAULTS, rng.choice((3, 6, len(FAULTS))))
+        self._days = [0, BEYOND_THE_HORIZON] if rng.random() < 0.2 else [0]
+        self._workload = Workload(self._rng("workload"), has_many_ttls=seed % 4 == 3)
         self._keys = [*self._workload.keys, *(f"here/{site.number}" for site in self._sites)]
         self._observers = [Observer(site, self._keys, self._trace) for site in self._sites]
         for observer in self._observers:
@@ -114,7 +114,7 @@ class SitesRun:
         self._pages: list[Page] = []
         self._trace(f"links {[(one.number, other.number) for one, other in self._edges]}")
 
-    def _chance(self, name: str) -> random.Random:
+    def _rng(self, name: str) -> random.Random:
         return random.Random(f"{self._seed} {name}")
 
     def _trace(self, what: str) -> None:
@@ -145,15 +145,15 @@ class SitesRun:
     def _shrink_limits(self, stack: ExitStack) -> None:
         """In most runs, shrink the limits so that syncs take many steps and short faults cause
         timeouts."""
-        chance = self._chance("limits")
+        rng = self._rng("limits")
         limits: dict[str, Any] = {}
-        if chance.random() < 0.7:
+        if rng.random() < 0.7:
             limits |= {
-                "CHUNK_ROWS": chance.choice((1, 2, 3)),
-                "MAX_IN_FLIGHT": chance.choice((1, 2, 16)),
+                "CHUNK_ROWS": rng.choice((1, 2, 3)),
+                "MAX_IN_FLIGHT": rng.choice((1, 2, 16)),
             }
-            limits |= {"PIECE_BYTES": chance.choice((150, 1_000, 1_000))}
-        if chance.random() < 0.9:
+            limits |= {"PIECE_BYTES": rng.choice((150, 1_000, 1_000))}
+        if rng.random() < 0.9:
             limits |= {"HEARTBEAT_SECONDS": 1.0, "SILENCE_SECONDS": 2.5}
             stack.enter_context(patch.object(dialer, "MAX_DELAY", 0.5))
         # Use many small log segments, so that most of the log can be trimmed after a snapshot.
@@ -171,7 +171,9 @@ class SitesRun:
         if failure is not None:
             # Twisted logs "Unhandled error in Deferred" just before the traceback. Drop that line,
             # so that the failure message shows the traceback.
-            self._errors = [one for one in self._errors if not one.startswith("Unhandled error")]
+            self._errors = [
+                error for error in self._errors if not error.startswith("Unhandled error")
+            ]
             self._errors.append(failure.getTraceback())
         elif self._is_caused_by_faults(formatEvent(dict(event))):
             return
@@ -198,13 +200,13 @@ class SitesRun:
             raise Violation("a page was never compared with its site")
         while self._pages:
             self._pages.pop().close()
-        if (chance := self._chance("rights")).random() < WITH_RIGHTS:
-            self._change_rights(chance)
-        if (chance := self._chance("board")).random() < WITH_BOARD:
-            self._vote(chance)
-        if (chance := self._chance("bad line")).random() < WITH_BAD_LINE:
+        if (rng := self._rng("rights")).random() < WITH_RIGHTS:
+            self._change_rights(rng)
+        if (rng := self._rng("board")).random() < WITH_BOARD:
+            self._vote(rng)
+        if (rng := self._rng("bad line")).random() < WITH_BAD_LINE:
             self._flush()
-            bad_line.BadLine(self._sites, chance.choice(self._edges), chance, self._trace).run()
+            bad_line.BadLine(self._sites, rng.choice(self._edges), rng, self._trace).run()
             self._check_same(bad_line.KEYS)
 
     # -- steps -------------------------------------------------------------------------------
@@ -226,8 +228,8 @@ class SitesRun:
 
     def _open_pages(self) -> None:
         for number, one in enumerate(self._observers, OPERATOR + 1):
-            chance = self._chance(f"page {number}")
-            self._pages.append(Page(one.site, number, chance, self._workload, one.state_at))
+            rng = self._rng(f"page {number}")
+            self._pages.append(Page(one.site, number, rng, self._workload, one.state_at))
         self._clock.advance(0.1)
 
     def _flush(self) -> None:
@@ -239,36 +241,34 @@ class SitesRun:
         self._clock.advance(0.1)
 
     def _write_under_faults(self, days: int, share: float) -> None:
-        chance, seconds = self._chance(f"faults {days}"), SECONDS * share
+        rng, seconds = self._rng(f"faults {days}"), SECONDS * share
         # In half of the runs the writes stop early, because a late write would often repair what a
         # fault has broken.
-        last = seconds * chance.choice((0.6, 1.0))
-        count = round(WRITES * share * chance.choice((0.3, 1.0)) / len(self._pages))
+        last = seconds * rng.choice((0.6, 1.0))
+        count = round(WRITES * share * rng.choice((0.3, 1.0)) / len(self._pages))
         for page in self._pages:
-            page.write_at([chance.uniform(0.0, last) for _ in range(count)])
+            page.write_at([rng.uniform(0.0, last) for _ in range(count)])
         # After the clocks were advanced, add crashes, because a node looks for old tombstones of
         # counters when it becomes primary.
         faults = [*self._faults, *["crash"] * (4 if days else 0)]
         # In some runs, make a sync list all keys instead of reading the changes from the log, even
         # if the receiver is only slightly behind.
-        with patch.object(sync, "MAX_READ", chance.choice((MAX_READ, MAX_READ, -100))):
-            self._cause(faults, seconds, chance, days)
+        with patch.object(sync, "MAX_READ", rng.choice((MAX_READ, MAX_READ, -100))):
+            self._cause(faults, seconds, rng, days)
 
-    def _cause(
-        self, faults: Sequence[str], seconds: float, chance: random.Random, days: int
-    ) -> None:
+    def _cause(self, faults: Sequence[str], seconds: float, rng: random.Random, days: int) -> None:
         self._faults_end = self._clock.seconds() + seconds
-        Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
+        Faults(self._sites, self._edges, rng, self._trace, days).run(faults, seconds)
 
-    def _change_rights(self, chance: random.Random) -> None:
-        rights = Rights(self._sites, chance, self._trace)
+    def _change_rights(self, rng: random.Random) -> None:
+        rights = Rights(self._sites, rng, self._trace)
         rights.start()
         self._clock.advance(0.5)
         self._flush()
         rights.write_during(SECONDS, 30)
         faults = [*self._faults, "cut", "cut", "isolate"]
-        with patch.object(sync, "MAX_READ", chance.choice((MAX_READ, -10_000))):
-            self._cause(faults, SECONDS, chance, self._days[-1])
+        with patch.object(sync, "MAX_READ", rng.choice((MAX_READ, -10_000))):
+            self._cause(faults, SECONDS, rng, self._days[-1])
         self._check_same(rights.keys)
 
     def _check_same(self, keys: Sequence[str]) -> None:
@@ -294,14 +294,14 @@ class SitesRun:
             if self._logged_entries() > first + MAX_LOGGED or self._clock.seconds() > end:
                 raise Violation("the sites are never silent")
 
-    def _vote(self, chance: random.Random) -> None:
-        board = Board(self._sites, chance, self._trace)
+    def _vote(self, rng: random.Random) -> None:
+        board = Board(self._sites, rng, self._trace)
         board.start()
         self._clock.advance(0.5)
         self._flush()
         seconds = SECONDS / 2
         board.write_during(seconds, WRITES)
-        self._cause([*self._faults, "cut", "isolate"], seconds, chance, self._days[-1])
+        self._cause([*self._faults, "cut", "isolate"], seconds, rng, self._days[-1])
         self._wait_for_rest()
         board.check_end([self._database(site) for site in self._sites])
 
@@ -338,9 +338,9 @@ class SitesRun:
     def _until(self, obstacle: Callable[[], str | None]) -> None:
         """Advance the clock until ``obstacle()`` returns None."""
         first, end = self._logged_entries(), self._clock.seconds() + REST
-        while (why := obstacle()) is not None:
+        while (reason := obstacle()) is not None:
             if self._clock.seconds() >= end:
-                raise Violation(why)
+                raise Violation(reason)
             if self._logged_entries() > first + MAX_LOGGED:
                 raise Violation("the sites are never silent")
             self._clock.advance(0.1)
@@ -360,11 +360,13 @@ class SitesRun:
         return None
 
     def _unlinked(self) -> str | None:
-        if (why := self._without_primary()) is not None:
-            return why
-        reports = [self._primary(one).node.links.report(self._database(one)) for one in self._sites]
-        working = [one for r in reports for one in r.links if one.connected and not one.problem]
-        if len(working) < 2 * len(self._edges) or len({one.family for one in reports}) > 1:
+        if (reason := self._without_primary()) is not None:
+            return reason
+        reports = [
+            self._primary(site).node.links.report(self._database(site)) for site in self._sites
+        ]
+        working = [link for r in reports for link in r.links if link.connected and not link.problem]
+        if len(working) < 2 * len(self._edges) or len({report.family for report in reports}) > 1:
             return f"links do not work: {reports}"
         return None
 
@@ -390,7 +392,7 @@ class SitesRun:
             raise Violation(f"site {site.number} has no primary")
         return primary
 
-    def _database(self, site: Site) -> Database:
+    def _database(self, site: Site) -> StoredDatabase:
         if (database := database_of(self._primary(site))) is None:
             raise Violation(f"site {site.number} has lost its database")
         return database
@@ -398,10 +400,10 @@ class SitesRun:
     def _ask(self, site: Site, *commands: str) -> str:
         """Run commands as the administrator, and return the response to the last one."""
         commands = (f"auth {USER} {PASSWORD}", *commands)
-        answers = ask(self._network, self._primary(site).address, commands)
-        if not all(answer.endswith("ok \n") for answer in answers):
-            raise Violation(f"site {site.number} has refused a command: {answers}")
-        return answers[-1].removesuffix("ok \n")
+        responses = ask(self._network, self._primary(site).address, commands)
+        if not all(response.endswith("ok \n") for response in responses):
+            raise Violation(f"site {site.number} has refused a command: {responses}")
+        return responses[-1].removesuffix("ok \n")
 
     def _shown(self, site: Site) -> tuple[dict[str, int], dict[str, list[int]]]:
         """Return the values of a site without the ephemeral ones, and the conflicts it lists."""

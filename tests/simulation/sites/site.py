@@ -10,7 +10,7 @@ from typing import Final
 
 from nuntwist.client.connection import Connection, Settings
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import DATABASE
 from tests.simulation.clients.host import PlainHost, url_of
@@ -31,15 +31,15 @@ class Site:
     """
 
     def __init__(
-        self, number: int, size: int, config: NodeConfig, network: Network, chance: random.Random
+        self, number: int, size: int, config: NodeConfig, network: Network, rng: random.Random
     ) -> None:
-        self.number, self.network, self._chance = number, network, chance
+        self.number, self.network, self._rng = number, network, rng
         self.places = [number * PLACES + one for one in range(1, size + 1)]
         self.urls = ",".join(map(url_of, self.places))
         self.on_start: Callable[[SimulatedNode], None] = lambda node: None
         self.on_step: Callable[[SimulatedNode], None] = lambda node: None
-        told = tuple(map(address_of, self.places)) if size > 1 else ()
-        config = replace(config, replicate_addresses=told)
+        seed_addresses = tuple(map(address_of, self.places)) if size > 1 else ()
+        config = replace(config, replicate_addresses=seed_addresses)
         self.nodes = [self._make(place, config) for place in self.places]
 
     def _make(self, place: int, config: NodeConfig) -> SimulatedNode:
@@ -48,12 +48,12 @@ class Site:
                 self.on_step(node)
 
         def dial(settings: Settings) -> Connection:
-            return PlainHost(self.network, place, node.process, chance, settings).core
+            return PlainHost(self.network, place, node.process, rng, settings).core
 
-        chance = random.Random(self._chance.random())
+        rng = random.Random(self._rng.random())
         config = replace(config, external_address=address_of(place))
         process = partial(Process, self.network.clock, step)
-        node = SimulatedNode(place, config, self.network, chance, process)
+        node = SimulatedNode(place, config, self.network, rng, process)
         node.dial = dial
         # As in a real node, snapshots are due long before the log is full.
         node.limits = replace(node.limits, replay=config.max_oplog_bytes // 4)
@@ -76,6 +76,6 @@ def is_leading(node: SimulatedNode) -> bool:
     return node.running and node.node.journal.not_primary is None
 
 
-def database_of(node: SimulatedNode) -> Database | None:
+def database_of(node: SimulatedNode) -> StoredDatabase | None:
     """Return the linked database; None if the node does not have it yet."""
     return node.node.catalogue.by_name.get(DATABASE.encode())

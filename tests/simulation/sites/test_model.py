@@ -38,7 +38,7 @@ COUNTEREXAMPLES: Final = {
     Switch.VECTOR_AT_END: (0, "a write is lost"),
     Switch.NO_CONTEXTS: (21, "a value came back"),
     Switch.NO_SWEEP: (184, "the sites differ"),
-    Switch.NO_ANSWER: (668, "the sites differ"),
+    Switch.NO_RESPONSE: (668, "the sites differ"),
     Switch.LOG_ALL: (0, "the sites are never silent"),
     Switch.COUNT_BOOKKEEPING: (0, "the sites are never silent"),
     Switch.NO_TOTALS: (0, "an increment is lost"),

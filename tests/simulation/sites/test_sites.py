@@ -21,7 +21,7 @@ import pytest
 from msgspec import structs
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import (
     OWN_PREFIX,
     RECORD_PREFIX,
@@ -54,20 +54,20 @@ Context = Mapping[str, int]
 def after_each_start(patch: Patch, change: Callable[[Site], None]) -> None:
     """Apply ``change`` to the link state of each new primary, before the primary uses it."""
 
-    def resume(self: Sites, database: Database, links: LinkState) -> Site | None:
-        site = usual(self, database, links)
+    def resume(self: Sites, database: StoredDatabase, links: LinkState) -> Site | None:
+        site = original(self, database, links)
         assert site is not None
         change(site)
         return site
 
-    usual = Sites._resume
+    original = Sites._resume
     patch.setattr(Sites, "_resume", resume)
 
 
 def change_chunks(patch: Patch, change: Callable[[Exchange, Chunk], Chunk]) -> None:
     """Change each chunk before it is sent."""
-    usual = Exchange._send_chunk
-    patch.setattr(Exchange, "_send_chunk", lambda self, chunk: usual(self, change(self, chunk)))
+    original = Exchange._send_chunk
+    patch.setattr(Exchange, "_send_chunk", lambda self, chunk: original(self, change(self, chunk)))
 
 
 def change_dots_in_merges(patch: Patch, dots_of: Callable[[Entries], set[object]]) -> None:
@@ -95,19 +95,19 @@ def epoch_position(patch: Patch) -> None:
 def no_vector(patch: Patch) -> None:
     def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
         new = [one for one in theirs if (one.replica_id, one.index) not in crdt.dots_of(mine)]
-        return [*usual(mine, known, [one for one in theirs if one not in new], {}), *new]
+        return [*original(mine, known, [one for one in theirs if one not in new], {}), *new]
 
-    usual, chunk = crdt.merged, Site.chunk
+    original, chunk = crdt.merged, Site.chunk
     patch.setattr(crdt, "merged", merged)
     patch.setattr(Site, "chunk", lambda self, keys, known, size: chunk(self, keys, {}, size))
 
 
 def drop_siblings(patch: Patch) -> None:
     def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
-        kept = usual(mine, known, theirs, context)
-        return [one for one in kept if one not in crdt.ranked(kept)[1:]]
+        remaining = original(mine, known, theirs, context)
+        return [one for one in remaining if one not in crdt.ranked(remaining)[1:]]
 
-    usual = crdt.merged
+    original = crdt.merged
     patch.setattr(crdt, "merged", merged)
 
 
@@ -140,7 +140,7 @@ def no_sweep(patch: Patch) -> None:
     change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, listed=None))
 
 
-def no_answer(patch: Patch) -> None:
+def no_response(patch: Patch) -> None:
     change_dots_in_merges(patch, lambda entries: set())
 
 
@@ -151,12 +151,12 @@ def log_all(patch: Patch) -> None:
 
 def count_bookkeeping(patch: Patch) -> None:
     def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
-        op = usual(self, key, value)
+        op = original(self, key, value)
         if key.startswith(VECTOR_PREFIX) and self._last_write:
             self._last_write = op[INDEX]
         return op
 
-    usual = Site.store
+    original = Site.store
     patch.setattr(Site, "store", store)
     patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
 
@@ -166,19 +166,19 @@ def no_totals(patch: Patch) -> None:
 
 
 def no_cuts(patch: Patch) -> None:
-    usual = crdt.after_write
-    patch.setattr(crdt, "after_write", lambda held, write: usual((), write))
+    original = crdt.after_write
+    patch.setattr(crdt, "after_write", lambda held, write: original((), write))
 
 
 def no_fresh_run(patch: Patch) -> None:
     def after_increment(held: Entries, write: Entry, by: int) -> Entries:
-        *others, last = usual(held, write, by)
+        *others, last = original(held, write, by)
         for own in held:
             if own.kind is Kind.TOTAL and own.replica_id == write.replica_id:
                 last = structs.replace(last, run=own.run, total=own.total + by)
         return [*others, last]
 
-    usual = crdt.after_increment
+    original = crdt.after_increment
     patch.setattr(crdt, "after_increment", after_increment)
 
 
@@ -210,14 +210,16 @@ def torn_snapshot(patch: Patch) -> None:
     latest: dict[str, VersionVector] = {}
 
     def vector(self: Site) -> VersionVector:
-        latest[self.links.site] = now = usual(self)
+        latest[self.links.site] = now = original(self)
         return now
 
     def claim_too_much(site: Site) -> None:
-        for replica_id, index in crdt.beyond(latest.get(site.links.site, {}), usual(site)).items():
+        for replica_id, index in crdt.beyond(
+            latest.get(site.links.site, {}), original(site)
+        ).items():
             site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % index)
 
-    usual = Site.vector
+    original = Site.vector
     patch.setattr(Site, "vector", vector)
     after_each_start(patch, claim_too_much)
 
@@ -232,9 +234,9 @@ def no_partial_chunks(patch: Patch) -> None:
 
 def resume_with_later_vector(patch: Patch) -> None:
     async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
-        return await usual(self, structs.replace(bookmark, vector=self._site.vector()))
+        return await original(self, structs.replace(bookmark, vector=self._site.vector()))
 
-    usual = Sync.resume
+    original = Sync.resume
     patch.setattr(Sync, "resume", resume)
 
 
@@ -255,9 +257,9 @@ def ahead_only_once(patch: Patch) -> None:
 
     async def catch_up(self: Sync, level: int, index: int) -> None:
         if self not in skipping:
-            await usual(self, level, index)
+            await original(self, level, index)
 
-    usual_send, usual, begun, skipping = Sync._send, Sync._catch_up, set[Sync](), set[Sync]()
+    usual_send, original, begun, skipping = Sync._send, Sync._catch_up, set[Sync](), set[Sync]()
     patch.setattr(Sync, "_send", send)
     patch.setattr(Sync, "_catch_up", catch_up)
 
@@ -268,10 +270,10 @@ def removals_not_first(patch: Patch) -> None:
 
 def no_tombstones(patch: Patch) -> None:
     def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> LogEntry:
-        kept = [one for one in entries if one.kind is not Kind.REMOVAL or one.cuts]
-        return usual(self, key, kept, *others)
+        remaining = [entry for entry in entries if entry.kind is not Kind.REMOVAL or entry.cuts]
+        return original(self, key, remaining, *others)
 
-    usual = Site._store_record
+    original = Site._store_record
     patch.setattr(Site, "_store_record", store_record)
 
 
@@ -339,7 +341,7 @@ def test_a_relay_that_never_had_a_key_forwards_its_removal(
     """This scenario is written by hand, because it needs a link that stays down, and a random run
     restores all links before it compares the sites."""
     if is_planted:
-        no_answer(monkeypatch)
+        no_response(monkeypatch)
     world = World()
     first, relay, last = world.site("first"), world.site("relay"), world.site("last")
     for caller, called in ((relay, first), (last, first), (last, relay)):

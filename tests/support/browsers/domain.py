@@ -114,9 +114,9 @@ class GitHub(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         query = dict(parse_qsl(url.query))
         if url.path == "/login/oauth/authorize":
-            answer = urlencode({"code": "code", "state": query["state"]})
+            response = urlencode({"code": "code", "state": query["state"]})
             self.send_response(302)
-            self.send_header("Location", f"{query['redirect_uri']}?{answer}")
+            self.send_header("Location", f"{query['redirect_uri']}?{response}")
         else:
             self.send_response(200)
         self.send_header("Content-Type", "application/json")

@@ -87,13 +87,15 @@ class Network:
             with self._changed:
                 self._sockets -= {near, far}
 
-    def _pass(self, source: socket.socket, target: socket.socket, is_answer: bool) -> None:
+    def _pass(self, source: socket.socket, target: socket.socket, is_response: bool) -> None:
         with suppress(OSError):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 16):
                 with self._changed:
                     self._changed.wait_for(lambda: self._mode != "delays")
-                    is_lost = self._mode == "drops" or (is_answer and self._mode == "drops answers")
+                    is_lost = self._mode == "drops" or (
+                        is_response and self._mode == "drops answers"
+                    )
                 if not is_lost:
                     target.sendall(data)
         with suppress(OSError):

@@ -49,7 +49,7 @@ class Write:
     :ivar is_online: whether the client was online, in which case a rate limit may reject the write.
     :ivar is_safe: whether the write must not be lost. It is false if the tab crashed before the
         write was known to be stored, or if ``db.durable`` reported an injected storage fault.
-    :ivar is_kept: whether the test saw the write in the browser's storage, or saw the node
+    :ivar is_saved: whether the test saw the write in the browser's storage, or saw the node
         acknowledge it. If so, no later fault may lose the write.
     :ivar has_storage: false if a storage fault was planned in the tab.
     :ivar runs: how often the node applied the write, according to its keys.
@@ -62,7 +62,7 @@ class Write:
     session: str
     is_online: bool
     is_safe: bool = True
-    is_kept: bool = False
+    is_saved: bool = False
     has_storage: bool = True
     runs: int = 0
     version: str = ""
@@ -85,7 +85,7 @@ class Write:
 
     def faults(self) -> Iterator[str]:
         """Yield each way in which the write's outcome violates the exactly-once guarantee."""
-        answers = {event["done"] for event in self.events if "done" in event}
+        responses = {event["done"] for event in self.events if "done" in event}
         is_valid = not self.id.startswith("refused")
         allowed = {"outcome_unknown"}
         allowed |= {"rate_limited"} if self.is_online else set()
@@ -97,9 +97,9 @@ class Write:
             for event in self.events
             if "failed" in event
         )
-        if self.runs > 1 or answers - {True, self.version}:
+        if self.runs > 1 or responses - {True, self.version}:
             yield "repeated"
-        if not self.runs and (answers or (self.is_safe and not is_reported)):
+        if not self.runs and (responses or (self.is_safe and not is_reported)):
             yield "lost"
         if self.failures - allowed:
             yield "dropped"
@@ -212,9 +212,9 @@ class Tabs:
     def entries(self) -> list[dict[str, Any]]:
         """Read all keys from the node."""
         with closing(Wire(self.node, "tabs", token="tabs-token")) as wire:
-            answer = wire.call("get", pattern="data/*", limit=1000)
-        assert not answer["more"]
-        return list(answer["entries"])
+            response = wire.call("get", pattern="data/*", limit=1000)
+        assert not response["more"]
+        return list(response["entries"])
 
     def finish(self, tabs: str = "abc", patience: float = SECONDS) -> list[str]:
         """Restore the network, and wait until the tabs have sent all their writes. Return a
@@ -257,13 +257,13 @@ class Tabs:
 
     def _write(self, tab: str, kinds: list[str], function: str) -> list[Write]:
         names = [f"{kind}-{len(self.writes) + place}-id" for place, kind in enumerate(kinds)]
-        made = self._page(tab).evaluate(function, names)
+        created = self._page(tab).evaluate(function, names)
         writes = [
             Write(
                 id=name,
                 tab=tab,
-                session=made["session"],
-                is_online=made["isOnline"],
+                session=created["session"],
+                is_online=created["isOnline"],
                 has_storage=tab not in self._broken,
             )
             for name in names
@@ -284,10 +284,10 @@ class Tabs:
 
         def are_settled() -> bool:
             is_excused = tab in self._broken and not page.evaluate("db.durable")
-            unsafe = page.evaluate("unsafe", [write.id for write in writes if not write.is_kept])
+            unsafe = page.evaluate("unsafe", [write.id for write in writes if not write.is_saved])
             for write in writes:
-                write.is_kept = write.id not in unsafe
-                write.is_safe = write.is_kept or not is_excused
+                write.is_saved = write.id not in unsafe
+                write.is_safe = write.is_saved or not is_excused
             return is_excused or not unsafe or not waits
 
         self._until(are_settled, f"the storage of tab {tab}")
@@ -410,7 +410,7 @@ def act_at_random(tabs: Tabs, seed: int, rounds: int) -> None:
 
     Storage may start to fail before any write, and tabs may write in their ``pagehide`` handlers.
     """
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     steps: list[Callable[[str], None]] = [tabs.reload, tabs.leave] * 3 + [tabs.close, tabs.crash]
 
     def restart_browser(_: str) -> None:
@@ -420,33 +420,33 @@ def act_at_random(tabs: Tabs, seed: int, rounds: int) -> None:
         tabs.kill_node()
 
     def write(tab: str) -> None:
-        if chance.random() < 0.25:
-            fault = chance.choice(STORAGE_FAULTS)
-            after = chance.choice([0, 1, 1, 2, 3, 4])
+        if rng.random() < 0.25:
+            fault = rng.choice(STORAGE_FAULTS)
+            after = rng.choice([0, 1, 1, 2, 3, 4])
             print(f"the storage of {tab} {fault}, after {after} steps")
             tabs.break_storage(tab, fault, after=after)
-        elif chance.random() < 0.2:
+        elif rng.random() < 0.2:
             print(f"the storage of {tab} works")
             tabs.mend_storage(tab)
-        tabs.write(tab, chance.choices(KINDS, k=chance.choice([1, 2, 3, 8])))
+        tabs.write(tab, rng.choices(KINDS, k=rng.choice([1, 2, 3, 8])))
 
     steps += [restart_browser, kill_node]
     for _ in range(rounds):
-        chance.shuffle(steps)
-        for place, mode in enumerate(chance.sample(OUTAGES, len(OUTAGES))):
-            begin = chance.choice([0, 0, 1])
+        rng.shuffle(steps)
+        for place, mode in enumerate(rng.sample(OUTAGES, len(OUTAGES))):
+            begin = rng.choice([0, 0, 1])
             for number, step in enumerate(steps[place :: len(OUTAGES)]):
                 if number == begin:
                     tabs.switch(mode)
-                tab = chance.choice("abc")
+                tab = rng.choice("abc")
                 write(tab)
-                if step in (tabs.reload, tabs.leave) and chance.random() < 0.5:
-                    tabs.write_on_leaving(tab, chance.choices(KINDS, k=2))
+                if step in (tabs.reload, tabs.leave) and rng.random() < 0.5:
+                    tabs.write_on_leaving(tab, rng.choices(KINDS, k=2))
                 print(f"{mode if number >= begin else 'open'}: {step.__name__} {tab}")
                 step(tab)
-                write(chance.choice([tab, *"abc"]))
+                write(rng.choice([tab, *"abc"]))
             tabs.switch("open")
             # Usually wait until a tab is online again. Otherwise every outage would begin while the
             # tabs are still logging in.
-            if chance.random() < 0.7:
-                tabs.wait(chance.choice("abc"), "db.status === 'online'")
+            if rng.random() < 0.7:
+                tabs.wait(rng.choice("abc"), "db.status === 'online'")

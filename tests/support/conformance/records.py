@@ -37,7 +37,7 @@ class RecordsConformance(OplogConformance):
 
     files: MemoryFiles
 
-    def kept(self, log: IOplog, name: str) -> bytes | None:
+    def saved(self, log: IOplog, name: str) -> bytes | None:
         """Return the contents of a file in which ``cut`` or ``keep`` saved the end of the log, or
         None if the file does not exist."""
         content = self.files.contents.get(name)
@@ -84,7 +84,7 @@ class RecordsConformance(OplogConformance):
         mine = log.records(0, 1 << 20)
         records = [received(3, 4), received(7, 1), received(8, 3, LATER)]
         log.append_records(records)
-        theirs = b"".join(one.data for one in records)
+        theirs = b"".join(record.data for record in records)
         assert log.records(2, 1 << 20) == theirs
         assert log.records(0, 1 << 20) in (mine + theirs, mine)
         assert log.last == Position(LATER, 10)
@@ -191,12 +191,12 @@ class RecordsConformance(OplogConformance):
     def test_the_written_callback_receives_every_append(self) -> None:
         log = self.opened()
         assert log.written is None
-        told: list[tuple[int, int, bytes]] = []
-        log.written = lambda *what: told.append(what)
+        notifications: list[tuple[int, int, bytes]] = []
+        log.written = lambda *what: notifications.append(what)
         log.append(EPOCH, run(1, 3))
         log.append_records([received(4, 1), received(5, 2)])
-        assert [what[:2] for what in told] == [(1, 3), (4, 6)]
-        assert [what[2] for what in told] == [
+        assert [what[:2] for what in notifications] == [(1, 3), (4, 6)]
+        assert [what[2] for what in notifications] == [
             log.records(0, 1),
             received(4, 1).data + received(5, 2).data,
         ]
@@ -215,7 +215,7 @@ class RecordsConformance(OplogConformance):
             whole = log.records(0, 1 << 20)
             tail = log.records(index, 1 << 20)
             assert log.cut(index, "divergent") == 12 - index
-            assert self.kept(log, "divergent") == SEGMENT_HEAD + tail
+            assert self.saved(log, "divergent") == SEGMENT_HEAD + tail
             for _ in range(2):
                 self.is_cut(log, index)
                 assert log.records(0, 1 << 20) + tail == whole
@@ -249,24 +249,24 @@ class RecordsConformance(OplogConformance):
         log = self.filled(run(1, 3), run(4, 1), run(5, 2))
         with pytest.raises(ValueError, match=f"no record begins with index {index + 1}"):
             log.cut(index, "divergent")
-        assert self.kept(log, "divergent") is None
+        assert self.saved(log, "divergent") is None
         assert all_of(log) == run(1, 6)
 
     def test_a_cut_at_the_end_of_the_log_does_nothing(self) -> None:
         log = self.filled(run(1, 3))
         assert log.cut(3, "divergent") == 0
-        assert self.kept(log, "divergent") is None
+        assert self.saved(log, "divergent") is None
 
     def test_a_cut_never_overwrites_the_file_of_an_earlier_cut(self) -> None:
         log = self.filled(run(1, 3), run(4, 1))
         log.cut(3, "divergent")
-        kept = self.kept(log, "divergent")
+        saved = self.saved(log, "divergent")
         log.append(LATER, run(4, 1))
         with pytest.raises(ValueError, match="there is a file divergent already"):
             log.cut(3, "divergent")
         assert all_of(log) == run(1, 4)
         assert log.cut(3, "another") == 1
-        assert self.kept(log, "divergent") == kept != self.kept(log, "another")
+        assert self.saved(log, "divergent") == saved != self.saved(log, "another")
 
     def test_a_cut_before_the_start_of_the_log_is_refused(self) -> None:
         log = self.opened()
@@ -294,19 +294,19 @@ class RecordsConformance(OplogConformance):
         log = self.filled(run(1, 3), run(4, 1), run(5, 5), run(10, 2))
         tail = log.records(index, 1 << 20)
         assert got(log.keep(index, "divergent")) == 11 - index
-        assert self.kept(log, "divergent") == SEGMENT_HEAD + tail
+        assert self.saved(log, "divergent") == SEGMENT_HEAD + tail
         # Repeating the call with the same tail succeeds, although the file exists.
         assert got(log.keep(index, "divergent")) == 11 - index
         assert all_of(log) == run(1, 11)
         log.append(LATER, run(12, 1))
         assert isinstance(got(log.keep(index, "divergent")), ValueError)
-        assert self.kept(log, "divergent") == SEGMENT_HEAD + tail
+        assert self.saved(log, "divergent") == SEGMENT_HEAD + tail
 
     def test_keep_requires_a_record_boundary_and_an_open_log(self) -> None:
         log = self.filled(run(1, 3), run(4, 1))
         assert isinstance(got(log.keep(2, "divergent")), ValueError)
         assert got(log.keep(4, "divergent")) == 0
-        assert self.kept(log, "divergent") is None
+        assert self.saved(log, "divergent") is None
         log.close()
         assert isinstance(got(log.keep(3, "divergent")), StorageUnavailable)
 

@@ -36,7 +36,7 @@ _HANDSHAKE = (
     b"GET /v1/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
-_ANSWER = re.compile(rb'\{"jsonrpc":"2.0","id":[^,]*,"(result|error)"')
+_RESPONSE = re.compile(rb'\{"jsonrpc":"2.0","id":[^,]*,"(result|error)"')
 
 
 class Refused(OSError):
@@ -49,12 +49,12 @@ def encode(method: str, params: Mapping[str, object]) -> bytes:
     return frame(json.dumps(request, separators=(",", ":")).encode())
 
 
-def outcome_of(answer: bytes) -> str:
+def outcome_of(response: bytes) -> str:
     """Return ``ok`` or the kind of the error. A result, which may be long, is not decoded."""
-    found = _ANSWER.match(answer)
+    found = _RESPONSE.match(response)
     if found is not None and found[1] == b"result":
         return "ok"
-    return str(json.loads(answer)["error"]["data"]["kind"])
+    return str(json.loads(response)["error"]["data"]["kind"])
 
 
 class Caller:
@@ -73,7 +73,7 @@ class Caller:
         self.socket = socket.create_connection(address, PATIENCE, (source, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.user = self.token = ""
-        self.answers: deque[bytes] = deque()
+        self.responses: deque[bytes] = deque()
         self._input = b""
         try:
             self.socket.sendall(_HANDSHAKE)
@@ -100,8 +100,8 @@ class Caller:
 
     def log_in(self, database: str, **login: str) -> None:
         """Log in, and store the user id and token from the response."""
-        answer = self.result("login", database=database, session=secrets.token_hex(16), **login)
-        self.user, self.token = answer["user"], answer.get("token", "")
+        response = self.result("login", database=database, session=secrets.token_hex(16), **login)
+        self.user, self.token = response["user"], response.get("token", "")
 
     def _receive(self) -> bytes:
         data = self.socket.recv(1 << 18)
@@ -110,7 +110,8 @@ class Caller:
         return data
 
     def read(self) -> None:
-        """Read once from the socket, respond to pings, and queue complete responses in ``answers``.
+        """Read once from the socket, respond to pings, and queue complete responses in
+        ``responses``.
 
         :raise OSError: if the connection is closed or the read times out.
         """
@@ -120,14 +121,14 @@ class Caller:
                 self.socket.sendall(frame(payload, PONG))
             elif opcode == CLOSE:
                 self.socket.shutdown(socket.SHUT_RD)
-            elif _ANSWER.match(payload):
-                self.answers.append(payload)
+            elif _RESPONSE.match(payload):
+                self.responses.append(payload)
 
-    def answer(self) -> bytes:
+    def response(self) -> bytes:
         """Wait for the next response and return it."""
-        while not self.answers:
+        while not self.responses:
             self.read()
-        return self.answers.popleft()
+        return self.responses.popleft()
 
     def result(self, method: str, **params: object) -> Any:
         """Send a request and return its result.
@@ -135,10 +136,10 @@ class Caller:
         :raise Refused: if the response is an error.
         """
         self.socket.sendall(encode(method, params))
-        answer = json.loads(self.answer())
-        if "error" in answer:
-            raise Refused(f"{method}: {answer['error']}")
-        return answer["result"]
+        response = json.loads(self.response())
+        if "error" in response:
+            raise Refused(f"{method}: {response['error']}")
+        return response["result"]
 
     def attempt(self, calls: Sequence[Call]) -> Outcomes:
         """Pipeline the requests and return their outcomes.
@@ -149,7 +150,7 @@ class Caller:
         try:
             self.socket.sendall(b"".join(encode(*call) for call in calls))
             for _ in calls:
-                outcomes[outcome_of(self.answer())] += 1
+                outcomes[outcome_of(self.response())] += 1
         except TimeoutError:
             raise
         except OSError:
@@ -166,10 +167,12 @@ class Connect(Protocol):
     def __call__(self, source: str, /, **login: str) -> Caller: ...
 
 
-def answer_pings(callers: Sequence[Caller], patience: float = 0.0) -> None:
+def respond_to_pings(callers: Sequence[Caller], patience: float = 0.0) -> None:
     """Read from each client that has input, so that it responds to pings and stays connected."""
     poller = select.poll()
-    by_descriptor = {one.socket.fileno(): one for one in callers if one.socket.fileno() >= 0}
+    by_descriptor = {
+        caller.socket.fileno(): caller for caller in callers if caller.socket.fileno() >= 0
+    }
     for descriptor in by_descriptor:
         poller.register(descriptor, select.POLLIN)
     for descriptor, _ in poller.poll(patience * 1000):
@@ -247,10 +250,10 @@ def flood(callers: Sequence[Caller], calls: Sequence[Call], until: Callable[[], 
         for caller in free:
             with contextlib.suppress(OSError):
                 caller.socket.sendall(next(turns[caller]))
-        answer_pings(list(turns), 0.05)
-        free = [caller for caller in turns if caller.answers]
-        outcomes.update(outcome_of(caller.answers.popleft()) for caller in free)
-        for caller in [one for one in turns if one.socket.fileno() < 0]:
+        respond_to_pings(list(turns), 0.05)
+        free = [caller for caller in turns if caller.responses]
+        outcomes.update(outcome_of(caller.responses.popleft()) for caller in free)
+        for caller in [turn for turn in turns if turn.socket.fileno() < 0]:
             outcomes["closed"] += 1
             del turns[caller]
         free = [caller for caller in free if caller in turns]
@@ -272,7 +275,7 @@ def open_windows(connect: Connect, users: int, each: int) -> tuple[list[Caller],
             token = token or callers[-1].token
             calls = [("watch", {"query": query}) for query in queries[first : first + 100]]
             outcomes += callers[-1].attempt(calls)
-            answer_pings(callers)
+            respond_to_pings(callers)
     return callers, outcomes
 
 
@@ -291,7 +294,7 @@ def reading(callers: Sequence[Caller]) -> Iterator[None]:
 
     def read() -> None:
         while not ending.is_set():
-            answer_pings(callers, 0.05)
+            respond_to_pings(callers, 0.05)
 
     thread = threading.Thread(target=read, daemon=True)
     thread.start()
@@ -348,19 +351,19 @@ def fill_memory(connect: Connect, budget: int) -> tuple[list[Caller], Outcomes]:
         bounds = {side: f"{side}{next(numbers)}".ljust(size, "x") for side in ("from", "to")}
         return "watch", {"query": {"pattern": "cards/*", "count": True, **bounds}}
 
-    for size, at_once, most in ((125_000, 1, None), (4_000, 100, None), (1, 100, 2_000)):
-        left = most or budget * 5 // 4 // (2 * size)
+    for size, at_once, maximum in ((125_000, 1, None), (4_000, 100, None), (1, 100, 2_000)):
+        left = maximum or budget * 5 // 4 // (2 * size)
         token = ""
         while left > 0:
             is_new_user = not token
             callers.append(connect(HOSTILE, **({} if is_new_user else {"token": token})))
-            got = callers[-1].attempt([watch(size) for _ in range(at_once)])
-            answer_pings(callers)
-            outcomes += got
-            left -= at_once - got["too_large"]
-            if is_new_user and not got["ok"]:
+            received = callers[-1].attempt([watch(size) for _ in range(at_once)])
+            respond_to_pings(callers)
+            outcomes += received
+            left -= at_once - received["too_large"]
+            if is_new_user and not received["ok"]:
                 break
-            token = (token or callers[-1].token) if got["ok"] == at_once else ""
+            token = (token or callers[-1].token) if received["ok"] == at_once else ""
     return callers, outcomes
 
 
@@ -413,10 +416,10 @@ def log_in_badly(
         caller = caller or connect()
         caller.socket.settimeout(patience)
         try:
-            got = caller.attempt([login])
+            received = caller.attempt([login])
         except TimeoutError:
-            got = Counter(delayed=left)
-        outcomes += got
-        if got["closed"]:
+            received = Counter(delayed=left)
+        outcomes += received
+        if received["closed"]:
             caller = None
     return outcomes

@@ -37,7 +37,7 @@ def fragments(payload: bytes, size: int) -> list[bytes]:
 
 def upgrade(path: bytes, *offers: bytes) -> bytes:
     """Return a WebSocket upgrade request with an extension header for each offer."""
-    headers = b"".join(b"Sec-WebSocket-Extensions: %b\r\n" % one for one in offers)
+    headers = b"".join(b"Sec-WebSocket-Extensions: %b\r\n" % offer for offer in offers)
     return (UPGRADE % path)[:-2] + headers + b"\r\n"
 
 
@@ -51,7 +51,7 @@ class CompressedPage(PageConnection):
         Connection.__init__(self, node, node.frames)
         self.deliver(upgrade(b"/v1/ws", OFFER))
         self.handshake, _, self._buffer = self.taken().partition(b"\r\n\r\n")
-        self._number, self.told = 0, []
+        self._number, self.notifications = 0, []
         self.wire: list[bytes] = []
 
     def send(self, text: str) -> None:

@@ -125,16 +125,18 @@ def examples_of(registry: Registry) -> list[Example]:
         found.append(Example(call.operation, text))
     for name in sorted(registry.operations.keys() - {one.operation for one in found}):
         _, *parameters = inspect.signature(registry.operations[name].run).parameters.values()
-        arguments = tuple(1 if one.annotation == "int" else KEY.encode() for one in parameters)
+        arguments = tuple(
+            1 if parameter.annotation == "int" else KEY.encode() for parameter in parameters
+        )
         found.append(Example(name, name, arguments))
     return found
 
 
 def _line(command: Command) -> str:
     words = [
-        "1" if one.kind in (Kind.NUMBER, Kind.VERSION) else _WORDS.get(one.name, KEY)
-        for one in command.arguments
-        if one.default is None or one.name == "VALUE"
+        "1" if argument.kind in (Kind.NUMBER, Kind.VERSION) else _WORDS.get(argument.name, KEY)
+        for argument in command.arguments
+        if argument.default is None or argument.name == "VALUE"
     ]
     return " ".join([command.word, *words])
 

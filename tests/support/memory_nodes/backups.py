@@ -19,10 +19,10 @@ def begin(admin: LineConnection, names: str = "") -> str:
 
 def read_on(admin: LineConnection, number: str) -> bytes:
     """Return the next chunk of a backup, or empty bytes at its end."""
-    answer = admin.ask(f"backup-read {number}").removesuffix("\nok \n")
-    if answer == "backup-end":
+    response = admin.ask(f"backup-read {number}").removesuffix("\nok \n")
+    if response == "backup-end":
         return b""
-    return base64.b64decode(answer.removeprefix("backup-data "), validate=True)
+    return base64.b64decode(response.removeprefix("backup-data "), validate=True)
 
 
 def rest_of(admin: LineConnection, number: str) -> bytes:
@@ -46,9 +46,9 @@ def restore(
     number = admin.ask(f"restore-begin {mode}").split()[1]
     for start in range(0, len(archive), size):
         text = base64.b64encode(archive[start : start + size]).decode()
-        answer = admin.ask(f"restore-write {number} {text}")
-        if answer != "ok \n":
-            return answer.splitlines()
+        response = admin.ask(f"restore-write {number} {text}")
+        if response != "ok \n":
+            return response.splitlines()
     return admin.ask(f"restore-commit {number}").splitlines()
 
 

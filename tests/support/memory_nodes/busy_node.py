@@ -41,11 +41,11 @@ class BusyClock(HeapClock):
         self, patch: pytest.MonkeyPatch, owner: Any, name: str, cost: Callable[..., float]
     ) -> None:
         """Make each call of a method take as many seconds as ``cost`` returns for its arguments."""
-        usual = getattr(owner, name)
+        original = getattr(owner, name)
 
         def slow(*arguments: Any) -> Any:
             self.spend(cost(*arguments))
-            return usual(*arguments)
+            return original(*arguments)
 
         patch.setattr(owner, name, slow)
 
@@ -60,8 +60,8 @@ def page_at(node: MemoryNode, address: str) -> PageConnection:
 def visitor_at(node: MemoryNode, address: str, name: str) -> PageConnection:
     """Log in to the database ``d`` as a visitor with a signed token."""
     page = page_at(node, address)
-    answer = call(page, "login", database="d", token=token_of(name))
-    assert answer["user"] == f"signed:{name}", answer
+    response = call(page, "login", database="d", token=token_of(name))
+    assert response["user"] == f"signed:{name}", response
     return page
 
 
@@ -95,14 +95,14 @@ class Caller:
         self._due, self._is_waiting = page.node.clock.seconds(), False
         write = page.transport.write
 
-        def answered(data: bytes) -> None:
+        def on_response(data: bytes) -> None:
             write(data)
             if b'"id":"sent"' in data:
                 now = page.node.clock.seconds()
                 self.waits.append(now - self._due)
                 self._due, self._is_waiting = now + think, False
 
-        page.protocol.session.write = answered
+        page.protocol.session.write = on_response
 
     def poll(self) -> None:
         """Send the request if it is due and the node has not paused the connection."""

@@ -49,10 +49,10 @@ class Network:
             raise ConnectionRefusedError(111, "Connection refused")
         if self.stuck is not None and self.stuck in body:
             raise KeyboardInterrupt if self.interrupt else TimeoutError
-        answer = self.faults(body)
-        if answer is None:
-            answer = self.servers[host](body)
-        code, text = (200, answer) if isinstance(answer, str) else answer
+        response = self.faults(body)
+        if response is None:
+            response = self.servers[host](body)
+        code, text = (200, response) if isinstance(response, str) else response
         return code, text.encode()
 
     def sent(self, word: str) -> int:
@@ -81,11 +81,11 @@ class FakeNunDB:
 
     def __call__(self, body: str) -> str | tuple[int, str]:
         self._admin = self._selected = False
-        parts = [self._answer(part.strip()) for part in body.split(";") if part.strip()]
-        answer = ";".join(parts)
-        return (413, "too large\n") if len(answer) > self.limit else answer
+        parts = [self._respond(part.strip()) for part in body.split(";") if part.strip()]
+        response = ";".join(parts)
+        return (413, "too large\n") if len(response) > self.limit else response
 
-    def _answer(self, command: str) -> str:
+    def _respond(self, command: str) -> str:
         word, _, rest = command.partition(" ")
         if word == "auth":
             self._admin = rest == "root pw"

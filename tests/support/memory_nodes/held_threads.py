@@ -21,24 +21,24 @@ class Threads:
 
     def __init__(self) -> None:
         self.hold = False
-        self._kept: list[tuple[Deferred[Any], Callable[..., Any], tuple[Any, ...]]] = []
+        self._saved: list[tuple[Deferred[Any], Callable[..., Any], tuple[Any, ...]]] = []
 
     def __call__(self, function: Callable[..., Any], *arguments: Any) -> Deferred[Any]:
         if not self.hold:
             return execute(function, *arguments)
         done: Deferred[Any] = Deferred()
-        self._kept.append((done, function, arguments))
+        self._saved.append((done, function, arguments))
         return done
 
     def run_one(self, place: int = 0) -> None:
         """Run the queued call at position ``place``, by default the oldest."""
-        done, function, arguments = self._kept.pop(place)
+        done, function, arguments = self._saved.pop(place)
         execute(function, *arguments).addBoth(done.callback)
 
     @property
     def busy(self) -> bool:
         """Whether any call is queued."""
-        return bool(self._kept)
+        return bool(self._saved)
 
 
 class LateNode(MemoryNode):

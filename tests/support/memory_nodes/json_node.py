@@ -16,9 +16,9 @@ def node() -> MemoryNode:
     return node
 
 
-def kind(answer: Any) -> str:
+def kind(response: Any) -> str:
     """Return the kind of a JSON-RPC error."""
-    found: str = answer["data"]["kind"]
+    found: str = response["data"]["kind"]
     return found
 
 
@@ -30,4 +30,4 @@ def write(node: MemoryNode, *commands: str) -> None:
 
 def seen(page: PageConnection) -> dict[str, Any]:
     """Return the changed values, by key, that a client has received since the last call."""
-    return {one["key"]: one.get("value") for one in page.changes()}
+    return {change["key"]: change.get("value") for change in page.changes()}

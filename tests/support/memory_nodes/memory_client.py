@@ -14,7 +14,7 @@ from nuntwist.client.requests import Reply
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, FrameConnection, MemoryNode, client_frame
 
 URL = "http://node"
-_chance = random.Random(1)
+_rng = random.Random(1)
 
 
 class MemoryDriver:
@@ -29,7 +29,7 @@ class MemoryDriver:
         self.sent: list[bytes] = []
         self._socket: FrameConnection | None = None
         self._actions: list[Callable[[], object]] = []
-        self.connection = Connection(settings, self, _chance)
+        self.connection = Connection(settings, self, _rng)
         self.backend = self.connection
 
     def run(self, seconds: float = 0.0) -> None:

@@ -49,13 +49,14 @@ class Validator:
 
 @implementer(IChangeListener)
 class Listener:
-    """A listener that records changes in ``told``, and returns the result of calling ``then``."""
+    """A listener that records changes in ``notifications``, and returns the result of calling
+    ``then``."""
 
     name, database, patterns, primary_only = "listener", "d", ("a*",), False
     stored: str | None = None
 
     def __init__(self, **given: Any) -> None:
-        self.told: list[Changes] = []
+        self.notifications: list[Changes] = []
         self.then: Callable[[], Any] = lambda: None
         vars(self).update(given)
 
@@ -63,13 +64,16 @@ class Listener:
         return self.stored
 
     def changed(self, db: Any, changes: Changes) -> Any:
-        self.told.append(changes)
+        self.notifications.append(changes)
         return self.then()
 
     def taken(self) -> list[tuple[dict[str, Any], list[str], bool]]:
         """Return and clear the recorded changes, each as (values, removed keys, reset)."""
-        told, self.told = self.told, []
-        return [(one.values, one.removed, one.reset) for one in told]
+        notifications, self.notifications = self.notifications, []
+        return [
+            (notification.values, notification.removed, notification.reset)
+            for notification in notifications
+        ]
 
 
 def result(clock: HeapClock, request: Deferred[Any], seconds: float = 0.1) -> Any:

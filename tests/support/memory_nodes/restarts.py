@@ -45,12 +45,12 @@ def recover(files: MemoryFiles) -> list[int | Failure]:
     oplog, storage = FileOplog(files, 1), DiskStorage(files, maybeDeferred)
     oplog.open()
     storage.open()
-    chance = random.Random(1)
+    rng = random.Random(1)
     node = Node(
         info=NodeInfo("127.0.0.1:3014", b"nun", b"nun-pwd", 0),
         oplog=oplog,
         storage=storage,
-        secrets=ScryptSecrets(maybeDeferred, chance.randbytes, log_n=1),
+        secrets=ScryptSecrets(maybeDeferred, rng.randbytes, log_n=1),
         clock=HeapClock(),
     )
     outcome: list[int | Failure] = []

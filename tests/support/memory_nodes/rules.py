@@ -91,8 +91,8 @@ class Site:
     def visitor(self, name: str, *roles: str, session: str = "") -> PageConnection:
         """Log in as the user ``signed:NAME``."""
         page = self.node.page()
-        answer = page.call("login", database="d", token=token_of(name, *roles), session=session)
-        assert answer["user"] == f"signed:{name}", answer
+        response = page.call("login", database="d", token=token_of(name, *roles), session=session)
+        assert response["user"] == f"signed:{name}", response
         return page
 
     def value(self, key: str) -> Any:
@@ -102,7 +102,9 @@ class Site:
     def set(self, values: dict[str, Any]) -> None:
         """Set keys with the database's token, which the access rules do not restrict."""
         for key, value in values.items():
-            assert "version" in (answer := self.back_end.call("set", key=key, value=value)), answer
+            assert "version" in (response := self.back_end.call("set", key=key, value=value)), (
+                response
+            )
 
 
 def site_with_functions(*, rules: str, code: str) -> Site:
@@ -122,7 +124,7 @@ def token_of(name: str, *roles: str) -> str:
     return signed(sub=name, permissions=None, roles=list(roles), exp=1_767_312_000)
 
 
-def refused(answer: Any) -> tuple[str, str | None, str]:
+def refused(response: Any) -> tuple[str, str | None, str]:
     """Return the error kind, the key template and the action from the error with which the access
     rules refused a request."""
-    return answer["data"]["kind"], answer["data"]["template"], answer["data"]["action"]
+    return response["data"]["kind"], response["data"]["template"], response["data"]["action"]

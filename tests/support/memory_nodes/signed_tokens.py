@@ -18,8 +18,8 @@ NOW = EPOCH_2026
 
 def claims(**more: Any) -> dict[str, Any]:
     """Return the claims of a valid token, with overrides. An override of None removes a claim."""
-    usual = {"db": "d", "sub": "ana", "exp": NOW + 300, "permissions": "r a*|w b"}
-    return {name: value for name, value in (usual | more).items() if value is not None}
+    original = {"db": "d", "sub": "ana", "exp": NOW + 300, "permissions": "r a*|w b"}
+    return {name: value for name, value in (original | more).items() if value is not None}
 
 
 def signed(key: Any = SECRET, algorithm: str = "HS256", kid: str | None = None, **more: Any) -> str:

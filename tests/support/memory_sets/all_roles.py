@@ -153,8 +153,8 @@ class AllRoles(QuietSet):
                 external_address=address_of(place),
                 role="reader" if place == READER else "member",
             )
-            chance, process = random.Random(place), partial(Process, self.clock)
-            node = SimulatedNode(place, config, self.network, chance, process, self.engine)
+            rng, process = random.Random(place), partial(Process, self.clock)
+            node = SimulatedNode(place, config, self.network, rng, process, self.engine)
             self.nodes[place] = node
             node.plugins = (Commands(), *APPS)
             node.limits = replace(node.limits, snapshot_commit=2.0)
@@ -184,7 +184,10 @@ class AllRoles(QuietSet):
     def is_equal(self) -> bool:
         """Whether all nodes have applied the whole log, and know that it is committed."""
         journals = [node.node.journal for node in self.running()]
-        return len({index for one in journals for index in (one.index, one.committed)}) == 1
+        return (
+            len({index for journal in journals for index in (journal.index, journal.committed)})
+            == 1
+        )
 
     def _open_ports(self) -> None:
         if len(self._own) > 1:

@@ -41,8 +41,8 @@ class Deployment:
         """Send a request, and return its result or error, or None if it is still pending."""
         page.send(json.dumps({"id": 0, "method": method, "params": params}))
         self.wait()
-        answers = [one for one in page.messages() if "id" in one]
-        return answers[0].get("result", answers[0].get("error")) if answers else None
+        responses = [message for message in page.messages() if "id" in message]
+        return responses[0].get("result", responses[0].get("error")) if responses else None
 
     def set_rules(self, text: str | None) -> None:
         """Set the rules, or remove them."""
@@ -51,7 +51,9 @@ class Deployment:
     def page(self, token: str) -> PageConnection:
         """Return a new JSON-RPC client that is logged in with ``token``."""
         page = self.node.page()
-        assert "rights" in (answer := self.call(page, "login", database="d", token=token)), answer
+        assert "rights" in (response := self.call(page, "login", database="d", token=token)), (
+            response
+        )
         return page
 
     def http(self, method: str, path: str, token: str, body: Any = None) -> bytes:
@@ -65,9 +67,9 @@ class Deployment:
         connection = Connection(self.node, self.node.site)
         connection.deliver(head.encode() + text)
         self.wait()
-        answer = connection.taken()
+        response = connection.taken()
         connection.close()
-        return answer
+        return response
 
 
 @pytest.fixture(params=["alone", "secondary"])

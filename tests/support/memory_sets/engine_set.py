@@ -45,9 +45,9 @@ class EngineSet(QuietSet):
             role="member" if place <= self._size else "reader",
         )
         generation = 0 if old is None else old.generation + 1
-        chance = random.Random(f"{self._seed} {place} {generation}")
+        rng = random.Random(f"{self._seed} {place} {generation}")
         node = self.nodes[place] = SimulatedNode(
-            place, config, self.network, chance, lambda: Process(self.clock), self.engine
+            place, config, self.network, rng, lambda: Process(self.clock), self.engine
         )
         node.generation = generation
         if self._replay is not None:

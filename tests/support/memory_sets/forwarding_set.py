@@ -28,7 +28,7 @@ def formed(nodes: MemorySet | None = None) -> MemorySet:
     for me in (2, 3):
         # Forward one write now, so that the secondary's forwarding session with the primary is open
         # before the test begins.
-        assert answers(nodes, at(nodes, me), "remove x") == "ok \n"
+        assert responses(nodes, at(nodes, me), "remove x") == "ok \n"
     return nodes
 
 
@@ -93,7 +93,7 @@ def run(
     executor.run("x", message, lambda session, index, replies, _: heard.extend(replies))
 
 
-def answers(nodes: MemorySet, client: LineConnection, text: str, seconds: float = 0.1) -> str:
+def responses(nodes: MemorySet, client: LineConnection, text: str, seconds: float = 0.1) -> str:
     """Send a command, and return the output that arrives within ``seconds``."""
     client.received()
     client.send(text)
@@ -103,12 +103,12 @@ def answers(nodes: MemorySet, client: LineConnection, text: str, seconds: float 
 
 def rest(nodes: MemorySet, client: LineConnection) -> str:
     """Deliver the input that backpressure has held back, and return ten seconds of output."""
-    heard = ""
+    received = ""
     for _ in range(100):
         client.deliver(b"")
         nodes.run(0.1)
-        heard += client.received()
-    return heard
+        received += client.received()
+    return received
 
 
 class LateSet(MemorySet):

@@ -183,7 +183,7 @@ class FullSyncPair:
         self.incoming: LogReceiver | None = None
 
     @property
-    def kept(self) -> bool:
+    def saved(self) -> bool:
         """Whether the secondary has installed a full sync, and has since written that data to its
         own snapshots."""
         return bool(self.placed) and NAME not in self.files.contents

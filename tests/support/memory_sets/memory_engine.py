@@ -75,8 +75,8 @@ class MemoryEngine:
     :ivar largest: the maximum size of an entry in bytes; larger entries are refused.
     """
 
-    def __init__(self, clock: Any, chance: random.Random) -> None:
-        self.clock, self.chance = clock, chance
+    def __init__(self, clock: Any, rng: random.Random) -> None:
+        self.clock, self.rng = clock, rng
         self.logs: dict[tuple[str, str], StoredLog] = {}
         self.delay, self.loss, self.is_away = (0.0005, 0.002), 0.0, False
         self.cut: set[object] = set()
@@ -104,8 +104,8 @@ class MemoryEngine:
 
     def send(self, name: object, clock: Any, action: Callable[[], object]) -> None:
         """Run ``action`` after a one-way network delay, unless the message is lost."""
-        if not (self.is_away or name in self.cut or self.chance.random() < self.loss):
-            clock.callLater(self.chance.uniform(*self.delay), action)
+        if not (self.is_away or name in self.cut or self.rng.random() < self.loss):
+            clock.callLater(self.rng.uniform(*self.delay), action)
 
 
 @implementer(ISharedLog)
@@ -121,9 +121,9 @@ class _Log:
 
         def run() -> None:
             result = action()
-            engine.send(self.name, self.clock, lambda: answer(result))
+            engine.send(self.name, self.clock, lambda: response(result))
 
-        def answer(result: _Result) -> None:
+        def response(result: _Result) -> None:
             if not done.called:
                 done.callback(result)
 
@@ -131,7 +131,7 @@ class _Log:
             if not done.called:
                 done.errback(EngineUnavailable("the connection was refused"))
 
-        if engine.is_away and engine.chance.random() < 0.5:
+        if engine.is_away and engine.rng.random() < 0.5:
             self.clock.callLater(engine.delay[0], refuse)
         engine.send(self.name, engine.clock, run)
         return done
@@ -151,10 +151,10 @@ class _Log:
         return self._call(lambda: self.stored.trim(before))
 
     def follow(self, tell: Callable[[int, bytes | None], None]) -> None:
-        def told(number: int, data: bytes) -> None:
+        def notify(number: int, data: bytes) -> None:
             # One real engine includes the new entry in its notifications, and the other sends only
             # its number. Choose at random, so that both cases are tested.
-            content = data if self.engine.chance.random() < 0.5 else None
+            content = data if self.engine.rng.random() < 0.5 else None
             self.engine.send(self.name, self.clock, lambda: tell(number, content))
 
-        self.stored.followers[self.name] = told
+        self.stored.followers[self.name] = notify

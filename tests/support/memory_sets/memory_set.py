@@ -123,7 +123,7 @@ class MemorySet:
         self.concern = concern or Concern(False, 1000)
         self.durability, self.limits = durability, limits
         self.clock = HeapClock()
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.timing = Timing()
         self.delay = 0.001
         self.cut: set[tuple[int, int]] = set()
@@ -161,7 +161,7 @@ class MemorySet:
             plugins=self.plugins(me),
             fetch=lambda url: self.fetch(url),
         )
-        identity = Identity(files, self.chance)
+        identity = Identity(files, self.rng)
         identity.node_id = me
         self.nodes[me] = node
         node.node.info.process_id = int(1_000 * self.clock.seconds()) + me
@@ -179,12 +179,12 @@ class MemorySet:
                 self.timing,
                 KEY,
                 self.check_every,
-                plugins=tuple(one.name for one in node.node.plugins),
+                plugins=tuple(plugin.name for plugin in node.node.plugins),
                 is_reader=me in self.readers,
             ),
             self.kind,
             self.clock,
-            self.chance,
+            self.rng,
             Inviter(self, me),
         )
         node.node.pipeline.journal.majority = self.concern.majority
@@ -217,7 +217,7 @@ class MemorySet:
             address = self.names.get(pipe.place, f"node-{pipe.place}:3014")
             me = Peer(member.peers.me, address, member.run)
             pipe.protocol = PeerProtocol(
-                Handshake(me, KEY, self.chance, connecting),
+                Handshake(me, KEY, self.rng, connecting),
                 self.members[pipe.place],
                 self.clock,
                 self.timing.beat,

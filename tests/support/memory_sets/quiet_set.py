@@ -26,9 +26,9 @@ class QuietSet:
         self.clock = HeapClock()
         self.network = Network(self.clock, random.Random(f"{seed} network"))
         self.places = list(range(1, size + 1))
-        told = tuple(address_of(place) for place in self.places)
+        seed_addresses = tuple(address_of(place) for place in self.places)
         log_size = settings.pop("max_oplog_bytes", NodeConfig().max_oplog_bytes)
-        config = replace(NodeConfig(replicate_addresses=told), **settings)  # type: ignore[arg-type]  # any setting
+        config = replace(NodeConfig(replicate_addresses=seed_addresses), **settings)  # type: ignore[arg-type]  # any setting
         self.nodes = {
             place: SimulatedNode(
                 place,

@@ -63,7 +63,7 @@ class MemorySite:
             oplog,
             DiskStorage(self.files, maybeDeferred),
             clock=world.clock,
-            seed=world.chance.getrandbits(32),
+            seed=world.rng.getrandbits(32),
             dial=lambda settings: Line(world, self, settings).core,
             skew=lambda: self.skew,
             **self._options,
@@ -82,8 +82,8 @@ class MemorySite:
     def do(self, *commands: str) -> None:
         """Run commands that must succeed."""
         for command in commands:
-            answer = self.admin.ask(command)
-            assert answer.endswith("ok \n"), answer
+            response = self.admin.ask(command)
+            assert response.endswith("ok \n"), response
 
     def set_rules(self, text: str) -> None:
         """Set the rules of the database."""
@@ -135,7 +135,7 @@ class World:
     """
 
     def __init__(self) -> None:
-        self.clock, self.chance = HeapClock(), random.Random(1)
+        self.clock, self.rng = HeapClock(), random.Random(1)
         self.sites: dict[str, MemorySite] = {}
         self.lines: list[Line] = []
         self.down: set[str] = set()
@@ -175,7 +175,7 @@ class Line:
     def __init__(self, world: World, caller: MemorySite, settings: Settings) -> None:
         self._world, self._clock, self.caller = world, world.clock, caller
         self.called: MemorySite | None = None
-        self.core = Connection(settings, self, world.chance)
+        self.core = Connection(settings, self, world.rng)
         self._protocol: Any = None
         self._buffer, self._is_open = b"", False
         self._free_at: dict[Callable[[bytes], None], float] = {}

@@ -73,16 +73,16 @@ class Step:
 class History:
     """Runs random actions on a node and on the model, and keeps a :class:`Step` for each."""
 
-    def __init__(self, node: MemoryNode, chance: random.Random) -> None:
+    def __init__(self, node: MemoryNode, rng: random.Random) -> None:
         self.node = node
-        self.chance = chance
+        self.rng = rng
         self.model: Model = {}
         self.steps: list[Step] = []
 
     def act(self) -> None:
         """Run one action, and then let ten seconds pass, in which keys may expire."""
-        name = self.chance.choice("abc")
-        action = self.chance.choice([self._transact] * 6 + [self._restore] * 2 + [self._drop])
+        name = self.rng.choice("abc")
+        action = self.rng.choice([self._transact] * 6 + [self._restore] * 2 + [self._drop])
         if name not in self.model:
             action = self._create
         action(name)
@@ -121,11 +121,11 @@ class History:
         del self.model[name]
 
     def _restore(self, name: str) -> None:
-        step = self.chance.choice([step for step in self.steps if name in step.model])
-        mode = self.chance.choice(["force", "merge"])
+        step = self.rng.choice([step for step in self.steps if name in step.model])
+        mode = self.rng.choice(["force", "merge"])
         assert restore(self.node.admin(), step.backup, f"{mode} {name}")[-1] == "ok "
-        kept = self.model[name] if mode == "merge" else {}
-        self.model[name] = kept | step.model[name]
+        remaining = self.model[name] if mode == "merge" else {}
+        self.model[name] = remaining | step.model[name]
         for _ in range(11):
             self.node.clock.advance(1)
 
@@ -134,17 +134,17 @@ class History:
         keys = self.model[name]
         operations: list[dict[str, Any]] = [{"op": "increment", "key": "balance", "by": -1}]
         keys["balance"] = keys.get("balance", (0, 0))[0] - 1, 0
-        for key in self.chance.sample(["k", "l", "likes/1/x", "likes/1/y", "likes/1/z"], 3):
-            if self.chance.random() < 0.3:
+        for key in self.rng.sample(["k", "l", "likes/1/x", "likes/1/y", "likes/1/z"], 3):
+            if self.rng.random() < 0.3:
                 operations.append({"op": "remove", "key": key})
                 keys.pop(key, None)
                 continue
-            value = self.chance.randrange(1000)
+            value = self.rng.randrange(1000)
             operations.append({"op": "set", "key": key, "value": value})
             keys[key] = value, 0
-            if self.chance.random() < 0.4:
+            if self.rng.random() < 0.4:
                 # Actions are 11 seconds apart, so the key expires between two of them.
-                ttl = 5_000 + 11_000 * self.chance.randrange(8)
+                ttl = 5_000 + 11_000 * self.rng.randrange(8)
                 operations[-1]["ttl_ms"] = ttl
                 keys[key] = value, int(self.node.clock.wall() * 1000) + ttl
         assert "version" in page.call("transaction", operations=operations)

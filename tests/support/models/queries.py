@@ -68,16 +68,16 @@ class Windows:
 
     def watch(self, **query: Any) -> str:
         """Begin a live query, and return the id by which notifications refer to its result."""
-        answer = self.page.call("watch", query=query)
-        assert "window" in answer, answer
-        return str(answer["window"])
+        response = self.page.call("watch", query=query)
+        assert "window" in response, response
+        return str(response["window"])
 
     def shown(self, name: str) -> Any:
         """Apply pending notifications, and return the current result of the live query with the id
         ``name``, in the format of :func:`expected`."""
         self.page.messages()
-        told, self.page.told = self.page.told, []
-        for message in told:
+        notifications, self.page.notifications = self.page.notifications, []
+        for message in notifications:
             self._apply(message["params"])
         window = self._windows[name]
         if isinstance(window, int):

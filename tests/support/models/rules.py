@@ -89,13 +89,21 @@ class Reference:
         """
         lists = [one for table in (*self.rules.values(), self.auth) for one in table.values()]
         conditions = [one for some in lists if isinstance(some, list) for one in some]
-        terms = [term for one in conditions for term in str(one).split(" and ") if " of " in term]
+        terms = [
+            term
+            for condition in conditions
+            for term in str(condition).split(" and ")
+            if " of " in term
+        ]
         names = sorted({part for key in self.values for part in key.split("/")})
         outcomes = [self._holds(t, user, {"{x}": x}, False) for t in terms for x in names]
         return set(self.values), outcomes
 
     def _meets(self, conditions: list[str], *facts: Any) -> bool:
-        return any(all(self._holds(t, *facts) for t in one.split(" and ")) for one in conditions)
+        return any(
+            all(self._holds(t, *facts) for t in condition.split(" and "))
+            for condition in conditions
+        )
 
     def may(self, user: User, action: str, key: str, is_new: bool = False) -> bool:
         """Whether the user may perform ``action`` on a key.

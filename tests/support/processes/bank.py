@@ -157,7 +157,7 @@ class Bank:
         return thread
 
     def _teller(self, place: int) -> None:
-        chance, number = random.Random(place), 0
+        rng, number = random.Random(place), 0
         # The last writer thread uses only the reader node, which is never the primary and so is
         # never paused. A client takes 30 seconds to give up on a paused node. If all writers were
         # waiting for one, the test would measure that timeout instead of the failover time.
@@ -165,8 +165,8 @@ class Bank:
         with connect(urls, DATABASE, token=TOKEN, timeout=20) as db:
             while not self._tellers_end.wait(0.02):
                 number += 1
-                key, amount = f"done/{place}/{number}", chance.randint(1, 100)
-                source, target = chance.sample(ACCOUNTS, 2)
+                key, amount = f"done/{place}/{number}", rng.randint(1, 100)
+                source, target = rng.sample(ACCOUNTS, 2)
                 changes = (COUNT, 1), (key, 1), (source, -amount), (target, amount)
                 began = time.monotonic()
                 try:

@@ -81,22 +81,22 @@ class Plan:
 
 def schedule(seed: int) -> Iterator[Plan]:
     """Generate an endless sequence of rounds from a seed."""
-    chance = random.Random(f"schedule {seed}")
+    rng = random.Random(f"schedule {seed}")
     kinds: list[str] = []
     number = 0
     while True:
         if not kinds:
-            kinds = chance.sample(KINDS, len(KINDS))
+            kinds = rng.sample(KINDS, len(KINDS))
         kind = kinds.pop()
         starts = []
         if kind == "start":
             # These are fractions of the startup time. Half of the kills come from 0.6 to 1.1, when
             # recovery runs, and the others during Python's own startup.
-            starts = [chance.choice((1.1, 0.5)) - chance.random() * 0.5 for _ in range(3)]
+            starts = [rng.choice((1.1, 0.5)) - rng.random() * 0.5 for _ in range(3)]
         yield Plan(
             kind,
-            chance.random() * (0.01 if kind in ("segment", "snapshot") else LONGEST),
-            kind in ("taken", "snapshot") or chance.random() < 0.3,
+            rng.random() * (0.01 if kind in ("segment", "snapshot") else LONGEST),
+            kind in ("taken", "snapshot") or rng.random() < 0.3,
             DURABILITIES[number % len(DURABILITIES)],
             tuple(starts),
         )
@@ -135,12 +135,12 @@ class SnapshotTaker(threading.Thread):
     :ivar taken: the number of acknowledged snapshots.
     """
 
-    def __init__(self, node: Process, chance: random.Random) -> None:
+    def __init__(self, node: Process, rng: random.Random) -> None:
         super().__init__(daemon=True)
         self.node = node
         self.taken = 0
         self._texts = [
-            f"snapshot {chance.choice(('true', 'false'))} {chance.choice(('$admin', *STATIC))}"
+            f"snapshot {rng.choice(('true', 'false'))} {rng.choice(('$admin', *STATIC))}"
             for _ in range(1_000)
         ]
 
@@ -172,7 +172,7 @@ def contents(client: Lines, name: str, tokens: list[str]) -> tuple[str, State]:
     client.send("".join(f"get-safe {key}\n" for key in names).encode())
     state: State = {}
     for key in names:
-        value, closing = client.answer()
+        value, closing = client.response()
         assert closing == OK
         _, version, text = value.decode().removesuffix("\n").split(" ", 2)
         state[name, key] = text, int(version)
@@ -183,7 +183,7 @@ def contents(client: Lines, name: str, tokens: list[str]) -> tuple[str, State]:
 
 
 @dataclass
-class Told:
+class Summary:
     """The statistics of one crash test run, for its final report."""
 
     kills: Counter[str] = field(default_factory=Counter)
@@ -206,7 +206,7 @@ class Campaign:
         self.directory = Path(tempfile.mkdtemp(prefix=f"nuntwist-crash-{seed}-"))
         variables = {"NUN_MAX_OP_LOG_SIZE": "1MiB", **({"PYTHONPATH": root} if root else {})}
         self.node = Process(self.directory / "node", variables=variables)
-        self.told = Told()
+        self.summary = Summary()
         self.plans: list[Plan] = []
         self.authors: list[tuple[Author, type[Writer]]] = [
             (Author("tcp", seed, ["red"]), LineWriter),
@@ -229,7 +229,7 @@ class Campaign:
         if kind is None:
             shutil.rmtree(self.directory)
 
-    def run(self, kills: int, seconds: float = 0.0) -> Told:
+    def run(self, kills: int, seconds: float = 0.0) -> Summary:
         """Run rounds until there have been ``kills`` kills and ``seconds`` have passed.
 
         :raise AssertionError: if data was lost or the node logged an error.
@@ -237,10 +237,10 @@ class Campaign:
         until = time.monotonic() + seconds
         rounds = schedule(self.seed)
         self.begin()
-        while self.told.kills.total() < kills or time.monotonic() < until:
+        while self.summary.kills.total() < kills or time.monotonic() < until:
             self.round(next(rounds))
         self.judged(self.end)
-        return self.told
+        return self.summary
 
     def judged(self, what: Callable[[], None]) -> None:
         """Call ``what``. If it fails, save the writers' commands in ``history.json``, and add the
@@ -287,8 +287,8 @@ class Campaign:
         node = self.node
         writers = [writer(author, node) for author, writer in self.authors]
         watcher = Watcher(node)
-        chance = random.Random(f"{self.seed} snapshots {len(self.plans)}")
-        taker = SnapshotTaker(node, chance)
+        rng = random.Random(f"{self.seed} snapshots {len(self.plans)}")
+        taker = SnapshotTaker(node, rng)
         threads = [*writers, watcher, *([taker] if plan.snapshots else [])]
         for thread in threads:
             thread.start()
@@ -296,7 +296,7 @@ class Campaign:
         for thread in threads:
             thread.join(LIMIT)
             assert not thread.is_alive(), thread
-        self.told.snapshots += taker.taken
+        self.summary.snapshots += taker.taken
         left = self.directory / "left"
         shutil.rmtree(left, ignore_errors=True)
         shutil.copytree(node.data, left)
@@ -354,13 +354,13 @@ class Campaign:
         names = {one.name for one in self.node.data.iterdir()}
         found = {name for name in names if (name.endswith(".seg")) == segments}
         if segments:
-            self.told.segments |= found
+            self.summary.segments |= found
         return found
 
     def _kill(self, kind: str) -> None:
         self.node.kill()
         no_trace_of_trouble(self.node.log)
-        self.told.kills[kind] += 1
+        self.summary.kills[kind] += 1
 
     def start_and_check(self, seen: int = 0) -> None:
         """Start the node, and check that it has every write that was acknowledged or sent to a
@@ -373,8 +373,8 @@ class Campaign:
         self._start_seconds = time.monotonic() - began
         self.check(seen)
         if self._log_size() > LONG_LOG:
-            answer = self.node.admin("snapshot false $admin")
-            assert answer == "valid auth\n;empty", answer
+            response = self.node.admin("snapshot false $admin")
+            assert response == "valid auth\n;empty", response
 
     # -- checks --------------------------------------------------------------------------------
 
@@ -383,20 +383,20 @@ class Campaign:
         the initial state of the next round."""
         found = self.found()
         counter = found.pop((SHARED_IN, SHARED), ("0", -1))
-        fewest = most = self.shared
+        fewest = maximum = self.shared
         for author, _ in self.authors:
             own = {key: found.pop(key) for key in list(found) if author.owns(key)}
             record = author.record
             low, high = check(record, own)
             counted = [step.text == f"increment {SHARED}" for step in record.sent]
-            fewest, most = fewest + sum(counted[:low]), most + sum(counted[:high])
+            fewest, maximum = fewest + sum(counted[:low]), maximum + sum(counted[:high])
             dropped = [step.text.startswith("drop-db ") for step in record.sent[:low]]
-            self.told.acknowledged += record.acknowledged
-            self.told.dropped += sum(dropped)
+            self.summary.acknowledged += record.acknowledged
+            self.summary.dropped += sum(dropped)
             author.begin(own)
         assert found == self.static, _difference(self.static, found)
         self.shared = int(counter[0])
-        assert max(fewest, seen) <= self.shared <= most, (fewest, seen, self.shared, most)
+        assert max(fewest, seen) <= self.shared <= maximum, (fewest, seen, self.shared, maximum)
         assert counter[1] == self.shared - 1, counter
 
     def found(self) -> State:

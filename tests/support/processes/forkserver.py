@@ -79,7 +79,7 @@ class _Server:
 
     def __init__(self) -> None:
         self._socket, theirs = socket.socketpair()
-        self._answers = self._socket.makefile("rb")
+        self._responses = self._socket.makefile("rb")
         self._lock = threading.Lock()
         with theirs:
             self._child = subprocess.Popen(
@@ -98,9 +98,9 @@ class _Server:
     def ask(self, request: Mapping[str, Any]) -> Any:
         with self._lock:
             self._socket.sendall(json.dumps(request).encode() + b"\n")
-            answer = self._answers.readline()
-        assert answer, "the process that forks nodes is gone"
-        return json.loads(answer)
+            response = self._responses.readline()
+        assert response, "the process that forks nodes is gone"
+        return json.loads(response)
 
 
 _server: _Server | None = None
@@ -137,13 +137,13 @@ def _serve(control: socket.socket) -> None:
     with control, control.makefile("rb") as requests:
         for line in requests:
             request = json.loads(line)
-            answer: int | None
+            response: int | None
             if "poll" in request:
                 pid, status = os.waitpid(request["poll"], os.WNOHANG)
-                answer = os.waitstatus_to_exitcode(status) if pid else None
-            elif (answer := os.fork()) == 0:
+                response = os.waitstatus_to_exitcode(status) if pid else None
+            elif (response := os.fork()) == 0:
                 break
-            control.sendall(json.dumps(answer).encode() + b"\n")
+            control.sendall(json.dumps(response).encode() + b"\n")
         else:
             sys.exit()
     _become(request)

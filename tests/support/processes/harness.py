@@ -194,8 +194,8 @@ class Process(Launcher):
 
     def create(self, name: str, token: str = "tok") -> None:
         """Create a database."""
-        answer = self.admin(f"create-db {name} {token}")
-        assert answer == "valid auth\n;create-db success\n", answer
+        response = self.admin(f"create-db {name} {token}")
+        assert response == "valid auth\n;create-db success\n", response
 
     def select(self, name: str, token: str = "tok") -> Lines:
         """Connect over TCP and select a database."""
@@ -217,9 +217,9 @@ def post(address: tuple[str, int], body: bytes | str) -> str:
     connection = http.client.HTTPConnection(*address, timeout=LIMIT)
     try:
         connection.request("POST", "/", body.encode() if isinstance(body, str) else body)
-        answer = connection.getresponse()
-        text = answer.read().decode()
-        assert answer.status == 200, (answer.status, text)
+        response = connection.getresponse()
+        text = response.read().decode()
+        assert response.status == 200, (response.status, text)
         return text
     finally:
         connection.close()
@@ -269,7 +269,7 @@ class Lines:
                 return rest
             self._buffer += data
 
-    def answer(self) -> list[bytes]:
+    def response(self) -> list[bytes]:
         """Return the lines of the next response, including its final ``ok`` or ``error``."""
         lines = [self.line()]
         while not is_closing(lines[-1]):
@@ -280,7 +280,7 @@ class Lines:
     def ask(self, command: str) -> list[bytes]:
         """Send a command and return the lines of its response."""
         self.send(command.encode() + b"\n")
-        return self.answer()
+        return self.response()
 
     def rest(self) -> bytes:
         """Return all remaining bytes, up to the end of the connection."""
@@ -406,7 +406,7 @@ class Frames:
         assert opcode == TEXT, (opcode, payload)
         return payload
 
-    def answer(self) -> list[bytes]:
+    def response(self) -> list[bytes]:
         """Return the messages of the next response, including its final ``ok`` or ``error``."""
         messages = [self.text()]
         while not is_closing(messages[-1]):
@@ -416,7 +416,7 @@ class Frames:
     def ask(self, command: str) -> list[bytes]:
         """Send a command and return the messages of its response."""
         self.send(command)
-        return self.answer()
+        return self.response()
 
     def rest(self) -> list[tuple[int, bytes]]:
         """Return all remaining frames, up to the end of the connection."""

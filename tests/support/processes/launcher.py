@@ -38,11 +38,11 @@ def twistd(setup: str = "") -> tuple[str, ...]:
 
 def clean_environment(**variables: str) -> dict[str, str]:
     """Return this process's environment without the settings of a node, plus ``variables``."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("NUN_")}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("NUN_")}
     # With this variable set, Python caches no bytecode, and every child process would compile all
     # modules again.
-    kept.pop("PYTHONDONTWRITEBYTECODE", None)
-    return {**kept, "PYTHONPATH": str(ROOT), **variables}
+    inherited.pop("PYTHONDONTWRITEBYTECODE", None)
+    return {**inherited, "PYTHONPATH": str(ROOT), **variables}
 
 
 def own_cores() -> set[int]:

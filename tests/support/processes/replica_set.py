@@ -272,8 +272,8 @@ class NodeSet:
         """Connect to a node as the admin, run commands that must succeed, and return the client."""
         client = self.processes[place].tcp()
         for command in (f"auth {USER} {PASSWORD}", *commands):
-            answer = client.ask(command)
-            assert answer[-1] == b"ok \n", (command, answer)
+            response = client.ask(command)
+            assert response[-1] == b"ok \n", (command, response)
         return client
 
     def state(self, place: int) -> dict[str, Any]:
@@ -281,10 +281,10 @@ class NodeSet:
         client = self.processes[place].tcp()
         try:
             client.ask(f"auth {USER} {PASSWORD}")
-            told = client.ask("cluster-state json")[0]
+            reported = client.ask("cluster-state json")[0]
         finally:
             client.close()
-        state: dict[str, Any] = json.loads(told.partition(b" ")[2])
+        state: dict[str, Any] = json.loads(reported.partition(b" ")[2])
         return state
 
     def role(self, place: int) -> str:
@@ -374,8 +374,8 @@ class Nodes(NodeSet):
     def started(self, place: int) -> None:
         """Tell the proxy the node's id, so that it can recognize the connections that the node
         opens."""
-        kept = json.loads((self.processes[place].data / "node.json").read_text())
-        self.switch.places[f"{kept['kept']['node_id']:016x}"] = place
+        saved = json.loads((self.processes[place].data / "node.json").read_text())
+        self.switch.places[f"{saved['kept']['node_id']:016x}"] = place
 
     def heal(self) -> None:
         """Make the proxy stop dropping and delaying traffic."""

@@ -142,13 +142,13 @@ class Writer(Client):
         sent = time.monotonic()
         client.send(b"".join(b"set %b %b\n" % (text, text) for text in self._pending))
         while self._pending:
-            answer = client.answer()[-1]
+            response = client.response()[-1]
             now = time.monotonic()
             text = self._pending.pop(0)
-            if answer == OK:
+            if response == OK:
                 self.done.append(Write(text, sent, now))
             else:
-                self.others[answer.decode().strip()] += 1
+                self.others[response.decode().strip()] += 1
             self.longest = max(self.longest, now - sent)
         self._stopped.wait(BREATH)
 
@@ -170,10 +170,10 @@ def missing(client: Lines, texts: Collection[bytes]) -> set[bytes]:
         some = asked[at : at + ASKED_AT_ONCE]
         client.send(b"".join(b"get %b\n" % text for text in some))
         for text in some:
-            answer = client.answer()
-            assert answer[-1] == OK, answer
-            if answer[0] != b"value %b\n" % text:
-                assert answer[0] == b"value <Empty>\n", answer
+            response = client.response()
+            assert response[-1] == OK, response
+            if response[0] != b"value %b\n" % text:
+                assert response[0] == b"value <Empty>\n", response
                 found.add(text)
     return found
 
@@ -200,14 +200,14 @@ class Historian(Client):
         place: int,
         database: str,
         number: int,
-        chance: random.Random,
+        rng: random.Random,
         keys: Callable[[], list[str]],
         kinds: Sequence[str] = KINDS,
     ) -> None:
         super().__init__(nodes, place, database, "read-concern linearizable")
         self.history = History(order=time.monotonic)
         self._number = number
-        self._chance = chance
+        self._rng = rng
         self._keys = keys
         self._kinds = kinds
         self._asked: Operation | None = None
@@ -218,15 +218,15 @@ class Historian(Client):
         lines = client.ask(self._asked.command())
         operation, self._asked = self._asked, None
         self.history.close(operation, b"".join(lines).decode())
-        self._stopped.wait(self._chance.expovariate(1 / 0.02))
+        self._stopped.wait(self._rng.expovariate(1 / 0.02))
 
     def _choose(self) -> Operation:
-        chance = self._chance
-        kind = chance.choice(self._kinds)
-        letter = {INCREMENT: "n", SET: "k", SET_SAFE: "k"}.get(kind, chance.choice("kn"))
+        rng = self._rng
+        kind = rng.choice(self._kinds)
+        letter = {INCREMENT: "n", SET: "k", SET_SAFE: "k"}.get(kind, rng.choice("kn"))
         value = f"{self._number}.{len(self.history.operations)}".encode()
-        amount = chance.randrange(1, 9) if kind == INCREMENT else chance.randrange(30)
-        key = letter + chance.choice(self._keys())
+        amount = rng.randrange(1, 9) if kind == INCREMENT else rng.randrange(30)
+        key = letter + rng.choice(self._keys())
         return self.history.call(self._number, kind, key.encode(), value, amount)
 
     def lost(self) -> None:

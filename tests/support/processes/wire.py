@@ -21,16 +21,16 @@ class Wire:
         self._lines = node.tcp()
         self._lines.send(b"hello v1\n")
         self.heard: list[Any] = []
-        answer = self.call("login", database=database, session=secrets.token_hex(16), **login)
-        assert "user" in answer, answer
-        self.user: str = answer["user"]
+        response = self.call("login", database=database, session=secrets.token_hex(16), **login)
+        assert "user" in response, response
+        self.user: str = response["user"]
 
     def call(self, method: str, **params: Any) -> Any:
         """Return the result of a request, or its error."""
         request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
         self._lines.send(json.dumps(request).encode() + b"\n")
-        answer = self.read_until(lambda message: "id" in message)
-        return answer.get("result", answer.get("error"))
+        response = self.read_until(lambda message: "id" in message)
+        return response.get("result", response.get("error"))
 
     def read_until(self, is_last: Callable[[Any], bool]) -> Any:
         """Read messages until one satisfies ``is_last``, and return that message."""
@@ -50,6 +50,6 @@ def create_with_rules(node: Process, name: str, rules: str) -> None:
     """Create a database whose token is ``NAME-token``, and set its rules."""
     node.create(name, f"{name}-token")
     admin = Wire(node, name, user=USER, token=PASSWORD)
-    answer = admin.call("set_rules", text=rules)
-    assert answer == {}, answer
+    response = admin.call("set_rules", text=rules)
+    assert response == {}, response
     admin.close()

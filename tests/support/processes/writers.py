@@ -41,7 +41,7 @@ STRATEGIES = ("none", "newer", "arbiter")
 PAUSE = 0.04
 """The longest pause after a batch of commands, in seconds. The pauses keep the log below twice its
 size limit, at which it would block writes."""
-ANSWERS = {
+RESPONSES = {
     "create-db": [b"create-db success\n", OK],
     "drop-db": [b"drop-db success\n", OK],
 }
@@ -146,7 +146,7 @@ class Author:
     def __init__(self, name: str, seed: int, databases: Sequence[str]) -> None:
         self.name = name
         self.databases = tuple(databases)
-        self._chance = random.Random(f"{seed} {name}")
+        self._rng = random.Random(f"{seed} {name}")
         self._at = self.databases[0]
         self._serial = 0
         self.begin({})
@@ -178,24 +178,24 @@ class Author:
         return step
 
     def _make_up(self) -> Step:
-        if self._chance.random() < 0.05:
-            self._at = self._chance.choice(self.databases)
+        if self._rng.random() < 0.05:
+            self._at = self._rng.choice(self.databases)
         return Step(self._at, self._change(self._at))
 
     def _change(self, database: str) -> str:
-        chance = self._chance
-        kind = chance.randrange(20)
+        rng = self._rng
+        kind = rng.randrange(20)
         if kind == 0 and database == SHARED_IN:
             return f"increment {SHARED}"
         if kind <= 2:
-            return f"increment {self.name}-total {chance.randrange(-5, 100)}"
-        key = f"{self.name}-{chance.randrange(KEYS)}"
+            return f"increment {self.name}-total {rng.randrange(-5, 100)}"
+        key = f"{self.name}-{rng.randrange(KEYS)}"
         if kind <= 4:
             return f"remove {key}"
-        value = f"{self._serial}{'.' * chance.randrange(160)}"
+        value = f"{self._serial}{'.' * rng.randrange(160)}"
         if kind == 5:
             version = self._ahead.get((database, key), ("", -1))[1]
-            return f"set-safe {key} {version + chance.randrange(2)} {value}"
+            return f"set-safe {key} {version + rng.randrange(2)} {value}"
         return f"set {key} {value}"
 
 
@@ -225,13 +225,13 @@ class Churner(Author):
         return [token for token in reversed(found) if token]
 
     def _make_up(self) -> Step:
-        chance = self._chance
-        if chance.random() < 0.15:
-            self._at = chance.choice(self.databases)
+        rng = self._rng
+        if rng.random() < 0.15:
+            self._at = rng.choice(self.databases)
         if (self._at, "") not in self._ahead:
-            strategy = chance.choice(STRATEGIES)
+            strategy = rng.choice(STRATEGIES)
             return Step("", f"create-db {self._at} t{self._serial} {strategy}")
-        if chance.random() < 0.06:
+        if rng.random() < 0.06:
             return Step("", f"drop-db {self._at}")
         return Step(self._at, self._change(self._at))
 
@@ -270,7 +270,7 @@ class Writer(threading.Thread):
                     elif step.text == f"drop-db {selected}":
                         selected = ""
                     texts.append(step.text)
-                    self._expected.append((step, ANSWERS.get(step.text.split(" ")[0], [OK])))
+                    self._expected.append((step, RESPONSES.get(step.text.split(" ")[0], [OK])))
                 self.write(texts)
                 self.take(leave=self.in_flight)
                 time.sleep(self._rest.random() * PAUSE)
@@ -295,20 +295,20 @@ class Writer(threading.Thread):
     def take(self, leave: int) -> None:
         """Read responses until only ``leave`` commands are pending."""
         while len(self._expected) > leave:
-            self.note(self.answer())
+            self.note(self.response())
 
-    def answer(self) -> list[bytes]:
+    def response(self) -> list[bytes]:
         """Wait for the response to one command, and return it."""
         raise NotImplementedError
 
     def take_the_rest(self) -> None:
         """Read the responses that the node sent before it died."""
 
-    def note(self, answer: list[bytes]) -> None:
+    def note(self, response: list[bytes]) -> None:
         """Record the response to the oldest pending command."""
         step, right = self._expected.popleft()
-        if answer != right:
-            self.author.record.wrong.append(f"{answer!r} to {step or 'use-db'}")
+        if response != right:
+            self.author.record.wrong.append(f"{response!r} to {step or 'use-db'}")
         if step is not None:
             self.author.record.acknowledged += 1
 
@@ -332,15 +332,15 @@ class LineWriter(Writer):
         """Send all commands in one write."""
         self._client.socket.sendall("".join(f"{text}\n" for text in texts).encode())
 
-    def answer(self) -> list[bytes]:
+    def response(self) -> list[bytes]:
         """Return the next response from the connection."""
-        return self._client.answer()
+        return self._client.response()
 
     def take_the_rest(self) -> None:
         """Read responses until the connection ends."""
         try:
             while self._expected:
-                self.note(self.answer())
+                self.note(self.response())
         except (OSError, AssertionError, AttributeError):
             # The connection has ended. AttributeError means that it was never established.
             return
@@ -385,7 +385,7 @@ class RequestWriter(Writer):
 
     _selected = ""
 
-    def answer(self) -> list[bytes]:
+    def response(self) -> list[bytes]:
         """Return the next part of the response, in the format of the other transports."""
         part = self._parts.pop(0).encode()
         return [OK] if part == b"empty" else [part, OK]

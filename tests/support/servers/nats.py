@@ -65,8 +65,8 @@ class NatsServer(Launcher):
     def look(self, page: str) -> Any:
         """Return the JSON from a monitoring endpoint, or an empty dictionary on failure."""
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with suppress(OSError), opener.open(f"{self.monitor}/{page}", timeout=5) as answer:
-            return json.load(answer)
+        with suppress(OSError), opener.open(f"{self.monitor}/{page}", timeout=5) as response:
+            return json.load(response)
         return {}
 
     def ask(self, subject: str, body: object) -> Any:
@@ -76,9 +76,9 @@ class NatsServer(Launcher):
             request = f"CONNECT {{}}\r\nSUB me 1\r\nPUB {subject} me {len(data)}\r\n{data}\r\n"
             connection.sendall(request.encode())
             with connection.makefile("rb") as lines:
-                answer = json.loads(next(line for line in lines if line.startswith(b"{")))
-        assert "error" not in answer, answer
-        return answer
+                response = json.loads(next(line for line in lines if line.startswith(b"{")))
+        assert "error" not in response, response
+        return response
 
 
 def url_of(*ports: int) -> str:

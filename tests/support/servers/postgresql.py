@@ -135,13 +135,13 @@ class Postgres:
         self._own(log)
         self._process = process
 
-        def answers() -> bool:
+        def responds() -> bool:
             assert process.poll() is None, log.read_text()
             with suppress(psycopg.OperationalError):
                 return bool(self.sql("SELECT 1", "postgres"))
             return False
 
-        wait_until(answers, "PostgreSQL")
+        wait_until(responds, "PostgreSQL")
 
     def crash(self) -> None:
         """Stop the server without a clean shutdown, so that its next start runs crash recovery."""

@@ -161,9 +161,9 @@ class Proxy:
         """Close all connections, and refuse new ones until :meth:`mend` is called."""
         with self._lock:
             self._open = False
-            for one in self._pairs:
+            for pair in self._pairs:
                 with suppress(OSError):
-                    one.shutdown(socket.SHUT_RDWR)
+                    pair.shutdown(socket.SHUT_RDWR)
 
     def mend(self) -> None:
         """Accept connections again."""
@@ -191,17 +191,17 @@ class Proxy:
             threading.Thread(target=self._pass, args=(near, far, False), daemon=True).start()
             threading.Thread(target=self._pass, args=(far, near, True), daemon=True).start()
 
-    def _pass(self, source: socket.socket, target: socket.socket, answers: bool) -> None:
+    def _pass(self, source: socket.socket, target: socket.socket, responses: bool) -> None:
         with suppress(OSError):
             while data := source.recv(1 << 16):
-                if answers and self.delay:
+                if responses and self.delay:
                     time.sleep(self.delay)
                 target.sendall(data)
                 self.passed += 1
         for one in (source, target):
             with suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
-        if answers:
+        if responses:
             with self._lock:
                 self._pairs -= {source, target}
             source.close()

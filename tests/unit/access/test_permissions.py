@@ -122,12 +122,12 @@ def test_a_letter_allows_its_commands_and_no_others(node: MemoryNode, letter: st
     node.admin("use-db d t", f"set-permissions ana {letter} *").close()
     for needed, commands in COMMANDS.items():
         for command in commands:
-            answer = as_user(node).ask(command)
+            response = as_user(node).ask(command)
             if needed == letter:
-                assert answer.endswith("ok \n")
-                assert "denied" not in answer
+                assert response.endswith("ok \n")
+                assert "denied" not in response
             else:
-                assert answer == DENIED
+                assert response == DENIED
 
 
 def test_a_user_may_only_list_until_permissions_are_set(node: MemoryNode) -> None:

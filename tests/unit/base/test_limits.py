@@ -12,12 +12,12 @@ from twisted.internet.defer import execute
 from nuntwist.base.limits import UNLIMITED, Limits, Quota, Usage
 from nuntwist.base.log_entry import INDEX, KEY, VALUE
 from nuntwist.base.log_throttle import LOG_SECONDS
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.forwarding_set import at, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
 OK = "ok \n"
@@ -37,7 +37,7 @@ def using(node: MemoryNode) -> LineConnection:
     return client
 
 
-def database(node: MemoryNode, name: bytes = b"d") -> Database:
+def database(node: MemoryNode, name: bytes = b"d") -> StoredDatabase:
     return node.node.catalogue.by_name[name]
 
 
@@ -47,10 +47,10 @@ def usage(node: MemoryNode) -> Usage:
     return found
 
 
-def counted(held: Database) -> tuple[int, int]:
+def counted(held: StoredDatabase) -> tuple[int, int]:
     entries = [op for shard in held.shards for op in shard.values()]
-    kept = [op for op in entries if op[VALUE] is not None and op[INDEX]]
-    return len(kept), sum(len(op[KEY]) + len(op[VALUE] or b"") for op in kept)
+    remaining = [op for op in entries if op[VALUE] is not None and op[INDEX]]
+    return len(remaining), sum(len(op[KEY]) + len(op[VALUE] or b"") for op in remaining)
 
 
 def used_by(node: MemoryNode) -> tuple[int, int]:
@@ -98,20 +98,20 @@ def test_a_key_whose_removal_is_not_yet_logged_counts_as_new(chunks: int) -> Non
     for data in commands if chunks == 3 else [b"".join(commands)]:
         client.protocol.dataReceived(data)
     node.settle()
-    answers = client.received()
-    assert answers.startswith("ok \nerror $$conflitct unresolved ")
-    assert answers.endswith("error quota of 4 keys of this database is used up \n")
+    responses = client.received()
+    assert responses.startswith("ok \nerror $$conflitct unresolved ")
+    assert responses.endswith("error quota of 4 keys of this database is used up \n")
     assert usage(node).keys == TOKEN_KEYS + 3
 
 
 def test_a_full_database_is_logged_once_a_minute() -> None:
     from twisted.logger import globalLogPublisher
 
-    told: list[Any] = []
+    log_lines: list[Any] = []
 
     def observe(event: Any) -> None:
         if "is full" in (event.get("log_format") or ""):
-            told.append(event)
+            log_lines.append(event)
 
     globalLogPublisher.addObserver(observe)
     try:
@@ -125,12 +125,12 @@ def test_a_full_database_is_logged_once_a_minute() -> None:
 
         for _ in range(3):
             fill_and_empty()
-            assert len(told) == 1
+            assert len(log_lines) == 1
         node.clock.advance(LOG_SECONDS)
         fill_and_empty()
     finally:
         globalLogPublisher.removeObserver(observe)
-    assert len(told) == 2
+    assert len(log_lines) == 2
 
 
 def test_the_admin_database_and_new_users_are_exempt_from_the_quota() -> None:
@@ -244,7 +244,7 @@ def test_recorded_usage_matches_the_contents_after_any_sequence_of_commands(
 
 
 def grow(nodes: MemorySet, client: LineConnection, numbers: range) -> list[str]:
-    return [answers(nodes, client, f"set k{n} v") for n in numbers]
+    return [responses(nodes, client, f"set k{n} v") for n in numbers]
 
 
 @pytest.mark.parametrize("copied", [False, True])
@@ -270,5 +270,5 @@ def test_every_node_tracks_usage_and_the_primary_enforces_the_quota(copied: bool
     nodes.run(5.0)
     again = at(nodes, nodes.primary())
     assert grow(nodes, again, range(2, 5)) == [OK, refusal, refusal]
-    assert answers(nodes, again, "remove k0") == OK
+    assert responses(nodes, again, "remove k0") == OK
     assert grow(nodes, again, range(3, 5)) == [OK, refusal]

@@ -21,7 +21,7 @@ from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import archive_of, backup, restore
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.rules import Site
-from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.forwarding_set import at, responses
 from tests.support.memory_sets.memory_set import MemorySet
 from tests.support.memory_sets.sites import World
 
@@ -134,11 +134,11 @@ def test_secondaries_have_the_same_estimate_also_after_a_full_sync() -> None:
     nodes.nodes[1].admin("create-db d t")
     nodes.run(0.2)
     client = at(nodes, 2)
-    assert answers(nodes, client, "set a 1") == OK
+    assert responses(nodes, client, "set a 1") == OK
     assert nodes.nodes[3].admin().ask("full-sync") == OK
     nodes.run(2.0)
-    assert answers(nodes, client, "set a 1234") == OK
-    assert answers(nodes, client, f"set a {'x' * LIMIT}") == FULL
+    assert responses(nodes, client, "set a 1234") == OK
+    assert responses(nodes, client, f"set a {'x' * LIMIT}") == FULL
     nodes.run(1.0)
     assert len({estimate(node) for node in nodes.nodes.values()}) == 1
 

@@ -50,8 +50,8 @@ def all_of(node: MemoryNode, name: str) -> list[str]:
     """Return the keys, versions and values of a database as lines."""
     keys = node.post(f"auth nun nun-pwd; use-db {name} t; keys").split("keys ")[1].strip()
     names = [key for key in keys.split(",") if key and key[0] != "$"]
-    answers = node.post(f"use-db {name} t;" + ";".join(f"get-safe {key}" for key in names))
-    return [f"{key} {text}" for key, text in zip(names, answers.split("\n;"), strict=True)]
+    responses = node.post(f"use-db {name} t;" + ";".join(f"get-safe {key}" for key in names))
+    return [f"{key} {text}" for key, text in zip(names, responses.split("\n;"), strict=True)]
 
 
 # -- backup and restore ----------------------------------------------------------------------------
@@ -202,8 +202,8 @@ def test_a_dash_means_standard_output_or_standard_input(
     run: Run, monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     assert main(("-h", "http://a", "backup", "-")) == 0
-    archive, said = capfdbinary.readouterr()
-    assert said.startswith(b"3 databases, 2,502 entries, ")
+    archive, output = capfdbinary.readouterr()
+    assert output.startswith(b"3 databases, 2,502 entries, ")
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(archive)))
     assert main(("-h", "http://b", "restore", "-")) == 0
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(archive[:-3])))
@@ -229,7 +229,7 @@ def test_a_refused_backup_reports_the_reason_and_leaves_no_file(
 
 
 @pytest.mark.parametrize(
-    ("answer", "words"),
+    ("response", "words"),
     [
         ("no such backup", "http://a refused: no such backup."),
         ("backup-data ****\n", "sent a chunk that is not valid base64."),
@@ -240,9 +240,9 @@ def test_a_refused_backup_reports_the_reason_and_leaves_no_file(
     ],
 )
 def test_a_malformed_response_fails_the_backup_and_leaves_no_file(
-    run: Run, net: Network, tmp_path: Path, answer: str, words: str
+    run: Run, net: Network, tmp_path: Path, response: str, words: str
 ) -> None:
-    net.faults = lambda body: f"valid auth\n;{answer}" if "backup-read" in body else None
+    net.faults = lambda body: f"valid auth\n;{response}" if "backup-read" in body else None
     is_refused(run("-h", "http://a", "backup", FILE), words)
     assert os.listdir(tmp_path) == []
 
@@ -277,10 +277,10 @@ def test_a_restore_refused_at_any_step_is_reported_and_cleaned_up(
         "restore-write": "empty;storage unavailable: the log failed;no such restore",
         "restore-commit": "database already exists: d",
     }
-    for word, answer in refusals.items():
+    for word, response in refusals.items():
         net.bodies.clear()
-        net.faults = lambda body, w=word, a=answer: f"valid auth\n;{a}" if w in body else None  # type: ignore[misc]
-        text = answer.removeprefix("empty;").partition(";")[0]
+        net.faults = lambda body, w=word, a=response: f"valid auth\n;{a}" if w in body else None  # type: ignore[misc]
+        text = response.removeprefix("empty;").partition(";")[0]
         is_refused(run("-h", "http://b", "restore", FILE), f"http://b refused: {text}.")
         assert net.sent("restore-drop") == (word != "restore-begin")
     assert fresh.node.catalogue.staged() == []

@@ -47,12 +47,12 @@ def net(node: MemoryNode) -> Network:
 
 def test_exec_prints_the_response_in_the_classic_format(run: Run) -> None:
     done = run("exec", "use-db d t; set k ä€; get k; nope")
-    answer = r'Response "valid auth\n;empty;empty;value ä€\n;unknown command: nope"'
-    assert done == (0, f"{answer}\n", "")
+    response = r'Response "valid auth\n;empty;empty;value ä€\n;unknown command: nope"'
+    assert done == (0, f"{response}\n", "")
 
 
 @pytest.mark.parametrize(
-    ("answer", "strict", "status"),
+    ("response", "strict", "status"),
     [
         ("unknown command: nope", False, 0),
         ("unknown command: nope", True, 1),
@@ -66,9 +66,9 @@ def test_exec_prints_the_response_in_the_classic_format(run: Run) -> None:
     ],
 )
 def test_an_error_response_sets_the_exit_status_only_with_strict(
-    run: Run, net: Network, answer: str, strict: bool, status: int
+    run: Run, net: Network, response: str, strict: bool, status: int
 ) -> None:
-    net.faults = lambda body: f"{VALID};{answer}"
+    net.faults = lambda body: f"{VALID};{response}"
     assert run(*["--strict"] * strict, "exec", "…").status == status
 
 
@@ -127,8 +127,8 @@ def test_exec_begins_a_session_for_each_user(
 def test_exec_as_a_user_has_the_rights_of_that_user(run: Run) -> None:
     run("exec", "use-db d t; create-user ana a; set-permissions ana r *; set k 1")
     done = run("exec", "ping; use-db d ana a; get k; set k 2; create-db other tok")
-    answer = r"valid auth\n;pong\n;empty;value 1\n;permission denied\n;Not auth"
-    assert done.out == f'Response "{answer}"\n'
+    response = r"valid auth\n;pong\n;empty;value 1\n;permission denied\n;Not auth"
+    assert done.out == f'Response "{response}"\n'
 
 
 # -- options -----------------------------------------------------------------------------------
@@ -391,7 +391,7 @@ def test_a_timeout_or_an_interrupt_is_reported(run: Run, net: Network) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "parts"),
+    ("response", "parts"),
     [
         ("valid auth\n;empty;value 1\n;nope", [VALID, "empty", "value 1\n", "nope"]),
         ("value a;b\n;x y;value \n", ["value a;b\n", "x y", "value \n"]),
@@ -403,8 +403,8 @@ def test_a_timeout_or_an_interrupt_is_reported(run: Run, net: Network) -> None:
         ("value a\nb;c\n", ["value a\nb;c\n"]),
     ],
 )
-def test_a_response_is_split_into_one_part_per_command(answer: str, parts: list[str]) -> None:
-    assert list(parts_of(answer)) == parts
+def test_a_response_is_split_into_one_part_per_command(response: str, parts: list[str]) -> None:
+    assert list(parts_of(response)) == parts
 
 
 @pytest.mark.parametrize(

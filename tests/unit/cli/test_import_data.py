@@ -66,8 +66,8 @@ def test_an_existing_database_is_replaced_by_force_or_extended_by_merge(
     assert fresh.post("use-db d tok; get-safe a; get b") == (
         "empty;value-version 1 1\n;value kept\n"
     )
-    kept = run(*HERE, "import", "--db", "d", "--merge", "--token", "new", "x")
-    assert kept.err == "The database d existed, so it has kept its token and its strategy.\n"
+    imported = run(*HERE, "import", "--db", "d", "--merge", "--token", "new", "x")
+    assert imported.err == "The database d existed, so it has kept its token and its strategy.\n"
     forced = run(*HERE, "import", "--db", "d", "--force", "--token", "new", "x")
     assert forced.status == 0
     assert fresh.post("use-db d tok") == "Invalid token"

@@ -103,12 +103,12 @@ def test_stat_describes_each_segment_without_writing_to_the_directory(
     before = contents(directory)
     os.chmod(directory, 0o500)
     try:
-        told = run("stat")
+        output = run("stat")
     finally:
         os.chmod(directory, 0o700)
     size = sum(map(len, before.values()))
-    assert (told.status, told.err) == (0, "")
-    lines = told.out.splitlines()
+    assert (output.status, output.err) == (0, "")
+    lines = output.out.splitlines()
     assert lines[0] == (
         f"{ONE}: entries 1 to 4, {len(before[ONE])} bytes, 2026-01-02T03:04:05.678Z to"
         " 2026-01-02T03:04:05.678Z, epoch 3.0000000000000abc"
@@ -120,9 +120,9 @@ def test_stat_describes_each_segment_without_writing_to_the_directory(
 
 def test_stat_as_json_includes_the_size_of_an_incomplete_record(run: Run, directory: Path) -> None:
     (directory / THREE).write_bytes((directory / THREE).read_bytes()[:-3])
-    told = run("stat", "--json")
-    assert told.status == 0
-    data = json.loads(told.out)
+    output = run("stat", "--json")
+    assert output.status == 0
+    data = json.loads(output.out)
     assert (data["first"], data["last"], data["operations"]) == (1, 6, 6)
     last = data["segments"][-1]
     assert last.pop("incomplete_bytes") > 60
@@ -144,13 +144,13 @@ def test_an_incomplete_last_record_is_reported_but_is_not_a_failure(
 ) -> None:
     (directory / THREE).write_bytes((directory / THREE).read_bytes()[:-3])
     for word in ("stat", "verify"):
-        told = run(word)
-        assert (told.status, told.err) == (0, "")
-        assert "incomplete last record of " in told.out
-    told = run("dump")
-    assert told.status == 0
-    assert len(told.out.splitlines()) == 6
-    assert told.err.startswith(f"{THREE} ends with an incomplete last record of ")
+        output = run(word)
+        assert (output.status, output.err) == (0, "")
+        assert "incomplete last record of " in output.out
+    output = run("dump")
+    assert output.status == 0
+    assert len(output.out.splitlines()) == 6
+    assert output.err.startswith(f"{THREE} ends with an incomplete last record of ")
     # With ``--count`` the dump stops before the incomplete record, so there is no warning.
     assert run("dump", "--count", "2").err == ""
     assert run("repair").out == "The log is not damaged; nothing was changed.\n"
@@ -160,19 +160,19 @@ def test_damage_is_reported_with_exit_status_1(run: Run, directory: Path) -> Non
     flip(directory / TWO, -1)
     before = contents(directory)
     sentence = "The log is damaged: nun-db oplog repair shows how to repair it.\n"
-    told = run("verify")
-    assert told == run("stat")
-    assert (told.status, told.err) == (1, sentence)
-    assert ", damaged at byte 16: a record does not match" in told.out
+    output = run("verify")
+    assert output == run("stat")
+    assert (output.status, output.err) == (1, sentence)
+    assert ", damaged at byte 16: a record does not match" in output.out
     data = json.loads(run("stat", "--json").out)
     assert data["segments"][1]["damage"] == {
         "offset": 16,
         "reason": "a record does not match its checksum",
     }
-    told = run("dump")
-    assert told.status == 1
-    assert len(told.out.splitlines()) == 4
-    assert told.err == (
+    output = run("dump")
+    assert output.status == 1
+    assert len(output.out.splitlines()) == 4
+    assert output.err == (
         f"{TWO} is damaged at byte 16: a record does not match its checksum;"
         " the entries before it were printed.\n"
     )
@@ -181,9 +181,9 @@ def test_damage_is_reported_with_exit_status_1(run: Run, directory: Path) -> Non
 
 def test_a_damaged_base_file_is_reported_and_can_be_repaired(run: Run, directory: Path) -> None:
     (directory / "oplog.base").write_bytes(b"nonsense")
-    told = run("verify")
-    assert told.status == 1
-    assert told.out.startswith("oplog.base is damaged at byte 0: ")
+    output = run("verify")
+    assert output.status == 1
+    assert output.out.startswith("oplog.base is damaged at byte 0: ")
     assert run("repair", "--yes").status == 0
     assert run("verify").status == 0
 
@@ -192,9 +192,9 @@ def test_a_damaged_base_file_is_reported_and_can_be_repaired(run: Run, directory
 
 
 def test_dump_prints_one_escaped_line_per_entry_and_hides_secrets(run: Run) -> None:
-    told = run("dump")
-    assert (told.status, told.err) == (0, "")
-    rows = [line.split("\t") for line in told.out.splitlines()]
+    output = run("dump")
+    assert (output.status, output.err) == (0, "")
+    rows = [line.split("\t") for line in output.out.splitlines()]
     assert rows[3] == [
         "4",
         "2026-01-02T03:04:05.678Z",
@@ -219,8 +219,8 @@ def test_dump_prints_one_escaped_line_per_entry_and_hides_secrets(run: Run) -> N
 
 
 def test_dump_as_json_prints_one_object_per_entry_and_hides_secrets(run: Run) -> None:
-    told = run("dump", "--json")
-    found = [json.loads(line) for line in told.out.splitlines()]
+    output = run("dump", "--json")
+    found = [json.loads(line) for line in output.out.splitlines()]
     assert found[4] == {
         "index": 5,
         "time": "2026-01-02T03:04:05.678Z",
@@ -243,7 +243,7 @@ def test_dump_as_json_prints_one_object_per_entry_and_hides_secrets(run: Run) ->
         None,
         None,
     ]
-    assert b"scrypt" not in told.out.encode()
+    assert b"scrypt" not in output.out.encode()
 
 
 def test_dump_filters_by_first_log_index_count_and_database(run: Run) -> None:
@@ -282,14 +282,14 @@ def test_entries_with_extreme_values_are_still_printed() -> None:
 def test_repair_without_yes_only_says_what_it_would_do(run: Run, directory: Path) -> None:
     flip(directory / TWO, -1)
     before = contents(directory)
-    told = run("repair")
+    output = run("repair")
     assert contents(directory) == before
-    assert (told.status, told.err) == (
+    assert (output.status, output.err) == (
         1,
         "Nothing was changed: copy the data directory, then add --yes to do it.\n",
     )
     size = len(before[TWO]) - 16
-    lines = told.out.splitlines()
+    lines = output.out.splitlines()
     assert lines == [
         f"{TWO} is damaged at byte 16: a record does not match its checksum:"
         f" {size} bytes are moved to {TWO}.cut-16",
@@ -302,11 +302,11 @@ def test_repair_without_yes_only_says_what_it_would_do(run: Run, directory: Path
 def test_repair_moves_the_damaged_tail_to_cut_files(run: Run, directory: Path) -> None:
     flip(directory / TWO, -1)
     before = contents(directory)
-    told = run("repair", "--yes")
-    assert (told.status, told.err) == (0, "")
-    assert f" bytes are moved to {TWO}.cut-16" in told.out
-    assert f"the file is moved to {THREE}.cut-0" in told.out
-    assert "Entries 5 to 7 are lost" in told.out
+    output = run("repair", "--yes")
+    assert (output.status, output.err) == (0, "")
+    assert f" bytes are moved to {TWO}.cut-16" in output.out
+    assert f"the file is moved to {THREE}.cut-0" in output.out
+    assert "Entries 5 to 7 are lost" in output.out
     assert contents(directory) == {
         ONE: before[ONE],
         TWO: before[TWO][:16],
@@ -338,17 +338,17 @@ def test_a_member_loses_its_vote_if_the_repair_loses_entries(
 def test_a_log_without_its_beginning_needs_a_backup(run: Run, directory: Path) -> None:
     (directory / ONE).unlink()
     flip(directory / THREE, -1)
-    told = run("repair", "--yes")
-    assert "Entries from 7 on are lost; the log ends at entry 6." in told.out
-    assert "restore the whole data directory from a backup" in told.out
+    output = run("repair", "--yes")
+    assert "Entries from 7 on are lost; the log ends at entry 6." in output.out
+    assert "restore the whole data directory from a backup" in output.out
 
 
 def test_a_repair_that_loses_nothing_says_so(run: Run, directory: Path) -> None:
     with (directory / ONE).open("ab") as file:
         file.write(b"xyz")
-    told = run("repair", "--yes")
-    assert told.status == 0
-    assert told.out.splitlines()[1:] == ["No log entry is lost."]
+    output = run("repair", "--yes")
+    assert output.status == 0
+    assert output.out.splitlines()[1:] == ["No log entry is lost."]
     assert len(run("dump").out.splitlines()) == 7
 
 
@@ -358,10 +358,10 @@ def test_repair_is_refused_while_a_node_holds_the_lock(run: Run, directory: Path
     node.lock()
     before = contents(directory)
     for words in (("repair",), ("repair", "--yes")):
-        told = run(*words)
-        assert (told.status, told.out) == (1, "")
-        assert "is used by another process" in told.err
-        assert told.err.count("\n") == 1
+        output = run(*words)
+        assert (output.status, output.out) == (1, "")
+        assert "is used by another process" in output.err
+        assert output.err.count("\n") == 1
     assert contents(directory) == before
     # Reading needs no lock.
     assert run("verify").status == 1
@@ -375,9 +375,9 @@ def test_repair_leaves_entries_of_a_newer_release_untouched(run: Run, directory:
     with (directory / THREE).open("ab") as file:
         file.write(encode(EPOCH, 9, [newer]))
     before = contents(directory)
-    told = run("repair", "--yes")
-    assert (told.status, told.out) == (1, "")
-    assert "a newer release wrote it; use that release: nothing was changed." in told.err
+    output = run("repair", "--yes")
+    assert (output.status, output.out) == (1, "")
+    assert "a newer release wrote it; use that release: nothing was changed." in output.err
     assert contents(directory) == before
 
 
@@ -410,9 +410,9 @@ def test_an_unreadable_file_is_reported_in_one_sentence(
 
     monkeypatch.setattr(DiskFiles, "open_read", refuse)
     for words in (("stat",), ("dump",), ("verify",), ("repair", "--yes")):
-        told = run(*words)
-        assert told.status == 1
-        assert told.err in (
+        output = run(*words)
+        assert output.status == 1
+        assert output.err in (
             f"{directory}/{ONE} cannot be read or written: Permission denied.\n",
             f"{directory}/oplog.base cannot be read or written: Permission denied.\n",
         )

@@ -81,18 +81,18 @@ def older(archive: bytes) -> bytes:
 def test_recovery_to_any_moment_of_a_random_history_matches_the_model(
     run: Run, node: MemoryNode, seed: int
 ) -> None:
-    chance = random.Random(seed)
-    history = History(node, chance)
+    rng = random.Random(seed)
+    history = History(node, rng)
     for _ in range(30):
         history.act()
     steps = history.steps
     for place, step in enumerate(steps):
         moments = [step.index, datetime.fromtimestamp(step.seconds + 0.5, UTC).isoformat()]
         if place + 1 < len(steps) and steps[place + 1].is_atomic:
-            moments.append(chance.randrange(step.index, steps[place + 1].index))
+            moments.append(rng.randrange(step.index, steps[place + 1].index))
         for until in moments:
-            start = chance.choice(steps[: place + 1]).backup
-            arguments = chance.choice([(), (start,), (older(start), "--trust-backup")])
+            start = rng.choice(steps[: place + 1]).backup
+            arguments = rng.choice([(), (start,), (older(start), "--trust-backup")])
             archive = recovered(run, until, *arguments)
             assert model_of(archive) == step.model
             # The model has no versions, timestamps or internal keys, so also compare with a backup

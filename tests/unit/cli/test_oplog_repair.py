@@ -64,14 +64,14 @@ def test_a_node_without_its_log_starts_from_its_snapshots_after_a_repair(
     before = state(start(killed(files)))
     using(start(files)).ask("set late 3")
     del files.contents[LOG]
-    why = refused(files)
-    assert "nun-db oplog repair" in why
-    assert "move all" not in why
+    reason = refused(files)
+    assert "nun-db oplog repair" in reason
+    assert "move all" not in reason
     written(tmp_path, files)
     assert repair(tmp_path) == 1
-    told = capfd.readouterr()
-    assert "A new log begins after log index " in told.out
-    assert "copy the data directory, then add --yes" in told.err
+    output = capfd.readouterr()
+    assert "A new log begins after log index " in output.out
+    assert "copy the data directory, then add --yes" in output.err
     assert read(tmp_path).contents == files.contents
     assert repair(tmp_path, "--yes") == 0
     assert "are lost, unless" in capfd.readouterr().out

@@ -41,8 +41,8 @@ def administer(site: Site, *commands: str) -> None:
 
 
 def values(site: Site, name: str = "d") -> dict[str, Any]:
-    answer = site.node.page(name, PASSWORD, user=USER).call("get", pattern="*")
-    return {entry["key"]: entry["value"] for entry in answer["entries"]}
+    response = site.node.page(name, PASSWORD, user=USER).call("get", pattern="*")
+    return {entry["key"]: entry["value"] for entry in response["entries"]}
 
 
 def accepted(site: Site, logins: list[dict[str, str]], name: str = "d") -> list[bool]:

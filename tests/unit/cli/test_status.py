@@ -20,8 +20,8 @@ def three() -> MemorySet:
 
 
 def states(nodes: MemorySet, *asked: int) -> list[dict[str, Any]]:
-    answers = [nodes.nodes[one].admin().ask("cluster-state json") for one in asked]
-    return [json.loads(one.splitlines()[0].partition(" ")[2]) for one in answers]
+    responses = [nodes.nodes[one].admin().ask("cluster-state json") for one in asked]
+    return [json.loads(response.splitlines()[0].partition(" ")[2]) for response in responses]
 
 
 def rows(nodes: MemorySet, *asked: int) -> list[dict[str, Any]]:

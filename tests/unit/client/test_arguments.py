@@ -35,7 +35,7 @@ def test_every_call_refuses_an_unknown_option_and_bytes(node: MemoryNode, name: 
     db = MemoryDatabase(node)
     call = getattr(memory_admin(node) if hasattr(admin.Admin, name) else db, name)
     parameters = inspect.signature(call).parameters.values()
-    named = [one for one in parameters if one.kind is not one.VAR_KEYWORD]
+    named = [parameter for parameter in parameters if parameter.kind is not parameter.VAR_KEYWORD]
     valid = {one.name: REQUIRED.get(one.name, "list") for one in named if one.default is one.empty}
     sent = len(db.driver.sent)
     with pytest.raises(TypeError, match="unheard_of"):

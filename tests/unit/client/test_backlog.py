@@ -53,7 +53,7 @@ class Visitor(MemoryDatabase):
         self.driver.run(seconds)
 
     def sums(self) -> list[int]:
-        return [int(bytes(one.value)) for one in self.outcomes]
+        return [int(bytes(outcome.value)) for outcome in self.outcomes]
 
 
 def test_thirteen_cards_that_were_added_offline_all_arrive() -> None:
@@ -62,7 +62,7 @@ def test_thirteen_cards_that_were_added_offline_all_arrive() -> None:
         db.begin("set", f"cards/{number:02}", value=Raw(b"1"))
         db.driver.run(7)
     db.go_online(15 + 18)
-    assert [type(one) for one in db.outcomes] == [Body] * 13
+    assert [type(outcome) for outcome in db.outcomes] == [Body] * 13
     assert len(db.query("cards/*")) == 13
     # All writes that were queued offline have been sent, so a new write over the rate limit fails
     # at once instead of waiting.
@@ -81,13 +81,13 @@ def test_a_hundred_writes_arrive_in_order_and_at_the_full_rate() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_lost_connections_neither_repeat_nor_reorder_a_backlog(seed: int) -> None:
-    db, chance = Visitor(), random.Random(seed)
+    db, rng = Visitor(), random.Random(seed)
     for _ in range(300):
         db.begin("increment", "n/1")
     connection, received = db.driver.connection, db.driver.connection.received
 
     def receive_or_cut(text: bytes) -> None:
-        if chance.random() < 0.02:
+        if rng.random() < 0.02:
             connection.lost("cut")
         else:
             received(text)
@@ -102,7 +102,7 @@ def test_a_long_wait_fails_only_its_own_write() -> None:
     for key in ("slow/1", "slow/2", "n/1"):
         db.begin("set", key, value=Raw(b"1"))
     db.go_online(1)
-    assert [type(one) for one in db.outcomes] == [Body, client.RateLimited, Body]
+    assert [type(outcome) for outcome in db.outcomes] == [Body, client.RateLimited, Body]
 
 
 def test_a_write_that_times_out_during_a_pause_is_not_applied() -> None:

@@ -199,7 +199,7 @@ def assert_same(done: object, expected: object) -> None:
 # -- the Python client ---------------------------------------------------------------------------
 
 
-class HalfChance(random.Random):
+class MidpointRandom(random.Random):
     def random(self) -> float:
         return 0.5
 
@@ -305,7 +305,7 @@ class PythonClient:
             timeout=None,
             on_status=lambda status: self._report("status", "is", status),
         )
-        self._connection = Connection(settings, self._host, HalfChance())
+        self._connection = Connection(settings, self._host, MidpointRandom())
         self._db = Database(FakeDriver(self._connection, self._host))
         self._connection.start()
 

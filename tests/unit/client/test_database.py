@@ -272,7 +272,7 @@ def test_the_client_imports_neither_twisted_nor_the_server() -> None:
     code = "import sys, nuntwist.client.asyncio; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout
     parts = {".".join(name.split(".")[:2]) for name in loaded.split()}
-    assert {one for one in parts if one.startswith(("nuntwist.", "twisted", "autobahn"))} == {
+    assert {part for part in parts if part.startswith(("nuntwist.", "twisted", "autobahn"))} == {
         "nuntwist.client"
     }
 
@@ -291,7 +291,7 @@ def test_a_write_sent_before_a_refused_login_has_an_unknown_outcome(node: Memory
     db.driver.is_cut = False
     db.driver.run(2)
     assert MemoryDatabase(node).get("n") == 1
-    assert [type(one) for one in outcomes] == [client.OutcomeUnknown, client.Unauthorized]
+    assert [type(outcome) for outcome in outcomes] == [client.OutcomeUnknown, client.Unauthorized]
 
 
 def test_an_argument_of_the_wrong_type_does_not_reach_the_core(db: Any) -> None:

@@ -35,7 +35,7 @@ def test_keys_that_come_and_go_leave_nothing_behind(node: MemoryNode, is_reading
         gc.collect()
         of_client = tracemalloc.Filter(True, "*/nuntwist/client/*")
         return sum(
-            one.size for one in tracemalloc.take_snapshot().filter_traces([of_client]).traces
+            trace.size for trace in tracemalloc.take_snapshot().filter_traces([of_client]).traces
         )
 
     tracemalloc.start()

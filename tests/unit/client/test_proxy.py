@@ -7,7 +7,7 @@ import os
 import pytest
 
 from nuntwist.client import Invalid
-from nuntwist.client.network.proxy import MAX_ANSWER, Proxy, proxy_for
+from nuntwist.client.network.proxy import MAX_RESPONSE, Proxy, proxy_for
 
 
 @pytest.fixture(autouse=True)
@@ -65,10 +65,10 @@ def test_another_kind_of_proxy_is_refused(monkeypatch: pytest.MonkeyPatch, value
 
 
 def test_the_tunnel_opens_only_after_a_complete_http_response() -> None:
-    proxy, answer = Proxy("p", 1, b""), b"HTTP/1.0 200 OK\r\nVia: p\r\n\r\n"
-    assert [size for size in range(len(answer) + 1) if proxy.is_open(answer[:size])] == [
-        len(answer)
+    proxy, response = Proxy("p", 1, b""), b"HTTP/1.0 200 OK\r\nVia: p\r\n\r\n"
+    assert [size for size in range(len(response) + 1) if proxy.is_open(response[:size])] == [
+        len(response)
     ]
-    for wrong in (b"SSH-2.0\r\n\r\n", b"HTTP/1.1 200 " + bytes(MAX_ANSWER)):
+    for wrong in (b"SSH-2.0\r\n\r\n", b"HTTP/1.1 200 " + bytes(MAX_RESPONSE)):
         with pytest.raises(OSError, match="does not respond in HTTP"):
             proxy.is_open(wrong)

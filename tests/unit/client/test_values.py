@@ -223,7 +223,7 @@ def test_set_many_sets_the_keys_before_an_invalid_value_and_names_its_key(
         (
             '[{"id":"a","votes":0,"by":"ann"},{"id":"b","votes":0,"by":"bob"}]',
             list[Card],
-            lambda cards: [Card("new", 0), *(replace(one, votes=1) for one in cards)],
+            lambda cards: [Card("new", 0), *(replace(card, votes=1) for card in cards)],
             '[{"id":"new","votes":0},{"id":"a","votes":1,"by":"ann"},'
             '{"id":"b","votes":1,"by":"bob"}]',
         ),

@@ -72,7 +72,7 @@ def test_too_many_unread_removals_end_a_resumed_watch(
 def test_each_watch_matches_its_query_across_disconnections(
     db: MemoryDatabase, other: MemoryDatabase, seed: int
 ) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     top = {"order_by": ".", "reverse": True, "limit": 3}
     wanted = [
         ("*", {}),
@@ -87,13 +87,13 @@ def test_each_watch_matches_its_query_across_disconnections(
     counter = db.watch("a/*", count=True)
     counted = counter.next()
     for _ in range(30):
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             db.driver.cut()
             db.driver.is_cut = False
         for _ in range(3):
-            key = chance.choice(["a/", "b/", ""]) + str(chance.randrange(4))
-            other.set(key, chance.randrange(9)) if chance.random() < 0.7 else other.remove(key)
-        place = chance.randrange(len(wanted))
+            key = rng.choice(["a/", "b/", ""]) + str(rng.randrange(4))
+            other.set(key, rng.randrange(9)) if rng.random() < 0.7 else other.remove(key)
+        place = rng.randrange(len(wanted))
         watches[place].close()
         watches[place] = db.watch(wanted[place][0], **wanted[place][1])
         pictures[place] = watches[place].next()
@@ -101,10 +101,10 @@ def test_each_watch_matches_its_query_across_disconnections(
             with suppress(TimeoutError):
                 watch.next(timeout=0)
         for picture, (pattern, query) in zip(pictures, wanted, strict=True):
-            answer = other.query(pattern, **query)
+            response = other.query(pattern, **query)
             assert (list(picture.items()), picture.prefixes) == (
-                list(answer.items()),
-                answer.prefixes,
+                list(response.items()),
+                response.prefixes,
             )
         assert counted.count == other.count("a/*")
 
@@ -124,13 +124,13 @@ def test_a_value_of_the_wrong_type_is_left_out_and_logged_once(
 def test_a_watch_that_loses_access_raises_and_other_watches_continue(node: MemoryNode) -> None:
     admin = node.admin("use-db board tok", "create-user ann t", "set-permissions ann rwl a/*,b/*")
     db = MemoryDatabase(node, user="ann", token="t")
-    kept, lost = db.watch("a/*"), db.watch("b/*")
-    assert (kept.next(), lost.next()) == ({}, {})
+    remaining, lost = db.watch("a/*"), db.watch("b/*")
+    assert (remaining.next(), lost.next()) == ({}, {})
     admin.ask("set-permissions ann rwl a/*")
     with pytest.raises(client.Forbidden):
         next(lost)
     db.set("a/1", 1)
-    assert kept.next() == {"a/1": 1}
+    assert remaining.next() == {"a/1": 1}
 
 
 def test_a_watch_ends_with_its_loop_its_stream_or_its_database(db: MemoryDatabase) -> None:

@@ -7,7 +7,7 @@ import pytest
 from nuntwist.cluster.arbiters import WAIT_SECONDS
 from nuntwist.testing import FrameConnection
 from tests.support.memory_nodes.restarts import state
-from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.forwarding_set import at, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
 NO_ARBITER = "error An conflitct happend and there is no arbiter client not connected \n"
@@ -38,18 +38,18 @@ def arbiter(nodes: MemorySet, me: int, use: str = "use-db d t") -> FrameConnecti
 
 def conflict(nodes: MemorySet, me: int, value: str = "mine", key: str = "k") -> str:
     """Make a conflicting write on node ``me``, and return the response."""
-    return answers(nodes, at(nodes, me), f"set-safe {key} -5 {value}")
+    return responses(nodes, at(nodes, me), f"set-safe {key} -5 {value}")
 
 
 def decided(nodes: MemorySet, client: FrameConnection, value: str) -> list[str]:
     """Resolve every conflict that the arbiter has received, and return the responses."""
-    said = []
+    output = []
     for message in client.received():
         _, number, database, version, key = message.split(" ")[:5]
         client.send(f"resolve {number} {database} {key} {version} {value}")
         nodes.run(0.1)
-        said += [text for text in client.received() if not text.startswith("resolve ")]
-    return said
+        output += [text for text in client.received() if not text.startswith("resolve ")]
+    return output
 
 
 @pytest.mark.parametrize("where", [1, 2, 3])
@@ -130,26 +130,26 @@ def test_a_conflict_reaches_the_arbiters_of_all_nodes_and_the_first_resolution_w
     messages = {text for client in clients for text in client.received()}
     (message,) = messages
     _, number, _, version, key = message.split(" ")[:5]
-    said = []
+    output = []
     for client in (clients[2], clients[0], clients[1]):
         client.send(f"resolve {number} d {key} {version} decided")
         three.run(0.1)
-        said += client.received()
+        output += client.received()
     late = f"error no such conflict: $conflicts_k_{number} \n"
-    assert said == ["ok \n", late, late]
+    assert output == ["ok \n", late, late]
 
 
 def test_an_arbiter_on_a_secondary_receives_only_the_conflicts_that_it_may_resolve(
     three: MemorySet,
 ) -> None:
     admin = three.nodes[2].admin("use-db d t")
-    answers(three, admin, "set-permissions ana a other")
+    responses(three, admin, "set-permissions ana a other")
     client = arbiter(three, 3, "use-db d ana secret")
     for key in ("k", "other"):
-        answers(three, admin, f"set {key} 1")
+        responses(three, admin, f"set {key} 1")
         assert conflict(three, 2, key=key).startswith("error $$conflitct unresolved")
     assert [text.split(" ")[4] for text in client.received()] == ["other"]
-    answers(three, admin, "set-permissions ana a *")
+    responses(three, admin, "set-permissions ana a *")
     three.run(0.1)
     assert [text.split(" ")[4] for text in client.received()] == ["k"]
 

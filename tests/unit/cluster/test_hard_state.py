@@ -45,7 +45,7 @@ def test_an_id_is_never_zero(files: MemoryFiles) -> None:
 
 def test_a_higher_epoch_is_persisted_and_a_lower_one_is_ignored(files: MemoryFiles) -> None:
     one = identity(files)
-    for given, kept in [
+    for given, saved in [
         (Epoch(3, 9), Epoch(3, 9)),
         (Epoch(2, 2**64 - 1), Epoch(3, 9)),
         (Epoch(3, 8), Epoch(3, 9)),
@@ -53,9 +53,9 @@ def test_a_higher_epoch_is_persisted_and_a_lower_one_is_ignored(files: MemoryFil
         (Epoch(2**64 - 1, 2**64 - 1), Epoch(2**64 - 1, 2**64 - 1)),
     ]:
         one.raise_epoch(given)
-        assert one.epoch == kept
+        assert one.epoch == saved
         files.restart(power_lost=True)
-        assert identity(files, 5).epoch == kept
+        assert identity(files, 5).epoch == saved
 
 
 @pytest.mark.parametrize("formed", [0, 7])
@@ -143,8 +143,8 @@ def test_a_field_with_an_invalid_value_stops_the_start(
     files: MemoryFiles, field: str, value: object
 ) -> None:
     identity(files)
-    kept = json.dumps(json.loads(files.contents[FILE_NAME])["kept"] | {field: value}).encode()
-    files.contents[FILE_NAME] = bytearray(b'{"check":%d,"kept":%b}' % (crc32(kept), kept))
+    saved = json.dumps(json.loads(files.contents[FILE_NAME])["kept"] | {field: value}).encode()
+    files.contents[FILE_NAME] = bytearray(b'{"check":%d,"kept":%b}' % (crc32(saved), saved))
     with pytest.raises(StartError, match=r"node\.json of the data directory is damaged"):
         identity(files)
 

@@ -52,13 +52,13 @@ def begin(nodes: QuietSet, place: int, *commands: str) -> Callable[[], str]:
     """Send commands, and return a function that returns the last response, or "" until then."""
     sent = (f"auth {USER} {PASSWORD}", "use-db d t", *commands)
     request = Request(nodes.network, address_of(place), sent)
-    return lambda: request.answers[-1] if len(request.answers) > len(sent) else ""
+    return lambda: request.responses[-1] if len(request.responses) > len(sent) else ""
 
 
 def assert_writes_fail(nodes: QuietSet, seconds: float) -> None:
-    answers = [begin(nodes, node.place, "set small 1") for node in nodes.running()]
+    responses = [begin(nodes, node.place, "set small 1") for node in nodes.running()]
     nodes.run(seconds)
-    assert {answer()[:5] for answer in answers} == {"error"}
+    assert {response()[:5] for response in responses} == {"error"}
 
 
 def assert_recovers(nodes: QuietSet) -> None:
@@ -104,7 +104,7 @@ def test_all_nodes_are_not_ready_while_the_engine_refuses_appends(
             assert_writes_fail(nodes, 1.5)
             nodes.run(2.0)
     assert first().startswith("error")
-    assert sum("refuses writes" in formatEvent(one) for one in events) == 1
+    assert sum("refuses writes" in formatEvent(event) for event in events) == 1
     assert nodes.nodes[1].shared.own_epoch() == 1
     refusal = nodes.nodes[1].node.journal.refusal
     assert refusal is not None
@@ -122,9 +122,11 @@ def test_no_command_hangs_while_the_engine_refuses() -> None:
     commands += ["create-user u t", "oplog-state", "backup-begin", "restore-begin new"]
     asked = [(command,) for command in commands]
     asked += [("read-concern linearizable", "get other"), ("write-concern majority", "set k 1")]
-    answers = {(place, one): begin(nodes, place, *one) for one in asked for place in nodes.places}
+    responses = {(place, one): begin(nodes, place, *one) for one in asked for place in nodes.places}
     nodes.run(WRITE_SECONDS + 2.0)
-    assert {(place, one[-1][:20]) for (place, one), got in answers.items() if not got()} == set()
+    assert {
+        (place, one[-1][:20]) for (place, one), received in responses.items() if not received()
+    } == set()
 
 
 def test_a_refused_claim_is_reported_and_repeated() -> None:
@@ -255,9 +257,9 @@ def test_an_imposed_stall_fails_forwarded_writes_until_it_is_withdrawn() -> None
     nodes = on_engine()
     replica_set = nodes.nodes[3].node.replica_set
     replica_set.impose(Obstacle("the main process does not respond", is_stalled=True))
-    answer = begin(nodes, 3, "set k 1")
+    response = begin(nodes, 3, "set k 1")
     nodes.run(1.5)
-    assert answer() == "error the main process does not respond \n"
+    assert response() == "error the main process does not respond \n"
     assert reason(nodes, 3) == "the main process does not respond"
     replica_set.impose(None)
     assert_recovers(nodes)

@@ -33,9 +33,9 @@ def send(nodes: QuietSet, place: int, *commands: str) -> Request:
     return Request(nodes.network, address_of(place), (*login, *commands))
 
 
-def answers(request: Request) -> list[str]:
+def responses(request: Request) -> list[str]:
     """Return the responses after the greeting and the login."""
-    return request.answers[3:]
+    return request.responses[3:]
 
 
 def epochs(nodes: QuietSet) -> set[int]:
@@ -56,14 +56,14 @@ def test_pauses_of_the_primary_cause_no_election_and_every_request_succeeds(kind
     for seconds in (0.5, 1.2, 2.0, 3.0, 3.0, 4.5):
         commands = ["increment n 1", "get n"] * 5
         requests = [send(nodes, place, *commands) for place in nodes.places]
-        nodes.until(lambda requests=requests: answers(requests[0]))  # type: ignore[misc]  # a default
+        nodes.until(lambda requests=requests: responses(requests[0]))  # type: ignore[misc]  # a default
         nodes.run(0.002)
         nodes.nodes[1].process.pause()
         nodes.run(seconds)
         nodes.nodes[1].process.resume()
         nodes.run(0.5)
         for request in requests:
-            assert [answer.endswith(OK) for answer in answers(request)] == [True] * 10
+            assert [response.endswith(OK) for response in responses(request)] == [True] * 10
     assert epochs(nodes) == before
     assert nodes.ask(1, "use-db d t", "get n")[-1] == "value 90\nok \n"
 
@@ -101,7 +101,7 @@ def test_a_write_forwarded_to_a_frozen_primary_runs_once_on_the_next_primary(kin
     nodes.nodes[1].process.pause()
     request = send(nodes, 2, "increment n 1", "get n")
     nodes.run(6.5)
-    assert answers(request) == [OK, "value 1\nok \n"]
+    assert responses(request) == [OK, "value 1\nok \n"]
 
 
 def test_a_longer_silence_timeout_delays_the_replacement_of_a_frozen_primary() -> None:
@@ -121,10 +121,10 @@ def test_a_write_is_held_while_the_lease_has_lapsed(default: str, choice: tuple[
     nodes.run(0.5)
     request = send(nodes, 1, *choice, "set k v")
     nodes.run(2.5)
-    assert len(answers(request)) == len(choice)
+    assert len(responses(request)) == len(choice)
     nodes.network.restore_ways(ways)
     nodes.run(1.0)
-    assert answers(request)[len(choice) :] == [OK]
+    assert responses(request)[len(choice) :] == [OK]
     assert nodes.primaries() == [1]
 
 
@@ -137,7 +137,7 @@ def test_a_held_write_has_an_unknown_outcome_if_the_primary_is_replaced(
     nodes.run(0.5)
     request = send(nodes, 1, *choice, "set k v")
     nodes.run(5.0)
-    assert answers(request)[-1].startswith("error outcome unknown")
+    assert responses(request)[-1].startswith("error outcome unknown")
 
 
 @pytest.mark.parametrize("concern", ["majority", "primary"])
@@ -150,12 +150,12 @@ def test_a_refusal_that_depends_on_data_needs_the_lease(concern: str, is_replace
     nodes.run(0.5)
     request = send(nodes, 1, "increment k 1")
     nodes.run(2.5)
-    assert answers(request) == []
+    assert responses(request) == []
     if not is_replaced:
         nodes.network.restore_ways(ways)
     nodes.run(3.0)
-    expected = "error outcome unknown" if is_replaced else answers(first)[-1]
-    assert answers(request)[-1].startswith(expected)
+    expected = "error outcome unknown" if is_replaced else responses(first)[-1]
+    assert responses(request)[-1].startswith(expected)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -168,7 +168,7 @@ def test_a_refusal_costs_a_log_entry_only_where_there_is_no_lease(kind: str, pla
     before = journal.barriers
     request = send(nodes, place, "increment k 1")
     nodes.run(1.0)
-    assert "numeric" in answers(request)[-1]
+    assert "numeric" in responses(request)[-1]
     assert journal.barriers - before == (1 if kind == "engine" else 0)
 
 

@@ -7,7 +7,7 @@ import pytest
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
-from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.forwarding_set import at, formed, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
 UNAVAILABLE = "error unavailable: this node has not caught up with its replica set \n"
@@ -15,15 +15,15 @@ RETRY = {"kind": "unavailable", "retry": True}
 BEARER = b"Authorization: Bearer t"
 
 
-def answer_of(nodes: MemorySet, page: PageConnection, method: str, **params: object) -> dict:
+def response_of(nodes: MemorySet, page: PageConnection, method: str, **params: object) -> dict:
     """Send a request, and run the replica set until the response arrives."""
-    answer = page.call(method, **params)
+    response = page.call(method, **params)
     for _ in range(1_200):
-        if answer is not None:
-            return answer
+        if response is not None:
+            return response
         nodes.run(0.01)
-        late = [one for one in page.messages() if "id" in one]
-        answer = late[0].get("result", late[0].get("error")) if late else None
+        late = [message for message in page.messages() if "id" in message]
+        response = late[0].get("result", late[0].get("error")) if late else None
     raise AssertionError(f"{method} was not answered")
 
 
@@ -91,12 +91,12 @@ def test_outdated_permissions_are_never_applied_while_a_new_node_catches_up() ->
 @pytest.mark.parametrize("place", [1, 3], ids=["primary", "secondary"])
 def test_an_isolated_node_ends_watches_but_serves_single_reads(place: int) -> None:
     nodes = formed()
-    assert answers(nodes, at(nodes, 1), "set k 1") == "ok \n"
+    assert responses(nodes, at(nodes, 1), "set k 1") == "ok \n"
     watcher, present = (nodes.nodes[place].page("d", "t", session=name) for name in ("", "s"))
     position = watcher.call("watch", patterns=["*"])["position"]
     nodes.isolate(place)
     nodes.run(2.5)
-    assert [one for one in watcher.messages() if one["method"] == "ended"] == []
+    assert [message for message in watcher.messages() if message["method"] == "ended"] == []
     nodes.run(3.0)
     for page in (watcher, present):
         assert page.messages()[-1]["params"] == {"patterns": ["*"], "reason": "no primary"}
@@ -105,7 +105,7 @@ def test_an_isolated_node_ends_watches_but_serves_single_reads(place: int) -> No
     assert at(nodes, place).ask("get k") == "value 1\nok \n"
     nodes.heal()
     nodes.run(2.0)
-    assert answer_of(nodes, watcher, "watch", patterns=["*"], since=position)["reset"] is False
+    assert response_of(nodes, watcher, "watch", patterns=["*"], since=position)["reset"] is False
 
 
 def test_a_failover_does_not_end_watches() -> None:
@@ -114,17 +114,17 @@ def test_a_failover_does_not_end_watches() -> None:
     page.call("watch", patterns=["k"])
     nodes.kill(1)
     nodes.run(10.0)
-    assert answers(nodes, at(nodes, 2), "set k 2") == "ok \n"
-    assert [one["method"] for one in page.messages()] == ["changes"]
+    assert responses(nodes, at(nodes, 2), "set k 2") == "ok \n"
+    assert [message["method"] for message in page.messages()] == ["changes"]
 
 
 def test_a_position_that_a_node_has_not_reached_is_unavailable() -> None:
     nodes = formed()
     nodes.isolate(3)
-    assert answers(nodes, at(nodes, 1), "set k new") == "ok \n"
+    assert responses(nodes, at(nodes, 1), "set k new") == "ok \n"
     position = nodes.nodes[1].page("d", "t").call("watch", patterns=["k"])["position"]
     page = nodes.nodes[3].page("d", "t")
-    assert answer_of(nodes, page, "watch", patterns=["k"], since=position)["data"] == RETRY
+    assert response_of(nodes, page, "watch", patterns=["k"], since=position)["data"] == RETRY
     assert page.changes() == []
 
 
@@ -137,14 +137,14 @@ def test_a_client_that_is_ahead_of_a_slow_secondary_receives_no_older_values() -
     writer.call("set", key="k", value=2)
     position = writer.call("watch", patterns=["k"], since=known)["position"]
     page = nodes.nodes[3].page("d", "t")
-    assert answer_of(nodes, page, "watch", patterns=["k"], since=position)["reset"] is False
+    assert response_of(nodes, page, "watch", patterns=["k"], since=position)["reset"] is False
     assert page.changes() == []
 
 
 def test_a_secondary_resets_a_watch_from_a_position_that_is_not_in_the_log() -> None:
     nodes = formed()
     page = nodes.nodes[3].page("d", "t")
-    assert answer_of(nodes, page, "watch", patterns=["k"], since="7-9999-0")["reset"] is True
+    assert response_of(nodes, page, "watch", patterns=["k"], since="7-9999-0")["reset"] is True
 
 
 def test_an_expired_key_reads_as_missing_without_a_primary() -> None:
@@ -171,10 +171,13 @@ def test_a_position_of_a_lost_history_is_not_accepted_by_a_restored_directory() 
         node = MemoryNode(FileOplog(files, 1), seed=2 + seed)
         node.admin("use-db d t", *(f"set {key} 1" for key in keys))
         page = node.page("d", "t")
-        answer = page.call("watch", patterns=["*"], since=position)
-        assert position.rpartition("-")[0] in ("", answer["position"].rpartition("-")[0])
-        assert (answer["reset"], sorted(one["key"] for one in page.changes())) == (True, [*keys])
-        position = answer["position"]
+        response = page.call("watch", patterns=["*"], since=position)
+        assert position.rpartition("-")[0] in ("", response["position"].rpartition("-")[0])
+        assert (response["reset"], sorted(change["key"] for change in page.changes())) == (
+            True,
+            [*keys],
+        )
+        position = response["position"]
 
 
 def test_the_admin_logs_in_to_a_starting_node_and_wrong_guesses_are_counted() -> None:

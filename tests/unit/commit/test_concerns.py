@@ -45,7 +45,9 @@ def test_a_repeated_write_waits_for_the_majority_that_the_first_one_lacked(role:
         params = {"key": "n", "once": 1, "again": again}
         page.send(json.dumps({"id": 0, "method": "increment", "params": params}))
         nodes.run(1.5)
-        assert [one["error"]["data"]["kind"] for one in page.messages()] == ["outcome_unknown"]
+        assert [message["error"]["data"]["kind"] for message in page.messages()] == [
+            "outcome_unknown"
+        ]
 
 
 def test_a_restore_through_a_worker_has_the_write_concern_of_its_session() -> None:

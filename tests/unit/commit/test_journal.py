@@ -19,7 +19,7 @@ from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
-from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.forwarding_set import at, responses
 from tests.support.memory_sets.memory_set import MemorySet
 from tests.support.memory_sets.sites import World
 
@@ -83,11 +83,11 @@ def test_an_error_while_a_node_applies_a_forwarded_write_ends_its_process(is_pri
     nodes.nodes[1].admin("create-db d t")
     nodes.run(0.2)
     client = at(nodes, 2)
-    answers(nodes, client, "set first 1")
+    responses(nodes, client, "set first 1")
     node = nodes.nodes[1 if is_primary else 2]
     owner = IdempotencyTable if is_primary else node.node.catalogue.by_name[b"d"].key_index
     method = "keep" if is_primary else "on_change"
-    assert ends_process(node, owner, method, lambda: answers(nodes, client, "set a 1"))
+    assert ends_process(node, owner, method, lambda: responses(nodes, client, "set a 1"))
 
 
 def test_an_error_while_a_link_merges_a_change_ends_the_process() -> None:
@@ -125,8 +125,8 @@ def test_a_forwarded_call_that_fails_before_changing_data_affects_no_other_call(
     monkeypatch.setattr(nodes.nodes[1].node.journal, "_fatal", errors.append)
     monkeypatch.setattr(Writer, "check_size", lambda _, value: value == b"big" and no_memory())
     with capturedLogs() as events:
-        heard = answers(nodes, client, "increment a\nset b big\nincrement a")
+        received = responses(nodes, client, "increment a\nset b big\nincrement a")
     assert not errors
-    assert heard == "ok \nerror internal error: see the log of the node \nok \n"
+    assert received == "ok \nerror internal error: see the log of the node \nok \n"
     assert sum("log_failure" in event for event in events) == 1
-    assert answers(nodes, client, "get a") == "value 2\nok \n"
+    assert responses(nodes, client, "get a") == "value 2\nok \n"

@@ -57,7 +57,7 @@ def busy(monkeypatch: pytest.MonkeyPatch) -> Busy:
 
 
 def share(callers: list[Caller], key: bytes, seconds: float) -> float:
-    return sum(len(one.waits) for one in callers) * COSTS[key] / seconds
+    return sum(len(caller.waits) for caller in callers) * COSTS[key] / seconds
 
 
 @pytest.mark.parametrize("think", [0.2 * MS, 13 * MS])
@@ -69,7 +69,7 @@ def test_cheap_reads_stay_fast_while_attackers_send_expensive_ones(
     honest = busy.reader("10.0.0.1", "ann", "cheap", think)
     run(busy.clock, 4.0, [*attackers, honest])
     assert median(honest.waits) < 10 * MS
-    assert all(one.waits for one in attackers)
+    assert all(attacker.waits for attacker in attackers)
 
 
 @pytest.mark.parametrize("key", ["dear", "some"])
@@ -84,8 +84,8 @@ def test_heavy_callers_get_at_most_half_while_the_back_end_is_active(
     callers = [Caller(page, 0.0, "get", key=key) for page in pages]
     back_end = Caller(busy.site.back_end, 0.3, "get", key="cheap")
     run(busy.clock, 1.0, [*callers, back_end])
-    for one in callers:
-        one.waits.clear()
+    for caller in callers:
+        caller.waits.clear()
     run(busy.clock, 2.0, [*callers, back_end])
     assert 0.3 < share(callers, key.encode(), 2.0) <= 0.5
     assert busy.node.node.counters.heavy_pauses > 0

@@ -59,9 +59,9 @@ def block_disks(nodes: MemorySet, are_blocked: bool = True) -> None:
             threads.run_one()
 
 
-def answer_of(page: PageConnection) -> Any:
-    (answer,) = [one for one in page.messages() if "id" in one]
-    return answer.get("error") or answer["result"]
+def response_of(page: PageConnection) -> Any:
+    (response,) = [message for message in page.messages() if "id" in message]
+    return response.get("error") or response["result"]
 
 
 @pytest.fixture(params=[0.0, 0.7, 2.0, 10.0])
@@ -121,9 +121,9 @@ def test_json_reads_and_watches_of_an_uncommitted_write_fail_as_unavailable(
     lose_majority(nodes)
     nodes.run(later)
     page = nodes.nodes[1].page("d")
-    answer = page.call(method, **params)
+    response = page.call(method, **params)
     nodes.run(LIMIT)
-    assert kind(answer or answer_of(page)) == "unavailable"
+    assert kind(response or response_of(page)) == "unavailable"
     assert page.call("get", key="b")["value"] == 1
     assert page.changes() == []
     assert not nodes.nodes[1].node.catalogue.by_name[b"d"].watchers
@@ -137,7 +137,7 @@ def test_a_watch_whose_initial_data_needs_several_messages_fails_as_unavailable(
     page = nodes.nodes[1].page("d")
     assert page.call("watch", patterns=["*"]) is None
     nodes.run(LIMIT)
-    assert kind(answer_of(page)) == "unavailable"
+    assert kind(response_of(page)) == "unavailable"
     assert page.changes() == []
 
 
@@ -151,8 +151,8 @@ def test_http_reads_of_an_uncommitted_write_fail_with_status_503(later: float) -
         head = b"Host: localhost\r\nAuthorization: Bearer tok\r\n\r\n"
         connection.deliver(b"GET /v1/db/d/%b HTTP/1.1\r\n%b" % (target, head))
     nodes.run(LIMIT)
-    *answers, stream = [one.taken() for one in sent]
-    assert [one[9:12] for one in answers] == [b"503", b"200", b"503"]
+    *responses, stream = [one.taken() for one in sent]
+    assert [response[9:12] for response in responses] == [b"503", b"200", b"503"]
     # An event stream that has already subscribed gets the event "ended" instead.
     assert stream[9:12] == b"503" or b"event: ended" in stream
     assert b"event: changes" not in stream
@@ -170,10 +170,13 @@ def test_reads_and_watches_of_visitors_fail_while_any_write_is_uncommitted(later
     reader, watcher = node.page(), node.page()
     for page in (reader, watcher):
         assert page.call("login", database="d")["rights"] == "rules"
-    answers = reader.call("get", key="questions/1"), watcher.call("watch", patterns=["questions/*"])
+    responses = (
+        reader.call("get", key="questions/1"),
+        watcher.call("watch", patterns=["questions/*"]),
+    )
     nodes.run(LIMIT)
-    for page, answer in zip((reader, watcher), answers, strict=True):
-        assert kind(answer or answer_of(page)) == "unavailable"
+    for page, response in zip((reader, watcher), responses, strict=True):
+        assert kind(response or response_of(page)) == "unavailable"
 
 
 def test_a_login_to_a_database_whose_creation_is_not_committed_fails_as_unavailable(
@@ -289,8 +292,8 @@ def test_a_response_queued_behind_events_succeeds_if_its_own_write_is_committed(
     nodes.cut |= {(1, 2), (1, 3)}
     other.send("set a 3")
     nodes.run(LIMIT)
-    answer = answer_of(page)
-    assert "version" in answer if is_committed else kind(answer) == "outcome_unknown"
+    response = response_of(page)
+    assert "version" in response if is_committed else kind(response) == "outcome_unknown"
     assert 3 not in [change["value"] for change in page.changes()]
 
 

@@ -60,7 +60,9 @@ class Busy:
         begun = self.now
         act()
         longest = self.now - begun
-        while calls := [one for one in self.node.timers() if one.time <= self.node.clock.seconds()]:
+        while calls := [
+            timer for timer in self.node.timers() if timer.time <= self.node.clock.seconds()
+        ]:
             call, begun = calls[0], self.now
             call.cancel()
             call.function(*call.args, **call.kwargs)
@@ -205,9 +207,9 @@ def test_an_http_body_in_tiny_chunks_is_read_in_turns(busy: Busy) -> None:
     commands = b"use-db d t;" + b"ping;" * 2_000
     body = b"".join(b"1\r\n%c\r\n" % byte for byte in commands) + b"0\r\n\r\n"
     assert busy.longest(lambda: client.protocol.dataReceived(head + body + GET)) <= LONGEST
-    answers = client.taken()
-    assert answers.count(b"pong\n") == 2_000
-    assert answers.count(b"HTTP/1.1 200 OK") == 2
+    responses = client.taken()
+    assert responses.count(b"pong\n") == 2_000
+    assert responses.count(b"HTTP/1.1 200 OK") == 2
 
 
 def test_no_http_request_is_processed_while_the_client_does_not_read_responses(busy: Busy) -> None:

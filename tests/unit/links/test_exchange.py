@@ -189,13 +189,15 @@ class Stranger:
         self.send(frame("start", msgpack.encode(Start(site.database.links.lineage_id, Position()))))
 
     def send(self, text: str) -> Any:
-        answer = self.page.call("link", text=text)
+        response = self.page.call("link", text=text)
         self._world.run()
-        return answer
+        return response
 
     def frames(self) -> list[tuple[str, bytes]]:
         self.page.messages()
-        return [parse_frame(one["params"]["text"]) for one in self.page.told]
+        return [
+            parse_frame(notification["params"]["text"]) for notification in self.page.notifications
+        ]
 
 
 def chunk_of(*rows: Row, **more: Any) -> list[str]:
@@ -252,8 +254,8 @@ def test_a_malformed_message_ends_only_that_link_and_logs_no_entry(
     index = main.index
     for text in frames:
         stranger.send(text)
-    word, why = stranger.frames()[-1]
-    assert (word, why[:23], main.index) == ("refused", b"a message was malformed", index)
+    word, reason = stranger.frames()[-1]
+    assert (word, reason[:23], main.index) == ("refused", b"a message was malformed", index)
     main.do("set after 1")
     world.run()
     assert ship.values()["after"] == "1"
@@ -314,8 +316,10 @@ def test_a_site_with_another_protocol_version_is_refused(
 ) -> None:
     _, main, _ = filled(0)
     page = main.node.page("shop", "secret", user="peer")
-    answer = page.call("link", text=frame("hello", msgpack.encode(hello)))
-    assert answer["message"].startswith(f"the sites speak versions {versions} of the link protocol")
+    response = page.call("link", text=frame("hello", msgpack.encode(hello)))
+    assert response["message"].startswith(
+        f"the sites speak versions {versions} of the link protocol"
+    )
     assert not main.database.links
 
 

@@ -20,7 +20,7 @@ def logs() -> Iterator[list[LogEvent]]:
 
 
 def warnings(events: list[LogEvent], part: str = "is down") -> list[str]:
-    texts = (formatEvent(one) for one in events if one["log_level"] >= LogLevel.warn)
+    texts = (formatEvent(event) for event in events if event["log_level"] >= LogLevel.warn)
     return [text for text in texts if part in text]
 
 
@@ -230,7 +230,7 @@ def test_two_links_to_one_site_are_explained_and_back_off(logs: list[LogEvent]) 
     world.run(50.0)
     assert ship.node.node.counters.link_failures < 30
     assert len(warnings(logs, "two links")) == len(warnings(logs)) == 3
-    assert len([one for one in logs if "works" in formatEvent(one)]) < 7
+    assert len([log for log in logs if "works" in formatEvent(log)]) < 7
 
 
 def test_a_link_that_fails_again_after_recovering_is_logged_again(logs: list[LogEvent]) -> None:

@@ -68,9 +68,9 @@ def test_a_resolution_with_if_version_fails_if_a_sibling_arrived_after_the_listi
     assert main.conflicts() == {"k": ["late", "early"]}
     world.heal()
     page = main.node.page("shop")
-    answer = page.call("set", key="k", value="both", if_version=listed["version"])
+    response = page.call("set", key="k", value="both", if_version=listed["version"])
     assert main.conflicts() == {"k": ["late", "early", "earliest"]}
-    assert answer["data"]["kind"] == "conflict"
+    assert response["data"]["kind"] == "conflict"
 
 
 def test_equal_concurrent_values_are_no_conflict() -> None:
@@ -173,7 +173,7 @@ def test_ephemeral_keys_messages_and_keys_with_a_dollar_stay_local() -> None:
     main.do("set $x 1", "create-user ann pwd")
     world.run(15.0)
     listener.messages()
-    assert [one["method"] for one in listener.told] == ["changes"]
+    assert [notification["method"] for notification in listener.notifications] == ["changes"]
     assert (main.values(), ship.values()) == ({"here": "1", "was": "1"}, {})
     assert (ship.database.value(b"$x"), ship.database.user_token(b"ann")) == (None, None)
     ship.do("set here for-all")

@@ -30,7 +30,9 @@ def link_of(site: MemorySite) -> Any:
 
 
 def warned(events: Any, words: str) -> int:
-    return sum(words in formatEvent(one) for one in events if one["log_level"] >= LogLevel.warn)
+    return sum(
+        words in formatEvent(event) for event in events if event["log_level"] >= LogLevel.warn
+    )
 
 
 @pytest.mark.parametrize("name", ["main", "ship"])

@@ -171,7 +171,7 @@ def test_unfinished_chunks_are_freed_when_the_link_stays_down() -> None:
     world.cut(ship)
     world.run(60.0)
     assert (len(sent.sent), bool(received.received)) == (1, True)
-    world.run(interrupted_chunks.KEPT_SECONDS)
+    world.run(interrupted_chunks.SAVED_SECONDS)
     assert (sent.sent, received.received) == ({}, b"")
 
 

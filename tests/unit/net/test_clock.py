@@ -92,13 +92,13 @@ def test_a_timer_started_by_a_timer_waits_for_the_reactor(reactor: Reactor) -> N
 
 
 def test_cancelled_timers_are_not_kept(reactor: Reactor) -> None:
-    clock, kept = MonotonicClock(reactor), weakref.WeakSet[Any]()
+    clock, remaining = MonotonicClock(reactor), weakref.WeakSet[Any]()
     first = clock.callLater(1, int)
     for _ in range(1_000):
         timer = clock.callLater(60, int)
-        kept.add(timer)
+        remaining.add(timer)
         timer.cancel()
-    assert len(kept) <= 3 * SPARE
+    assert len(remaining) <= 3 * SPARE
     reactor.wait(1)
     assert not first.active()
 

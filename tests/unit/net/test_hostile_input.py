@@ -98,18 +98,18 @@ class Besieged:
         return len(self.node.lines.clients) + len(self.node.frames.clients) - 1
 
 
-def noise(chance: random.Random) -> bytes:
+def noise(rng: random.Random) -> bytes:
     """Return random bytes, protocol words, or a mixture of both."""
-    kind = chance.choice([0, 1, 2, 2, 2, 2, 3])
+    kind = rng.choice([0, 1, 2, 2, 2, 2, 3])
     if kind == 0:
-        return chance.randbytes(chance.randrange(60))
+        return rng.randbytes(rng.randrange(60))
     if kind == 1:
-        return chance.randbytes(chance.randrange(3 * LIMIT))
-    words = chance.choices(WORDS, k=chance.randrange(1, 6))
+        return rng.randbytes(rng.randrange(3 * LIMIT))
+    words = rng.choices(WORDS, k=rng.randrange(1, 6))
     if kind == 2:
         return b" ".join(words)
-    return chance.choice([b" ", b"", b";", b"\n", b"\x00"]).join(
-        [*words, chance.randbytes(chance.randrange(8))]
+    return rng.choice([b" ", b"", b";", b"\n", b"\x00"]).join(
+        [*words, rng.randbytes(rng.randrange(8))]
     )
 
 
@@ -145,16 +145,16 @@ def is_log_in(data: bytes) -> bool:
 
 
 def test_random_bytes_over_tcp_do_no_harm() -> None:
-    besieged, chance = Besieged(), random.Random(1)
+    besieged, rng = Besieged(), random.Random(1)
     client: Connection | None = None
     for number in range(COUNT):
-        if client is None or client.closed or chance.random() < 0.02:
+        if client is None or client.closed or rng.random() < 0.02:
             if client is not None:
                 client.close()
             client = besieged.node.tcp()
-        data = noise(chance)
+        data = noise(rng)
         if not is_log_in(data):
-            client.deliver(data + b"\n" * chance.choice([0, 1, 1, 1, 1]))
+            client.deliver(data + b"\n" * rng.choice([0, 1, 1, 1, 1]))
             assert client.protocol._framer.pending <= LIMIT
         client.taken()
         if number % 500 == 0:
@@ -168,27 +168,27 @@ def test_random_bytes_over_tcp_do_no_harm() -> None:
     besieged.check()
 
 
-def broken_frame(chance: random.Random, payload: bytes) -> bytes:
+def broken_frame(rng: random.Random, payload: bytes) -> bytes:
     """Return a WebSocket frame that is sometimes corrupted or truncated."""
-    opcode = chance.choice([0, *[1] * 30, 2, 3, 8, 9, 10, 11, 15])
-    frame = bytearray(client_frame(payload, opcode, chance.randbytes(4)))
-    for _ in range(chance.choice([*[0] * 20, 1, 3])):
-        frame[chance.randrange(min(14, len(frame)))] = chance.randrange(256)
-    return bytes(frame[: chance.choice([*[len(frame)] * 20, chance.randrange(len(frame))])])
+    opcode = rng.choice([0, *[1] * 30, 2, 3, 8, 9, 10, 11, 15])
+    frame = bytearray(client_frame(payload, opcode, rng.randbytes(4)))
+    for _ in range(rng.choice([*[0] * 20, 1, 3])):
+        frame[rng.randrange(min(14, len(frame)))] = rng.randrange(256)
+    return bytes(frame[: rng.choice([*[len(frame)] * 20, rng.randrange(len(frame))])])
 
 
 def test_random_bytes_over_websocket_do_no_harm() -> None:
-    besieged, chance = Besieged(), random.Random(2)
+    besieged, rng = Besieged(), random.Random(2)
     client: FrameConnection | None = None
     for number in range(COUNT):
-        if client is None or client.closed or chance.random() < 0.02:
+        if client is None or client.closed or rng.random() < 0.02:
             if client is not None:
                 client.close()
             client = besieged.node.ws()
-        data = noise(chance)
+        data = noise(rng)
         if is_log_in(data):
             continue
-        client.deliver(data if chance.random() < 0.05 else broken_frame(chance, data))
+        client.deliver(data if rng.random() < 0.05 else broken_frame(rng, data))
         client.taken()
         protocol = client.protocol
         assert len(protocol._pending) + len(protocol.data) <= 4 * LIMIT
@@ -202,40 +202,40 @@ def test_random_bytes_over_websocket_do_no_harm() -> None:
 
 
 def test_random_bytes_as_a_websocket_handshake_do_no_harm() -> None:
-    besieged, chance = Besieged(), random.Random(3)
+    besieged, rng = Besieged(), random.Random(3)
     for _ in range(COUNT // 5):
         client = Connection(besieged.node, besieged.node.frames)
-        client.deliver(noise(chance) + b"\r\n\r\n" * chance.randrange(2))
+        client.deliver(noise(rng) + b"\r\n\r\n" * rng.randrange(2))
         client.close()
     besieged.check()
 
 
-def http_noise(chance: random.Random, body: bytes) -> bytes:
-    method = chance.choice([*[b"POST"] * 20, b"GET", b"PUT", b"", b"\xff"])
-    length = chance.choice([*[len(body)] * 20, 0, 10**9, -1])
+def http_noise(rng: random.Random, body: bytes) -> bytes:
+    method = rng.choice([*[b"POST"] * 20, b"GET", b"PUT", b"", b"\xff"])
+    length = rng.choice([*[len(body)] * 20, 0, 10**9, -1])
     head = b"%b /%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % (
         method,
-        chance.choice([b"", b"", b"x?y", b"\xff", b"%00"]),
+        rng.choice([b"", b"", b"x?y", b"\xff", b"%00"]),
         length,
     )
-    if chance.random() < 0.2:
-        coded = b"%x\r\n%b\r\n0\r\n\r\n" % (max(0, len(body) + chance.randrange(-1, 2)), body)
+    if rng.random() < 0.2:
+        coded = b"%x\r\n%b\r\n0\r\n\r\n" % (max(0, len(body) + rng.randrange(-1, 2)), body)
         head, body = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", coded
     return head + body
 
 
 def test_random_bytes_over_http_do_no_harm() -> None:
-    besieged, chance = Besieged(), random.Random(4)
+    besieged, rng = Besieged(), random.Random(4)
     client: Connection | None = None
     for number in range(COUNT):
-        if client is None or client.closed or chance.random() < 0.3:
+        if client is None or client.closed or rng.random() < 0.3:
             if client is not None:
                 client.close()
             client = Connection(besieged.node, besieged.node.site)
-        body = noise(chance)
+        body = noise(rng)
         if is_log_in(body):
             continue
-        client.deliver(body if chance.random() < 0.05 else http_noise(chance, body))
+        client.deliver(body if rng.random() < 0.05 else http_noise(rng, body))
         client.taken()
         if number % 500 == 0:
             besieged.check()
@@ -430,8 +430,8 @@ def test_any_value_comes_back_as_it_was_set(
 ) -> None:
     node = MemoryNode()
     node.admin("create-db d t").close()
-    answer = talk(node, ["use-db d t", f"set {key} {value}", f"get {key} "])
-    assert answer == f"ok \nok \nvalue {value}\nok \n"
+    response = talk(node, ["use-db d t", f"set {key} {value}", f"get {key} "])
+    assert response == f"ok \nok \nvalue {value}\nok \n"
 
 
 @given(
@@ -454,13 +454,13 @@ def test_any_admin_command_with_odd_arguments_gets_a_response(
     for words in commands:
         text = b" ".join(words).replace(b"\n", b"")
         admin.deliver(text + b"\n")
-        answer = admin.taken()
-        if not answer:
+        response = admin.taken()
+        if not response:
             # A write concern makes the command wait for replicas that do not exist.
             node.clock.advance(3_600)
-            answer = admin.taken()
-        assert answer.endswith((b"ok \n", b" \n")), text
-        assert b"internal error" not in answer, text
+            response = admin.taken()
+        assert response.endswith((b"ok \n", b" \n")), text
+        assert b"internal error" not in response, text
     assert isinstance(admin, LineConnection)
     assert admin.ask("ping") == "pong\nok \n"
     assert node.tcp().ask("ping") == "pong\nok \n"

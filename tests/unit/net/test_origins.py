@@ -44,9 +44,9 @@ def status(origins: tuple[str, ...], origin: str | None) -> int:
     protocol.dataReceived(REQUEST % origin_header(origin))
     # The response must not reveal the WebSocket library.
     assert b"utobahn" not in transport.value()
-    answer = int(transport.value().split(b" ")[1])
-    assert node.node.counters.pages_refused == (answer != 101)
-    return answer
+    response = int(transport.value().split(b" ")[1])
+    assert node.node.counters.pages_refused == (response != 101)
+    return response
 
 
 def origin_header(origin: str | None) -> bytes:
@@ -57,7 +57,7 @@ TWO = ("https://a.example", "http://b.example:8080")
 
 
 @pytest.mark.parametrize(
-    ("origins", "origin", "answer"),
+    ("origins", "origin", "response"),
     [
         ((), "https://any.example", 101),
         ((), "null", 101),
@@ -100,14 +100,14 @@ TWO = ("https://a.example", "http://b.example:8080")
     ],
 )
 def test_only_allowed_origins_may_connect_or_post(
-    origins: tuple[str, ...], origin: str | None, answer: int
+    origins: tuple[str, ...], origin: str | None, response: int
 ) -> None:
-    assert status(origins, origin) == answer
+    assert status(origins, origin) == response
 
     # The same origins are allowed over HTTP.
     node = MemoryNode()
     code, _ = posted(node, origins, b"ping", origin)
-    assert code == (200 if answer == 101 else 403)
+    assert code == (200 if response == 101 else 403)
     assert node.node.counters.pages_refused == (code == 403)
 
 
@@ -162,11 +162,11 @@ def test_every_response_to_an_allowed_origin_has_the_cors_header(
     origins: tuple[str, ...], request_: bytes, code: int
 ) -> None:
     header = b"Host: x\r\nOrigin: https://a.example\r\n"
-    got, headers = asked(MemoryNode(), origins, request_ % header)
-    assert (got, headers[ALLOWED]) == (code, "https://a.example")
+    received, headers = asked(MemoryNode(), origins, request_ % header)
+    assert (received, headers[ALLOWED]) == (code, "https://a.example")
     # A request without an Origin header gets no CORS header.
-    got, headers = asked(MemoryNode(), origins, request_ % b"Host: x\r\n")
-    assert (got, headers.get(ALLOWED)) == (code, None)
+    received, headers = asked(MemoryNode(), origins, request_ % b"Host: x\r\n")
+    assert (received, headers.get(ALLOWED)) == (code, None)
 
 
 def test_a_refused_origin_can_read_the_refusal() -> None:
@@ -206,8 +206,8 @@ def test_commands_from_a_refused_origin_are_not_run(logged: list[str]) -> None:
     node.admin("create-db d t").close()
     before = node.node.counters.connections
     body = b"use-db d t; set a 1"
-    told = b"pages of this origin may not send commands\n"
-    assert posted(node, TWO, body, "https://evil.example") == (403, told)
+    description = b"pages of this origin may not send commands\n"
+    assert posted(node, TWO, body, "https://evil.example") == (403, description)
     assert node.node.counters.connections == before
     assert logged == [
         "web pages refused because of their origin or host: 1, the last one from"

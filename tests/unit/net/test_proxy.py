@@ -270,8 +270,8 @@ class Place:
 
     def peers(self) -> list[str]:
         """Return the addresses of the connected clients."""
-        lines = [one.session.identity.peer for one in self.factories["tcp"].clients]
-        return lines + [one.session.identity.peer for one in self.factories["ws"].clients]
+        lines = [client.session.identity.peer for client in self.factories["tcp"].clients]
+        return lines + [client.session.identity.peer for client in self.factories["ws"].clients]
 
 
 @pytest.mark.parametrize(("header", "client"), GOOD)
@@ -452,14 +452,14 @@ def test_proxied_http_requests_count_for_their_address_while_they_run() -> None:
     place = Place(most_of_one=1)
     place.node.node.pipeline._blocking.run = lambda client, *_: client.input.block(Reason.CALL)  # type: ignore[method-assign]
     ones = [place.connect("http") for _ in range(3)]
-    answers = []
+    responses = []
     for one, head in zip(
         ones, (FORWARDED, FORWARDED, b"X-Forwarded-For: 1.1.1.1\r\n"), strict=True
     ):
         assert one is not None
         one[0].dataReceived(post(b"auth nun wrong", head))
-        answers.append(one[1].value()[:12])
-    assert answers == [b"", b"HTTP/1.1 429", b""]
+        responses.append(one[1].value()[:12])
+    assert responses == [b"", b"HTTP/1.1 429", b""]
     assert place.addresses() == {"203.0.113.9": 1, "1.1.1.1": 1}
     for one in ones:
         assert one is not None

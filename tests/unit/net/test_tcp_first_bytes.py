@@ -13,17 +13,19 @@ HELLO = b"\x16\x03\x01\x00\xc4\x01\x00\x00\xc0\x03\x03" + bytes(189)
 
 @pytest.mark.parametrize("port", ["lines", "frames", "site"])
 def test_tls_on_a_plain_port_is_refused_with_an_explanation(port: str) -> None:
-    node, told = MemoryNode(), list[LogEvent]()
-    globalLogPublisher.addObserver(told.append)
+    node, log_lines = MemoryNode(), list[LogEvent]()
+    globalLogPublisher.addObserver(log_lines.append)
     try:
         client = Connection(node, getattr(node, port))
         client.deliver(HELLO)
         node.clock.advance(2)
     finally:
-        globalLogPublisher.removeObserver(told.append)
+        globalLogPublisher.removeObserver(log_lines.append)
     assert b"this port does not speak TLS" in client.taken()
     assert client.closed
-    assert [one["reason"] for one in told if "reason" in one] == [TLS_SPOKEN]
+    assert [notification["reason"] for notification in log_lines if "reason" in notification] == [
+        TLS_SPOKEN
+    ]
     assert node.node.counters.failed_handshakes == 1
 
 

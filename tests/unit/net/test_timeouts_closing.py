@@ -85,8 +85,8 @@ class Transport(MemoryTransport):
 
 
 def test_a_closing_connection_is_aborted_only_if_its_client_stops_reading() -> None:
-    clock, transport, other, told = Clock(), Transport(), Transport(), list[str]()
-    closing = Closing(clock, told.append)
+    clock, transport, other, notifications = Clock(), Transport(), Transport(), list[str]()
+    closing = Closing(clock, notifications.append)
     for one in (transport, other):
         closing.close(one)
         assert one.disconnecting
@@ -94,7 +94,7 @@ def test_a_closing_connection_is_aborted_only_if_its_client_stops_reading() -> N
         clock.advance(1)
         other.offset += 1
     assert (transport.aborted, other.aborted) == (True, False)
-    assert told == ["192.168.1.1:54321"]
+    assert notifications == ["192.168.1.1:54321"]
     assert len(closing) == 1
     closing.gone(other)
     clock.advance(30)

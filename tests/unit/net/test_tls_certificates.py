@@ -53,7 +53,7 @@ class Place:
 
 
 @pytest.fixture
-def told() -> Iterator[list[str]]:
+def log_lines() -> Iterator[list[str]]:
     """The messages that are logged at level warning or above."""
     lines: list[str] = []
 
@@ -67,75 +67,77 @@ def told() -> Iterator[list[str]]:
 
 
 def test_a_warning_is_logged_daily_from_two_weeks_before_expiry(
-    tmp_path: Path, told: list[str]
+    tmp_path: Path, log_lines: list[str]
 ) -> None:
     place = Place(tmp_path, WARNING + 2 * DAY + HOUR)
     place.keep()
     place.certificates.start()
     place.days(2)
-    assert told == []
+    assert log_lines == []
     place.days(1)
-    (line,) = told
+    (line,) = log_lines
     assert line.startswith(f"the certificate of {place.endpoint} expires in 13 days, on")
     assert line.endswith(f" UTC{MEND}")
     place.days(12)
-    assert len(told) == 13
-    assert " expires in 1 day, on 20" in told[-1]
+    assert len(log_lines) == 13
+    assert " expires in 1 day, on 20" in log_lines[-1]
     place.days(2)
-    assert " is valid from 20" in told[-1]
-    assert told[-1].endswith(MEND)
+    assert " is valid from 20" in log_lines[-1]
+    assert log_lines[-1].endswith(MEND)
     place.certificates.stop()
     assert place.clock.getDelayedCalls() == []
     place.certificates.stop()
 
 
 def test_an_expiring_or_not_yet_valid_certificate_is_reported_at_startup(
-    tmp_path: Path, told: list[str]
+    tmp_path: Path, log_lines: list[str]
 ) -> None:
     Place(tmp_path, DAY, begins=DAY / 2).keep()
     Place(tmp_path, DAY).keep()
-    assert " is valid from 20" in told[0]
-    assert " expires in 0 days, on 20" in told[1]
-    assert len(told) == 2
+    assert " is valid from 20" in log_lines[0]
+    assert " expires in 0 days, on 20" in log_lines[1]
+    assert len(log_lines) == 2
 
 
-def test_reloading_a_new_certificate_ends_the_warnings(tmp_path: Path, told: list[str]) -> None:
+def test_reloading_a_new_certificate_ends_the_warnings(
+    tmp_path: Path, log_lines: list[str]
+) -> None:
     place = Place(tmp_path, DAY)
     place.keep()
     place.certificates.start()
     place.signer.issue(tmp_path, ends=90 * DAY)
     place.days(1)
     # The new certificate is on disk but has not been reloaded, so the warning repeats.
-    assert len(told) == 2
+    assert len(log_lines) == 2
     place.certificates.reload()
     place.days(10)
-    assert len(told) == 2
+    assert len(log_lines) == 2
     # A new certificate that also expires soon is reported when it is loaded.
     place.signer.issue(tmp_path, ends=20 * DAY)
     place.certificates.reload()
-    assert len(told) == 3
-    assert " expires in 8 days, on 20" in told[2]
+    assert len(log_lines) == 3
+    assert " expires in 8 days, on 20" in log_lines[2]
     place.certificates.stop()
 
 
-def test_an_expiring_or_missing_peer_ca_is_reported(tmp_path: Path, told: list[str]) -> None:
+def test_an_expiring_or_missing_peer_ca_is_reported(tmp_path: Path, log_lines: list[str]) -> None:
     roots = tmp_path / "roots"
     roots.mkdir()
     (roots / "one.pem").write_bytes(Authority(tmp_path / "one", ends=DAY / 2).file.read_bytes())
     place = Place(tmp_path, 90 * DAY, authority=str(roots))
     place.certificates.check_authority()
-    (line,) = told
+    (line,) = log_lines
     assert "the authority for nodes (NUN_PEER_CA) expires in 0 days, on" in line
     assert line.endswith("; add a new one to it on all nodes, and send SIGHUP")
     # An old CA certificate may expire if there is a newer one beside it.
     (roots / "two.pem").write_bytes(Authority(tmp_path / "two", ends=90 * DAY).file.read_bytes())
     place.certificates.start()
     place.days(3)
-    assert len(told) == 1
+    assert len(log_lines) == 1
     for file in roots.iterdir():
         file.unlink()
     place.days(1)
-    assert told[1] == (
+    assert log_lines[1] == (
         f"NUN_PEER_CA is {roots}: there is no certificate in it; the listeners keep what they"
         " have read before"
     )
@@ -145,7 +147,7 @@ def test_an_expiring_or_missing_peer_ca_is_reported(tmp_path: Path, told: list[s
 
 
 def test_a_reload_keeps_verifying_peers_and_reports_a_missing_ca_file(
-    tmp_path: Path, told: list[str]
+    tmp_path: Path, log_lines: list[str]
 ) -> None:
     place = Place(tmp_path, 90 * DAY)
     place.context = ReloadableContext(read_context(place.endpoint), str(place.signer.file))
@@ -154,19 +156,19 @@ def test_a_reload_keeps_verifying_peers_and_reports_a_missing_ca_file(
     assert place.context.current.verify
     place.signer.file.unlink()
     place.certificates.reload()
-    assert [line.partition(f"{place.endpoint} ")[2] for line in told] == [
+    assert [line.partition(f"{place.endpoint} ")[2] for line in log_lines] == [
         "cannot be reloaded: no such file or directory; the previous one stays in use"
     ]
 
 
 def test_a_certificate_managed_by_another_package_is_not_checked(
-    tmp_path: Path, told: list[str]
+    tmp_path: Path, log_lines: list[str]
 ) -> None:
     place = Place(tmp_path, DAY)
     place.context.current = CertificateOptions()
     place.keep()
     place.certificates.check_expiry()
-    assert told == []
+    assert log_lines == []
 
 
 def test_the_expiry_is_that_of_the_certificate_in_use(tmp_path: Path) -> None:

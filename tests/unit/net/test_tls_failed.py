@@ -31,7 +31,7 @@ Files = tuple[Path, Path]
 
 
 @pytest.fixture
-def told() -> Iterator[list[str]]:
+def log_lines() -> Iterator[list[str]]:
     """The messages that are logged."""
     lines: list[str] = []
 
@@ -94,11 +94,11 @@ class Place:
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = self.client = context.wrap_bio(incoming, outgoing, server_hostname=name)
         protocol, transport = self.connect(kind)
-        heard = b""
+        received = b""
         for _ in range(6):
             try:
                 client.do_handshake()
-                heard += client.read(100)
+                received += client.read(100)
             except ssl.SSLError:
                 # The client needs more data, or has failed and has an alert to send.
                 pass
@@ -108,7 +108,7 @@ class Place:
             incoming.write(transport.value())
             transport.clear()
         protocol.connectionLost(Failure(ConnectionDone()))
-        return heard
+        return received
 
 
 @pytest.fixture
@@ -124,7 +124,7 @@ def test_output_is_encrypted_without_a_timer_so_that_its_cost_is_measured(
 
 
 def test_successful_and_abandoned_handshakes_are_not_counted_as_failures(
-    place: Place, told: list[str]
+    place: Place, log_lines: list[str]
 ) -> None:
     assert place.shake("TCP", lambda context: None) == b"ok \n"
     files = place.own.issue(place.where / "first")
@@ -135,7 +135,7 @@ def test_successful_and_abandoned_handshakes_are_not_counted_as_failures(
         protocol.connectionLost(Failure(ConnectionDone()))
         place.shake(kind, lambda context: None)
     assert place.counters.failed_handshakes == place.counters.nodes_refused == 0
-    assert told == []
+    assert log_lines == []
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -143,14 +143,14 @@ def test_successful_and_abandoned_handshakes_are_not_counted_as_failures(
     ("offered", "chosen"), [(["h2", "http/1.1"], "http/1.1"), (["h2"], None), (["other"], None)]
 )
 def test_clients_that_offer_alpn_protocols_are_accepted(
-    place: Place, told: list[str], kind: str, offered: list[str], chosen: str | None
+    place: Place, log_lines: list[str], kind: str, offered: list[str], chosen: str | None
 ) -> None:
     # Browsers offer ALPN for wss:// and https://, and many TLS libraries always do.
     place.shake(kind, lambda context: context.set_alpn_protocols(offered))
     assert place.client.version() == "TLSv1.3"
     assert place.client.selected_alpn_protocol() == chosen
     assert place.counters.failed_handshakes == 0
-    assert told == []
+    assert log_lines == []
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -163,26 +163,28 @@ def test_clients_that_offer_alpn_protocols_are_accepted(
     ],
 )
 def test_a_client_without_tls_is_counted_and_logged_with_the_reason(
-    place: Place, told: list[str], kind: str, data: bytes, why: str
+    place: Place, log_lines: list[str], kind: str, data: bytes, why: str
 ) -> None:
     place.say(kind, data)
     assert place.counters.failed_handshakes == 1
-    assert told == [
+    assert log_lines == [
         f"failed TLS handshakes: 1, the last one from 192.168.1.1:54321 ({kind}): {why}"
     ]
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_client_that_rejects_the_certificate_is_counted_and_logged(
-    place: Place, told: list[str], kind: str
+    place: Place, log_lines: list[str], kind: str
 ) -> None:
     place.own.file.write_bytes(place.other.file.read_bytes())
     assert place.shake(kind, lambda context: None) == b""
     assert place.counters.failed_handshakes == 1
-    assert "the client does not trust the certificate of this node" in told[0]
+    assert "the client does not trust the certificate of this node" in log_lines[0]
 
 
-def test_a_wrong_host_name_and_an_old_tls_version_are_logged(place: Place, told: list[str]) -> None:
+def test_a_wrong_host_name_and_an_old_tls_version_are_logged(
+    place: Place, log_lines: list[str]
+) -> None:
     place.shake("TCP", lambda context: None, "another.example")
 
     def be_old(context: ssl.SSLContext) -> None:
@@ -192,8 +194,8 @@ def test_a_wrong_host_name_and_an_old_tls_version_are_logged(place: Place, told:
     with pytest.warns(DeprecationWarning, match="deprecated"):
         place.shake("TCP", be_old)
     assert place.counters.failed_handshakes == 2
-    assert "the client does not trust the certificate of this node" in told[0]
-    assert "the client has no TLS 1.2 or later" in told[1]
+    assert "the client does not trust the certificate of this node" in log_lines[0]
+    assert "the client has no TLS 1.2 or later" in log_lines[1]
 
 
 @pytest.mark.parametrize(
@@ -206,32 +208,36 @@ def test_a_wrong_host_name_and_an_old_tls_version_are_logged(place: Place, told:
     ],
 )
 def test_an_invalid_peer_certificate_is_refused_and_logged(
-    place: Place, told: list[str], issue: Callable[[Place, Path], Files]
+    place: Place, log_lines: list[str], issue: Callable[[Place, Path], Files]
 ) -> None:
     key, cert = issue(place, place.where / "first")
     assert place.shake("TCP", lambda context: context.load_cert_chain(cert, key)) == b""
     assert (place.counters.nodes_refused, place.counters.failed_handshakes) == (1, 0)
-    (line,) = told
+    (line,) = log_lines
     assert "because of their certificate (NUN_PEER_CA): 1, the last one from 192.168.1.1" in line
     assert ": a certificate that cannot be used: " in line
 
 
-def test_an_unrecognised_openssl_error_is_quoted_with_advice(place: Place, told: list[str]) -> None:
+def test_an_unrecognised_openssl_error_is_quoted_with_advice(
+    place: Place, log_lines: list[str]
+) -> None:
     # This is a truncated ClientHello.
     place.say("WebSocket", b"\x16\x03\x01\x00\x05\x01\x00\x00\x01\x00")
-    assert '" (from OpenSSL): to see the whole handshake, run "openssl s_client' in told[0]
+    assert '" (from OpenSSL): to see the whole handshake, run "openssl s_client' in log_lines[0]
 
 
-def test_each_reason_is_logged_once_a_minute(place: Place, told: list[str]) -> None:
+def test_each_reason_is_logged_once_a_minute(place: Place, log_lines: list[str]) -> None:
     for _ in range(100):
         place.say("TCP", b"GET / HTTP/1.1\r\n\r\n")
         place.say("HTTP", b"rubbish rubbish")
     assert place.counters.failed_handshakes == 200
-    assert len(told) == 2
+    assert len(log_lines) == 2
     place.node.clock.advance(LOG_SECONDS)
     place.say("HTTP", b"GET / HTTP/1.1\r\n\r\n")
-    assert "handshakes: 100, the last one from 192.168.1.1:54321 (HTTP): HTTP without" in told[2]
-    assert len(told) == 3
+    assert (
+        "handshakes: 100, the last one from 192.168.1.1:54321 (HTTP): HTTP without" in log_lines[2]
+    )
+    assert len(log_lines) == 3
 
 
 def test_error_text_describes_each_kind_of_failure() -> None:

@@ -52,7 +52,7 @@ class Link:
     def shake(self, *, old: bool = False) -> RecordWriter:
         self.writer = RecordWriter(self.protocol.dataReceived, self.output, old=old)
         self.node.settle()
-        assert self.answers() == b"ok \n"
+        assert self.responses() == b"ok \n"
         self.pieces = 0
         return self.writer
 
@@ -61,7 +61,7 @@ class Link:
         self.transport.clear()
         return data
 
-    def answers(self) -> bytes:
+    def responses(self) -> bytes:
         if data := self.output():
             self.writer.client.bio_write(data)
         try:
@@ -101,7 +101,7 @@ def test_key_updates_are_read_in_pieces_and_charged(link: Link) -> None:
     assert has_unread_input(link.protocol)
     assert link.node.policy.input_memory.total == len(link.protocol.queued_input) > PIECE
     link.node.clock.advance(1.0)
-    assert link.answers().startswith(b"error ")
+    assert link.responses().startswith(b"error ")
     assert link.transport.producerState == "producing"
     assert link.node.policy.input_memory.total == 0
 

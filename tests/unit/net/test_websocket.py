@@ -92,9 +92,9 @@ def test_handshakes_of_all_clients_are_accepted(node: MemoryNode, headers: str) 
         f"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\n{headers}\n\n"
     )
     client.deliver(head.replace("\n", "\r\n").encode())
-    answer = client.taken()
-    assert answer.startswith(b"HTTP/1.1 101 ")
-    assert b"Extensions" not in answer
+    response = client.taken()
+    assert response.startswith(b"HTTP/1.1 101 ")
+    assert b"Extensions" not in response
 
 
 def test_each_command_in_a_frame_gets_its_response(client: FrameConnection) -> None:
@@ -123,14 +123,14 @@ def test_a_newline_in_a_command_does_not_bypass_the_secure_key_check(
     $$token`` means ``get $$token``.
     """
     for command in (f"get {gap}$$token", f"set {gap}$$token v{padding}"):
-        answer = client.ask(command)
-        assert answer[0] in (
+        response = client.ask(command)
+        assert response[0] in (
             "error To read security keys you must auth as an admin! \n",
             "error get must contain a key \n",
             "error set must contain a key \n",
             "ok \n",
         )
-        assert all("scrypt" not in text for text in answer)
+        assert all("scrypt" not in text for text in response)
     assert client.ask("use-db d t") == ["ok \n"]
 
 
@@ -178,7 +178,7 @@ STREAM = b"".join(
         client_frame(b"get c"),
     ]
 )
-ANSWERS = [
+RESPONSES = [
     (TEXT, b"ok \n"),
     (TEXT, b"value 1\n"),
     (TEXT, b"ok \n"),
@@ -196,7 +196,7 @@ ANSWERS = [
 ]
 
 
-def answers(client: FrameConnection) -> list[tuple[int, bytes]]:
+def responses(client: FrameConnection) -> list[tuple[int, bytes]]:
     """Return the text frames, after removing the one pong, which may arrive out of order."""
     frames = client.received_frames()
     frames.remove((PONG, b"are you there"))
@@ -206,7 +206,7 @@ def answers(client: FrameConnection) -> list[tuple[int, bytes]]:
 def test_frames_that_arrive_byte_by_byte_are_executed(client: FrameConnection) -> None:
     for at in range(len(STREAM)):
         client.deliver(STREAM[at : at + 1])
-    assert answers(client) == ANSWERS
+    assert responses(client) == RESPONSES
 
 
 @given(st.lists(st.integers(0, len(STREAM)), max_size=10), st.booleans())
@@ -230,7 +230,7 @@ def test_frames_split_at_any_points_get_the_same_responses(
         found = found.partition(b"\r\n\r\n")[2].removeprefix(b"\x81\x04ok \n")
     reader = FrameConnection(node)
     reader._buffer = found
-    assert answers(reader) == ANSWERS
+    assert responses(reader) == RESPONSES
 
 
 @pytest.mark.parametrize("cut", range(1, 12))
@@ -431,7 +431,7 @@ def test_a_flood_of_unusual_frames_is_parsed_a_few_per_turn(
     counting = Counting(client)
     total = 1000
     client.protocol.dataReceived(odd * total)
-    most, turns = counting.count, 1
+    maximum, turns = counting.count, 1
     answered = None
     other.protocol.dataReceived(client_frame(b"ping"))
     while client.protocol._pending:
@@ -440,11 +440,11 @@ def test_a_flood_of_unusual_frames_is_parsed_a_few_per_turn(
         due = min(call.time for call in node.timers())
         calls = [c for c in node.timers() if c.time == due]
         run_one(node, calls[0])
-        most = max(most, counting.count - before)
+        maximum = max(maximum, counting.count - before)
         turns += 1
         if answered is None and other.received() == ["pong\n", "ok \n"]:
             answered = turns
-    assert most <= websocket.FRAMES_A_TURN
+    assert maximum <= websocket.FRAMES_A_TURN
     assert counting.count >= total
     assert answered is not None
     assert answered < turns / 4

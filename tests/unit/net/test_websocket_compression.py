@@ -68,9 +68,9 @@ def test_compression_needs_the_json_dialect_and_an_acceptable_offer(
 ) -> None:
     client = Connection(node, node.frames)
     client.deliver(upgrade(path, *offers))
-    answer = client.taken()
-    assert answer.startswith(b"HTTP/1.1 101 ")
-    assert answer.count(b"Sec-WebSocket-Extensions: permessage-deflate; ") == is_agreed
+    response = client.taken()
+    assert response.startswith(b"HTTP/1.1 101 ")
+    assert response.count(b"Sec-WebSocket-Extensions: permessage-deflate; ") == is_agreed
     client.deliver(compressed_frame(setting("v")))
     assert (client.taken()[2:4] == (1002).to_bytes(2)) != is_agreed
 
@@ -89,7 +89,7 @@ def test_the_response_to_a_login_is_never_compressed(node: MemoryNode) -> None:
     encoding = opened(node).protocol.session.encoding
     call = methods.login(methods.LoginParams("d"))
     call.id = b"1"
-    assert LONG.encode() in encoding.answer(call, {"user": LONG, "token": "secret"})
+    assert LONG.encode() in encoding.response(call, {"user": LONG, "token": "secret"})
 
 
 def test_a_change_is_compressed_once_for_all_watchers(
@@ -130,8 +130,8 @@ def test_messages_of_any_size_and_in_fragments_keep_their_order(
     )
     for at in range(0, len(data), piece):
         page.deliver(data[at : at + piece])
-    answers = [json.loads(text) for opcode, text in page.received_frames() if opcode == 1]
-    assert [one["id"] for one in answers] == list("abcdd")
+    responses = [json.loads(text) for opcode, text in page.received_frames() if opcode == 1]
+    assert [response["id"] for response in responses] == list("abcdd")
     assert [page.call("get", key=key)["value"] for key in "abcd"] == [value] * 4
     assert page.protocol._inflater is None
 
@@ -206,12 +206,14 @@ def test_a_secondary_forwards_compressed_writes_without_inflating_all_of_them() 
     page = opened(nodes.nodes[2])
     writes = [compressed_frame(setting("x" * 90_000, f"k{at}")) for at in range(60)]
     page.protocol.dataReceived(b"".join(writes))
-    answers: list[Any] = []
+    responses: list[Any] = []
     for _ in range(300):
         assert sum(len(lines) for lines, _, _ in page.protocol.session.input.backlog) < 10
         nodes.run(0.01)
-        answers += page.messages()
-    assert [one["id"] for one in answers if "result" in one] == [f"k{at}" for at in range(60)]
+        responses += page.messages()
+    assert [response["id"] for response in responses if "result" in response] == [
+        f"k{at}" for at in range(60)
+    ]
     assert held_by(nodes.nodes[2]) == 0
     assert page.transport.producerState == "producing"
 

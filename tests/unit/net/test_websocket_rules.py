@@ -77,7 +77,7 @@ def deliver(client: FrameConnection, data: bytes, pieces: str) -> list[tuple[int
         client.deliver(raw(b"set a 1") + data)
         frames = client.received_frames()
         # A pong may arrive before the response to the valid frame.
-        assert next(one for one in frames if one[0] != PONG) == (TEXT, b"ok \n")
+        assert next(frame for frame in frames if frame[0] != PONG) == (TEXT, b"ok \n")
         frames.remove((TEXT, b"ok \n"))
         return frames
     else:
@@ -171,7 +171,7 @@ def test_control_frames_are_allowed_between_fragments(
     )
     frames = deliver(client, data, pieces)
     pongs = [(PONG, b"%d" % number) for number in range(3)] if opcode == PING else []
-    assert [one for one in frames if one[0] == PONG] == pongs
+    assert [frame for frame in frames if frame[0] == PONG] == pongs
     texts = [payload for number, payload in frames if number == TEXT]
     assert texts == [b"ok \n", b"value vwx\n", b"ok \n"]
 
@@ -410,7 +410,7 @@ def test_the_outcome_of_any_frames_does_not_depend_on_how_they_are_split(
         edges = [0, *places, len(data)]
         for start, stop in itertools.pairwise(edges):
             client.deliver(data[start:stop])
-        got = client.received_frames()
+        received = client.received_frames()
         client.node.clock.advance(5.0)
-        outcomes.append(([one for one in got if one[0] != PONG], client.closed))
+        outcomes.append(([one for one in received if one[0] != PONG], client.closed))
     assert outcomes[0] == outcomes[1] == outcomes[2]

@@ -119,7 +119,7 @@ def test_snapshot_checks_its_arguments_and_needs_an_admin(node: MemoryNode) -> N
 
 
 @pytest.mark.parametrize(
-    ("value", "amount", "answer"),
+    ("value", "amount", "response"),
     [
         ("1.5", "", "error Key is not numeric \n"),
         ("x", "", "error Key is not numeric \n"),
@@ -132,11 +132,11 @@ def test_snapshot_checks_its_arguments_and_needs_an_admin(node: MemoryNode) -> N
     ],
 )
 def test_increment_refuses_non_integers_and_64_bit_overflow(
-    node: MemoryNode, value: str, amount: str, answer: str
+    node: MemoryNode, value: str, amount: str, response: str
 ) -> None:
     client = user(node, f"set k {value}")
-    assert client.ask(f"increment k {amount}") == answer
-    if answer != "ok \n":
+    assert client.ask(f"increment k {amount}") == response
+    if response != "ok \n":
         assert client.ask("get-safe k") == f"value-version 0 {value}\nok \n"
 
 
@@ -285,9 +285,9 @@ def test_a_conflicting_key_stays_in_resolution_until_every_conflict_is_resolved(
     client.send("use-db c t\nset-safe k 4 v")
     arbiter.received()
     client.received()
-    answer = client.ask("set-safe k 2 w")
-    assert answer.startswith("error $$conflitct unresolved $conflicts_k_")
-    first = answer.removeprefix("error $$conflitct unresolved ").removesuffix(" \n")
+    response = client.ask("set-safe k 2 w")
+    assert response.startswith("error $$conflitct unresolved $conflicts_k_")
+    first = response.removeprefix("error $$conflitct unresolved ").removesuffix(" \n")
     number = first.rpartition("_")[2]
     events = arbiter.received()
     # Watchers are not notified until the conflict is resolved.
@@ -327,7 +327,7 @@ def test_help_lists_the_commands_and_ping_returns_pong(node: MemoryNode) -> None
 
 
 @pytest.mark.parametrize(
-    ("command", "answer"),
+    ("command", "response"),
     [
         ("join 127.0.0.1:9", ALONE),
         ("leave 127.0.0.1:9", ALONE),
@@ -353,12 +353,12 @@ def test_help_lists_the_commands_and_ping_returns_pong(node: MemoryNode) -> None
     ],
 )
 def test_cluster_commands_on_a_single_node_need_an_admin_and_keep_it_primary(
-    node: MemoryNode, command: str, answer: str
+    node: MemoryNode, command: str, response: str
 ) -> None:
     admin = node.admin()
-    assert admin.ask(command) == answer
+    assert admin.ask(command) == response
     assert admin.ask("cluster-state") == "cluster-state  127.0.0.1:3014(self):Primary ,\nok \n"
-    if "must be" not in answer:
+    if "must be" not in response:
         assert node.tcp().ask(command) == "error Not auth \n"
 
 
@@ -443,8 +443,8 @@ def test_every_version_that_get_safe_shows_can_be_set(node: MemoryNode) -> None:
 def test_a_version_near_the_maximum_is_refused(node: MemoryNode, command: str) -> None:
     admin = node.admin("use-db d t")
     for key in ("k", "$$k"):
-        answer = admin.ask(command.format(key, 2**53 - 1))
-        assert answer == f"error version too high: the limit is {2**52} \n"
+        response = admin.ask(command.format(key, 2**53 - 1))
+        assert response == f"error version too high: the limit is {2**52} \n"
         assert admin.ask(f"get-safe {key}").startswith("value-version 1 <Empty>")
 
 
@@ -452,5 +452,5 @@ def test_a_permission_list_has_a_limit(node: MemoryNode) -> None:
     admin = node.admin("use-db d t")
     assert admin.ask("set-permissions ann r " + ",".join(["k"] * 1_000)) == "ok \n"
     for many in (",".join(["k"] * 1_001), "|r ".join(["k"] * 1_001)):
-        answer = admin.ask(f"set-permissions ann r {many}")
-        assert answer == "error permission list too long: the limit is 1000 patterns \n"
+        response = admin.ask(f"set-permissions ann r {many}")
+        assert response == "error permission list too long: the limit is 1000 patterns \n"

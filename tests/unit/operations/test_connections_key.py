@@ -22,9 +22,9 @@ def test_many_simultaneous_connections_cause_one_notification() -> None:
     node.clock.advance(COUNT_SECONDS)
     node.settle()
     count = len(watchers) + len(crowd)
-    told = watchers[0].received().splitlines()
-    assert told[0] == f"changed $connections {count}"
-    assert len(told) == 2
+    notifications = watchers[0].received().splitlines()
+    assert notifications[0] == f"changed $connections {count}"
+    assert len(notifications) == 2
     assert crowd[0].ask("get $connections") == f"value {count}\nok \n"
     # With few watchers, each change is sent at once.
     for client in watchers[2:]:

@@ -14,7 +14,7 @@ def test_a_sender_cannot_be_forged_on_any_node() -> None:
 
     def senders() -> list[str]:
         nodes.run(0.1)
-        return [one["params"]["from"] for one in watcher.messages() if "params" in one]
+        return [message["params"]["from"] for message in watcher.messages() if "params" in message]
 
     for node in nodes.nodes.values():
         node.page("d", "t", session="secret of ann").call("publish", key="chat", value=1)

@@ -70,20 +70,20 @@ def queries(draw: st.DrawFn) -> dict[str, Any]:
 
 def all_pages(page: PageConnection, query: dict[str, Any]) -> Any:
     """Follow the cursors of a query to its end."""
-    answer, found = page.call("get", **query), []
+    response, found = page.call("get", **query), []
     if "count" in query:
-        return answer["count"]
+        return response["count"]
     while True:
-        part = [(one["key"], one["value"]) for one in answer["entries"]]
-        part += [(one["prefix"], one["count"]) for one in answer.get("prefixes", ())]
+        part = [(one["key"], one["value"]) for one in response["entries"]]
+        part += [(one["prefix"], one["count"]) for one in response.get("prefixes", ())]
         if query["shallow"]:
             part.sort(key=lambda pair: pair[0], reverse=query["reverse"])
         found += part
-        assert answer["more"] == ("next" in answer)
-        if not answer["more"]:
+        assert response["more"] == ("next" in response)
+        if not response["more"]:
             return found
         assert len(part) == query["limit"]
-        answer = page.call("get", **query, after=answer["next"])
+        response = page.call("get", **query, after=response["next"])
 
 
 class Model:
@@ -197,9 +197,9 @@ def test_an_invalid_query_parameter_is_named_in_the_error(
     node: MemoryNode, params: Any, named: str
 ) -> None:
     page, query = node.page("board"), {"pattern": "q/*", **params}
-    for answer in (page.call("get", **query), page.call("watch", query=query)):
-        assert kind(answer) == "invalid"
-        assert named in answer["message"]
+    for response in (page.call("get", **query), page.call("watch", query=query)):
+        assert kind(response) == "invalid"
+        assert named in response["message"]
     assert page.call("get", pattern="q/*", count=True)["count"] == 0
 
 
@@ -294,7 +294,7 @@ def test_a_window_of_large_values_is_split_into_several_messages(node: MemoryNod
         writer.call("set", key=f"q/{number}", value={"votes": number, "text": "x" * 300_000})
     top = windows.watch(**TOP)
     assert [key for key, _ in windows.shown(top)] == ["q/3", "q/2", "q/1"]
-    assert ["windows" in one for one in windows.messages] == [False, False, True]
+    assert ["windows" in message for message in windows.messages] == [False, False, True]
     writer.call("remove", key="q/3")
     assert [key for key, _ in windows.shown(top)] == ["q/2", "q/1", "q/0"]
 
@@ -304,7 +304,9 @@ def test_a_change_of_rights_ends_a_live_query(node: MemoryNode) -> None:
     name = page.call("watch", query={"pattern": "q/*"})["window"]
     page.changes()
     node.admin("use-db board tok", "set-permissions all r other/*", "set q/1 1")
-    assert [one["params"] for one in page.messages()] == [{"patterns": [name], "reason": "rights"}]
+    assert [message["params"] for message in page.messages()] == [
+        {"patterns": [name], "reason": "rights"}
+    ]
     assert not node.node.catalogue.by_name[b"board"].key_index.followers
 
 
@@ -312,9 +314,9 @@ def test_a_session_has_a_limit_of_live_queries() -> None:
     node = MemoryNode(limits=Limits(windows=2))
     node.admin("create-db board tok")
     page = node.page("board")
-    answers = [page.call("watch", query=TOP | {"limit": limit}) for limit in (1, 2, 2, 3)]
-    assert ["window" in one for one in answers] == [True, True, True, False]
-    assert kind(answers[3]) == "too_large"
+    responses = [page.call("watch", query=TOP | {"limit": limit}) for limit in (1, 2, 2, 3)]
+    assert ["window" in response for response in responses] == [True, True, True, False]
+    assert kind(responses[3]) == "too_large"
 
 
 def test_a_pattern_is_removed_a_thousand_keys_at_a_time(node: MemoryNode) -> None:
@@ -365,7 +367,9 @@ def test_a_secondary_keeps_windows_and_forwards_the_removal_of_a_pattern() -> No
     assert [key for key, _ in windows.shown(top)] == ["q/19", "q/18", "q/17"]
     windows.page.call("remove", pattern="q/1*")
     nodes.run(1)
-    assert [one["result"]["removed"] for one in windows.page.messages() if "id" in one] == [11]
+    assert [
+        message["result"]["removed"] for message in windows.page.messages() if "id" in message
+    ] == [11]
     assert [key for key, _ in windows.shown(top)] == ["q/9", "q/8", "q/7"]
     assert windows.shown(count) == 9
 
@@ -382,5 +386,5 @@ def test_the_memory_of_a_window_is_counted_by_its_contents(node: MemoryNode) -> 
 
 def test_a_removal_returns_no_count_to_a_session_that_may_not_list(node: MemoryNode) -> None:
     node.admin("use-db board tok", "set a/b 1", "set-permissions all x a/*|l -")
-    answer = node.page("board").call("remove", pattern="a/*")
-    assert (answer["removed"], answer["more"]) == (None, False)
+    response = node.page("board").call("remove", pattern="a/*")
+    assert (response["removed"], response["more"]) == (None, False)

@@ -40,15 +40,15 @@ def test_a_cursor_from_another_order_by_is_refused(deployment: Deployment) -> No
     page, orders = deployment.page("t"), (None, "a", "b", ".")
     for number in range(2):
         deployment.call(page, "set", key=f"k/{number}", value={"a": number, "b": str(number)})
-    for made in orders:
-        cursor = deployment.call(page, "get", pattern="k/*", order_by=made, limit=1)["next"]
+    for created in orders:
+        cursor = deployment.call(page, "get", pattern="k/*", order_by=created, limit=1)["next"]
         for used in orders:
             query = {"pattern": "k/*", "order_by": used, "after": cursor}
-            answer = deployment.call(page, "get", **query)
-            if used == made:
-                assert [one["key"] for one in answer["entries"]] == ["k/1"]
+            response = deployment.call(page, "get", **query)
+            if used == created:
+                assert [one["key"] for one in response["entries"]] == ["k/1"]
                 continue
-            assert kind(answer) == kind(deployment.call(page, "watch", query=query)) == "invalid"
+            assert kind(response) == kind(deployment.call(page, "watch", query=query)) == "invalid"
             options = f"k/*&after={cursor}" + (f"&order_by={used}" if used else "")
             for path in (f"keys?pattern={options}", f"events?watch={options}"):
                 assert b"with the same `order_by`" in deployment.http("GET", path, "t")

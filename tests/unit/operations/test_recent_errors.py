@@ -7,7 +7,7 @@ from typing import Any
 from twisted.logger import LogLevel, capturedLogs
 
 from nuntwist.app import App, Context, JobDatabase, Refused
-from nuntwist.operations.recent_errors import KEPT_OF_FUNCTION, MAX_FRAMES, MAX_TEXT
+from nuntwist.operations.recent_errors import MAX_FRAMES, MAX_TEXT, SAVED_OF_FUNCTION
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.jobs import ask, new_app, schedule, start
 from tests.support.memory_sets.memory_set import MemorySet
@@ -77,10 +77,10 @@ def test_errors_are_limited_per_function_and_truncated() -> None:
     node = start(failing_app())
     schedule(node, "mail", {"is_final": True})
     node.clock.advance(1)
-    for depth in (*range(KEPT_OF_FUNCTION + 2), 200):
+    for depth in (*range(SAVED_OF_FUNCTION + 2), 200):
         crash(node, text="?é" * 10_000, depth=depth)
     listed = errors(node)
-    assert [error["name"] for error in listed] == ["crash"] * KEPT_OF_FUNCTION + ["mail"]
+    assert [error["name"] for error in listed] == ["crash"] * SAVED_OF_FUNCTION + ["mail"]
     assert len(listed[0]["message"].encode()) <= MAX_TEXT + len("...")
     assert listed[0]["traceback"].count('File "') == MAX_FRAMES
 

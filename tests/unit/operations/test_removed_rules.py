@@ -15,9 +15,9 @@ VISITOR = token_of("backend")
 
 
 def lets_in(node: MemoryNode) -> bool:
-    answer = node.page().call("login", database="d", token=VISITOR)
-    assert answer.get("rights") == "rw *" or "needs `permissions`" in answer["message"]
-    return "rights" in answer
+    response = node.page().call("login", database="d", token=VISITOR)
+    assert response.get("rights") == "rw *" or "needs `permissions`" in response["message"]
+    return "rights" in response
 
 
 def add_user(deployment: Deployment) -> None:

@@ -27,17 +27,17 @@ def change(deployment: Deployment, method: str, key: str) -> None:
 
 
 def position_before_a_removal(deployment: Deployment, token: str) -> str:
-    answer = deployment.call(deployment.page(token), "watch", patterns=["news/*"])
+    response = deployment.call(deployment.page(token), "watch", patterns=["news/*"])
     change(deployment, "set", SECRET_KEY)
     change(deployment, "remove", SECRET_KEY)
-    return str(answer["position"])
+    return str(response["position"])
 
 
 def resume(deployment: Deployment, token: str, since: str, pattern: str = PATTERN) -> Any:
     """Resume a watch, and return whether it was reset and the keys that it received."""
     page = deployment.page(token)
-    answer = deployment.call(page, "watch", patterns=[pattern], since=since)
-    return answer["reset"], [one["key"] for one in page.changes()]
+    response = deployment.call(page, "watch", patterns=[pattern], since=since)
+    return response["reset"], [change["key"] for change in page.changes()]
 
 
 @pytest.mark.parametrize(

@@ -47,10 +47,10 @@ def leave(page: PageConnection) -> None:
 def test_a_request_without_a_token_gets_no_saved_response(site: Site) -> None:
     worker_of(site).call("increment", key="secret", by=4711, once=1)
     body = json.dumps({"key": "x", "once": 1, "session": NAME})
-    head, answer = site.node.request(
+    head, response = site.node.request(
         b"POST", body, b"/v1/db/d/increment", b"Content-Type: application/json"
     )
-    assert b"4711" not in answer
+    assert b"4711" not in response
     assert head.split()[1] in (b"401", b"403")
 
 
@@ -73,8 +73,8 @@ def test_a_forwarded_write_without_a_user_gets_no_saved_response(role: str) -> N
         nodes.until(nodes.is_equal)
         page.send(json.dumps({"id": 0, "method": method, "params": params}))
         nodes.run(0.1)
-        answer = page.messages()[0]
-        return kind(answer["error"]) if "error" in answer else "ok"
+        response = page.messages()[0]
+        return kind(response["error"]) if "error" in response else "ok"
 
     admin = nodes.page()
     ask(admin, "login", database="d", user=USER, token=PASSWORD, session=NAME)

@@ -19,12 +19,12 @@ BOARD, MEMBER = "cards/signed:ann/b/", "members/signed:ann/b/signed:bob/code"
 
 def methods(page: PageConnection) -> list[str]:
     page.messages()
-    told, page.told = page.told, []
-    return [one["method"] for one in told]
+    notifications, page.notifications = page.notifications, []
+    return [notification["method"] for notification in notifications]
 
 
-def keys(answer: dict) -> list[str]:
-    return [entry["key"] for entry in answer["entries"]]
+def keys(response: dict) -> list[str]:
+    return [entry["key"] for entry in response["entries"]]
 
 
 # -- logins ----------------------------------------------------------------------------------------
@@ -133,8 +133,8 @@ def test_admin_methods_and_reserved_keys_are_forbidden_to_visitors(
 
 
 def test_a_classic_client_cannot_be_a_visitor() -> None:
-    answer = Site(QA).node.tcp().ask(f"use-db d jwt {token_of('ann')}")
-    assert "visitors have only the JSON dialect" in answer
+    response = Site(QA).node.tcp().ask(f"use-db d jwt {token_of('ann')}")
+    assert "visitors have only the JSON dialect" in response
 
 
 def test_a_change_of_user_ends_the_session() -> None:
@@ -142,8 +142,8 @@ def test_a_change_of_user_ends_the_session() -> None:
     page = site.visitor("ann", session="s")
     page.call("set", key="online/signed:ann/1", value="Ann", ephemeral=True, once=1)
     login = {"database": "d", "token": token_of("bob"), "session": "s"}
-    answer, *_, last = page.ask(json.dumps({"id": 9, "method": "login", "params": login}))
-    assert (kind(json.loads(answer)["error"]), last) == ("unauthorized", "<opcode 8>")
+    response, *_, last = page.ask(json.dumps({"id": 9, "method": "login", "params": login}))
+    assert (kind(json.loads(response)["error"]), last) == ("unauthorized", "<opcode 8>")
     page.close()
     # Another user who knows the session's name gets none of its saved responses.
     again = site.node.page().call("login", database="d", token=token_of("bob"), session="s")
@@ -213,11 +213,11 @@ def test_a_pattern_is_allowed_as_a_whole_or_refused(pattern: str, template: str 
         ("watch", {"patterns": [pattern]}),
         ("watch", {"query": {"pattern": pattern}}),
     ]:
-        answer = bob.call(method, **params)
+        response = bob.call(method, **params)
         assert (
-            "position" in answer
+            "position" in response
             if template == ""
-            else refused(answer)[:2] == ("forbidden", template)
+            else refused(response)[:2] == ("forbidden", template)
         )
 
 
@@ -234,8 +234,10 @@ def test_keys_that_match_no_template_do_not_exist_for_visitors(size: int) -> Non
     page.call("watch", patterns=["questions/*"])
     site.set({"questions/0/secret": 1, "questions/2": {"text": "b"}})
     assert page.call("get", pattern="questions/*", count=True)["count"] == 2
-    assert "secret" not in str(page.told)
-    assert [one["count"] for one in page.told[-1]["params"]["windows"] if "count" in one] == [2]
+    assert "secret" not in str(page.notifications)
+    assert [
+        one["count"] for one in page.notifications[-1]["params"]["windows"] if "count" in one
+    ] == [2]
 
 
 def test_the_index_of_a_board_has_only_its_keys_and_is_dropped_when_unused() -> None:
@@ -248,7 +250,7 @@ def test_the_index_of_a_board_has_only_its_keys_and_is_dropped_when_unused() -> 
     rest = ann.call("get", pattern=BOARD + "*", order_by="at", after=first["next"], to=8)
     assert keys(first) + keys(rest) == [BOARD + "3", BOARD + "2", BOARD + "1"]
     ann.call("watch", query={"pattern": BOARD + "*", "order_by": "at", "reverse": True, "limit": 1})
-    ann.told.clear()
+    ann.notifications.clear()
     site.set({"cards/signed:ann/b2/new": {"at": 99}, BOARD + "new": {"at": 50}})
     assert [change["key"] for change in ann.changes()] == [BOARD + "new"]
     for number in range(100):
@@ -262,15 +264,15 @@ def test_the_index_of_a_board_has_only_its_keys_and_is_dropped_when_unused() -> 
     "query", [{"order_by": "text"}, {"order_by": "at", "pattern": BOARD + "1*"}]
 )
 def test_an_order_by_that_the_rules_do_not_list_is_refused(query: dict) -> None:
-    answer = Site(BOARDS).visitor("ann").call("get", **{"pattern": BOARD + "*", **query})
-    assert refused(answer) == ("forbidden", "cards/{by}/{board}/{id}", "list")
+    response = Site(BOARDS).visitor("ann").call("get", **{"pattern": BOARD + "*", **query})
+    assert refused(response) == ("forbidden", "cards/{by}/{board}/{id}", "list")
 
 
 def test_the_live_queries_of_a_user_are_limited_over_all_its_sessions() -> None:
     site = Site(QA, MemoryNode(limits=Limits(visitor_windows=2)))
     pages = [site.visitor("ann") for _ in range(3)] + [site.visitor("bob")]
-    answers = [page.call("watch", query={"pattern": "questions/*"}) for page in pages]
-    assert ["position" in one for one in answers] == [True, True, False, True]
+    responses = [page.call("watch", query={"pattern": "questions/*"}) for page in pages]
+    assert ["position" in response for response in responses] == [True, True, False, True]
     pages[0].close()
     assert "position" in pages[2].call("watch", query={"pattern": "questions/*"})
 
@@ -288,7 +290,7 @@ def test_a_member_who_is_removed_gets_nothing_of_that_transaction(watch: dict, o
     ann, bob = site.visitor("ann"), site.visitor("bob")
     for page in (ann, bob):
         page.call("watch", **watch)
-        page.told.clear()
+        page.notifications.clear()
     operations = [{"key": BOARD + "1", "value": "secret"}, {"op": "remove", "key": MEMBER}]
     ann.call("transaction", operations=operations[::order])
     assert (methods(ann), methods(bob)) == (["changes"], ["ended"])
@@ -302,7 +304,11 @@ def test_a_message_in_the_same_batch_as_a_member_removal_is_not_delivered() -> N
     bob.call("watch", patterns=[BOARD + "*"])
     ann.call("publish", key=BOARD + "m", value=1)
     bob.messages()
-    assert bob.told.pop()["params"] == {"key": BOARD + "m", "value": 1, "from": "signed:ann"}
+    assert bob.notifications.pop()["params"] == {
+        "key": BOARD + "m",
+        "value": 1,
+        "from": "signed:ann",
+    }
     lines = [("remove", {"key": MEMBER}), ("publish", {"key": BOARD + "m", "value": 2})]
     ann.deliver(
         b"".join(client_frame(json.dumps({"method": m, "params": p}).encode()) for m, p in lines)

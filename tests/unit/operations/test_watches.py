@@ -86,7 +86,9 @@ def test_a_change_of_rights_ends_watches_and_invalidates_positions(
     page.protocol.pauseProducing()
     write(node, "set b 2", f"set-permissions all {rights}", "set b 3")
     read_again(page)
-    assert [one["params"] for one in page.messages()] == [{"patterns": ["*"], "reason": "rights"}]
+    assert [message["params"] for message in page.messages()] == [
+        {"patterns": ["*"], "reason": "rights"}
+    ]
     assert page.call("watch", patterns=["*"], since=position)["reset"] is True
     assert seen(page).keys() == keys
 
@@ -97,8 +99,8 @@ def test_a_new_token_with_the_same_rights_changes_nothing(node: MemoryNode) -> N
     claims = {"db": "board", "sub": "ann", "exp": EPOCH_2026 + 300, "permissions": "r cards/*"}
     page = node.page("board", jwt.encode(claims, secret))
     page.call("watch", patterns=["*"])
-    answer = page.call("login", database="board", token=jwt.encode(claims, secret))
-    assert answer["rights"] == "r cards/*"
+    response = page.call("login", database="board", token=jwt.encode(claims, secret))
+    assert response["rights"] == "r cards/*"
     write(node, "set cards/1 1")
     assert seen(page) == {"cards/1": 1}
 
@@ -130,9 +132,9 @@ def test_a_large_state_arrives_in_chunks_while_writes_continue(node: MemoryNode)
     write_each_turn()
     node.settle()
     assert 5 < len(turns) < 200
-    *pages, answer = page.received()
+    *pages, response = page.received()
     assert max(map(len, pages)) <= 65_536
-    assert [text for text in (*pages, answer) if '"position"' in text] == [answer]
+    assert [text for text in (*pages, response) if '"position"' in text] == [response]
     state = {c["key"]: c["value"] for one in pages for c in json.loads(one)["params"]["changes"]}
     assert (len(state), state["k0"]) == (5_000, turns[-1])
 
@@ -142,8 +144,8 @@ def test_a_large_write_reaches_its_own_watch_before_the_response(node: MemoryNod
     page.send(
         json.dumps({"id": 7, "method": "set", "params": {"key": "k", "value": "x" * 300_000}})
     )
-    change, answer = page.messages()
-    assert (change["params"]["changes"][0]["key"], answer["id"]) == ("k", 7)
+    change, response = page.messages()
+    assert (change["params"]["changes"][0]["key"], response["id"]) == ("k", 7)
     assert "position" in change["params"]
 
 
@@ -189,9 +191,9 @@ def test_a_listing_says_whether_there_is_more(node: MemoryNode) -> None:
     write(node, *(f"set k{number:04} {'x' * 200}" for number in range(3_000)))
     page, keys, more = node.page("board"), [""], True
     while more:
-        answer = page.call("get", pattern="k*", after=keys[-1], limit=2_000)
-        keys += [one["key"] for one in answer["entries"]]
-        more = answer["more"]
+        response = page.call("get", pattern="k*", after=keys[-1], limit=2_000)
+        keys += [one["key"] for one in response["entries"]]
+        more = response["more"]
     assert keys[1:] == [f"k{number:04}" for number in range(3_000)]
 
 
@@ -232,4 +234,6 @@ def test_a_client_whose_watch_was_refused_is_notified_of_new_rights(node: Memory
     write(node, "set-permissions all r other")
     page = watching(node, "k")
     write(node, "set-permissions all r k")
-    assert [one["params"] for one in page.messages()] == [{"patterns": [], "reason": "rights"}]
+    assert [message["params"] for message in page.messages()] == [
+        {"patterns": [], "reason": "rights"}
+    ]

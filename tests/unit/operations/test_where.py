@@ -43,8 +43,8 @@ where = [["by"]]
 MINE: dict[str, Any] = {"pattern": "tasks/a/*", "where": {"by": "signed:ann", "status": "open"}}
 
 
-def keys(answer: Any) -> list[str]:
-    return [one["key"] for one in answer["entries"]]
+def keys(response: Any) -> list[str]:
+    return [one["key"] for one in response["entries"]]
 
 
 def test_visitors_filter_by_the_fields_that_the_node_writes(deployment: Deployment) -> None:
@@ -88,9 +88,12 @@ def test_the_rules_list_the_filters_and_check_access_agrees(
     question = {"action": "list", "key": pattern, "user": "signed:ann", "value": options}
     verdict = deployment.call(deployment.admin, "check_access", **question)
     assert verdict["allowed"] == (why is None)
-    for answer in deployment.call(ann, "get", **query), deployment.call(ann, "watch", query=query):
-        assert why in answer["message"] if why else "position" in answer
-        assert not why or (kind(answer) == "forbidden" and why in verdict["reason"])
+    for response in (
+        deployment.call(ann, "get", **query),
+        deployment.call(ann, "watch", query=query),
+    ):
+        assert why in response["message"] if why else "position" in response
+        assert not why or (kind(response) == "forbidden" and why in verdict["reason"])
 
 
 @pytest.mark.parametrize("options", [1, {"wher": {}}, {"pattern": "a/*"}, {"where": {"a": []}}])
@@ -106,7 +109,7 @@ def test_a_live_query_ends_when_the_rules_stop_listing_its_filter(deployment: De
     page = deployment.page("")
     assert "window" in deployment.call(page, "watch", query=MINE)
     deployment.set_rules(RULES.replace('["status", "by"], ', ""))
-    assert [one["method"] for one in page.messages()] == ["ended"]
+    assert [message["method"] for message in page.messages()] == ["ended"]
     assert kind(deployment.call(deployment.page(""), "watch", query=MINE)) == "forbidden"
 
 
@@ -116,11 +119,13 @@ def test_a_cursor_of_another_filter_is_refused(node: MemoryNode, order_by: str |
     for key in "k/1", "k/2":
         page.call("set", key=key, value={"a": 1, "b": 1})
     query = {"pattern": "k/*", "order_by": order_by}
-    for made in filters[1:]:
-        cursor = page.call("get", **query, where=made, limit=1)["next"]
+    for created in filters[1:]:
+        cursor = page.call("get", **query, where=created, limit=1)["next"]
         for used in *filters, {"a": 2}, {"b": 1, "a": 1}:
-            answer = page.call("get", **query, where=used, after=cursor)
-            assert keys(answer) == ["k/2"] if used == made else "`where`" in answer["message"]
+            response = page.call("get", **query, where=used, after=cursor)
+            assert (
+                keys(response) == ["k/2"] if used == created else "`where`" in response["message"]
+            )
 
 
 def test_the_longest_filter_leaves_room_for_the_longest_key(node: MemoryNode) -> None:
@@ -145,25 +150,25 @@ def test_rest_and_event_streams_accept_a_filter(deployment: Deployment) -> None:
     for key, value in ("k/1", {"a": "x y"}), ("k/2", {"a": 1}):
         deployment.call(deployment.admin, "set", key=key, value=value)
     for route in "keys?pattern=k/*", "events?watch=k/*":
-        answer = deployment.http("GET", f"{route}&where={quote(json.dumps({'a': 'x y'}))}", "t")
-        assert (b'"k/1"' in answer, b'"k/2"' in answer) == (True, False)
+        response = deployment.http("GET", f"{route}&where={quote(json.dumps({'a': 'x y'}))}", "t")
+        assert (b'"k/1"' in response, b'"k/2"' in response) == (True, False)
         for wrong in "", "a", "1", "null", '{"a":[]}', '{"a":1},"count":true':
-            answer = deployment.http("GET", f"{route}&where={quote(wrong)}", "t")
-            assert (answer.split()[1], b"where" in answer) == (b"400", True)
+            response = deployment.http("GET", f"{route}&where={quote(wrong)}", "t")
+            assert (response.split()[1], b"where" in response) == (b"400", True)
     assert deployment.http("DELETE", "keys?pattern=k/*&where=%7B%7D", "t").split()[1] == b"400"
     assert deployment.http("GET", "keys/k/1?where=%7B%7D", "t").split()[1] == b"400"
-    answer = deployment.call(deployment.admin, "remove", pattern="k/*", where={"a": 1})
-    assert "`where`" in answer["message"]
+    response = deployment.call(deployment.admin, "remove", pattern="k/*", where={"a": 1})
+    assert "`where`" in response["message"]
 
 
 @given(st.integers(-1023, 1023), st.lists(st.integers(-(2**17), 2**17), min_size=2, max_size=2))
 def test_whole_numbers_of_any_size_sort_exactly(power: int, steps: list[int]) -> None:
     base = 2 ** abs(power) * (1 if power > 0 else -1)
     numbers = [float(base), *(base + step for step in (*steps, -(2**15), 2**15 - 1, 2**15))]
-    for one in numbers:
+    for number in numbers:
         for other in numbers:
-            assert (sort_key(one) < sort_key(other)) == (one < other)
-            assert sort_key(one).startswith(sort_key(other)) == (one == other)
+            assert (sort_key(number) < sort_key(other)) == (number < other)
+            assert sort_key(number).startswith(sort_key(other)) == (number == other)
 
 
 @pytest.mark.parametrize("each", [1, 40], ids=["a page each", "one page"])

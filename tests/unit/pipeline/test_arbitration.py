@@ -34,8 +34,8 @@ class Case:
 
     def conflicts(self, *keys: str, value: str = "mine") -> None:
         for key in keys:
-            answer = self.writer.ask(f"set-safe {key} -5 {value}")
-            assert answer.startswith(UNRESOLVED), answer
+            response = self.writer.ask(f"set-safe {key} -5 {value}")
+            assert response.startswith(UNRESOLVED), response
 
 
 @pytest.fixture
@@ -72,11 +72,11 @@ def test_a_new_arbiter_receives_the_open_conflicts(case: Case) -> None:
     # A key that already has an open conflict accepts further conflicts, even without an arbiter.
     case.conflicts("a")
     later = case.node.ws()
-    answers = later.ask("use-db d t; arbiter")
-    assert (answers[0], answers[-1]) == ("ok \n", "ok \n")
-    assert keys_of(answers) == ["a", "a", "a", "b"]
+    responses = later.ask("use-db d t; arbiter")
+    assert (responses[0], responses[-1]) == ("ok \n", "ok \n")
+    assert keys_of(responses) == ["a", "a", "a", "b"]
     # Repeating ``arbiter`` sends the open conflicts again.
-    assert later.ask("arbiter") == answers[1:]
+    assert later.ask("arbiter") == responses[1:]
 
 
 def test_conflicts_survive_a_restart(case: Case) -> None:
@@ -97,9 +97,9 @@ def test_an_arbiter_is_sent_only_what_it_may_decide(case: Case) -> None:
     case.conflicts("avocado", "banana")
     assert keys_of(ana.received()) == ["banana"]
     # An admin may resolve every conflict.
-    answers = ana.ask("auth nun nun-pwd") + ana.received()
-    assert "ok \n" in answers
-    assert keys_of(answers) == ["avocado"]
+    responses = ana.ask("auth nun nun-pwd") + ana.received()
+    assert "ok \n" in responses
+    assert keys_of(responses) == ["avocado"]
 
 
 def leave(case: Case, client: FrameConnection) -> None:
@@ -158,8 +158,8 @@ def test_resolving_a_conflict_makes_room_for_the_next_one() -> None:
     case.conflicts("a", "b", "c", "a")
     messages = first.received()
     assert keys_of(messages) == ["a", "b"]
-    answer, following = decide(first, messages[0])
-    assert (answer, keys_of([following])) == ("ok \n", ["c"])
+    response, following = decide(first, messages[0])
+    assert (response, keys_of([following])) == ("ok \n", ["c"])
     # Resolving the conflict also frees a slot in the other arbiter's flow-control limit.
     assert keys_of(second.received()) == ["a", "b", "c"]
     assert keys_of(first.ask("arbiter")) == ["a", "b"]
@@ -195,8 +195,8 @@ def test_a_conflict_larger_than_the_flow_control_limit_is_still_sent() -> None:
     client = case.arbiter()
     case.conflicts("a", "b", value="v" * 2_000)
     (message,) = client.received()
-    answer, following = decide(client, message)
-    assert (answer, keys_of([message, following])) == ("ok \n", ["a", "b"])
+    response, following = decide(client, message)
+    assert (response, keys_of([message, following])) == ("ok \n", ["a", "b"])
 
 
 @pytest.mark.many_cases

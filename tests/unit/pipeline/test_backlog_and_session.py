@@ -36,17 +36,17 @@ def burst(page: PageConnection, *numbers: int, **more: Any) -> None:
     """Send increments with these sequence numbers in one chunk, marked as queued while offline."""
     params = {"key": "n/1", "answered": numbers[0] - 1, "backlog": True, **more}
     calls = ({"id": n, "method": "increment", "params": {**params, "once": n}} for n in numbers)
-    page.deliver(b"".join(client_frame(json.dumps(one).encode()) for one in calls))
+    page.deliver(b"".join(client_frame(json.dumps(call).encode()) for call in calls))
 
 
 def outcomes(page: PageConnection) -> list[int | str]:
     """Return the value of each increment, or the seconds that it must wait."""
     found = []
-    for one in page.messages():
-        if "result" in one:
-            found.append(one["result"]["value"])
+    for message in page.messages():
+        if "result" in message:
+            found.append(message["result"]["value"])
         else:
-            data = one["error"]["data"]
+            data = message["error"]["data"]
             assert (data["kind"], data["retry"]) == ("rate_limited", True)
             found.append(f"wait {round(data['retry_after_ms'] / 1000)}")
     return found
@@ -210,9 +210,11 @@ def test_a_secondary_that_repeats_a_request_still_learns_the_wait() -> None:
     session, executor = site.visitor("ann", session="s").protocol.session, executor_of(site.node)
     text = b'{"method":"increment","params":{"key":"n/1","once":%d,"backlog":true}}'
     items = tuple((identity_of(session), encoded(text % once)) for once in (1, 2, 3))
-    answers: list[Any] = []
-    executor.run("x", Forward(0, 0, 0, 0, ()), lambda *answer: answers.append(answer))
+    responses: list[Any] = []
+    executor.run("x", Forward(0, 0, 0, 0, ()), lambda *response: responses.append(response))
     for _ in range(2):
-        executor.run("x", Forward(0, answers[0][0], 1, 1, items), lambda *one: answers.append(one))
-        refusal = answers[-1][2][2]
+        executor.run(
+            "x", Forward(0, responses[0][0], 1, 1, items), lambda *one: responses.append(one)
+        )
+        refusal = responses[-1][2][2]
         assert (refusal.retry, refusal.retry_after_ms) == (True, 30_000)

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from nuntwist.access.policy import ListPolicy
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import IN_RESOLUTION, SET, VALUE, VERSION, LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
@@ -103,7 +103,7 @@ class Case:
         assert self.writer.ask("use-db d t") == "ok \n"
 
     @property
-    def database(self) -> Database:
+    def database(self) -> StoredDatabase:
         return self.node.node.catalogue.by_name[b"d"]
 
     def able(self, key: str) -> list[Arbiter]:
@@ -117,29 +117,29 @@ class Case:
 
     def increment(self, key: str, amount: int) -> None:
         held = self.model[key]
-        answer = self.writer.ask(f"increment {key} {amount}")
+        response = self.writer.ask(f"increment {key} {amount}")
         if held.value is not None and not held.value.lstrip("-").isdigit():
-            assert answer == "error Key is not numeric \n"
+            assert response == "error Key is not numeric \n"
         else:
             # If the increment conflicts, the arbiter is shown the resulting value.
-            self._written(key, -1, str(int(held.value or 0) + amount), answer)
+            self._written(key, -1, str(int(held.value or 0) + amount), response)
 
-    def _written(self, key: str, asked: int, value: str, answer: str) -> None:
+    def _written(self, key: str, asked: int, value: str, response: str) -> None:
         held = self.model[key]
         version = held.next_version(asked)
         if version is not None:
-            assert answer == "ok \n"
+            assert response == "ok \n"
             held.value, held.version = value, version
         elif not held.pending and not self.arbiters:
-            assert answer == NO_ARBITER
+            assert response == NO_ARBITER
         else:
-            self._queued(key, asked, value, answer)
+            self._queued(key, asked, value, response)
 
-    def _queued(self, key: str, asked: int, value: str, answer: str) -> None:
+    def _queued(self, key: str, asked: int, value: str, response: str) -> None:
         held = self.model[key]
         begin = f"error $$conflitct unresolved $conflicts_{key}_"
-        assert answer.startswith(begin), answer
-        number = answer.removeprefix(begin).removesuffix(" \n")
+        assert response.startswith(begin), response
+        number = response.removeprefix(begin).removesuffix(" \n")
         old, shown = held.value or "", held.version
         if held.pending:
             old = f"$conflicts_{key}_{held.pending[-1][0]}"
@@ -151,11 +151,11 @@ class Case:
 
     def remove(self, key: str) -> None:
         held = self.model[key]
-        answer = self.writer.ask(f"remove {key}")
+        response = self.writer.ask(f"remove {key}")
         if held.pending:
-            assert answer == "error key is in conflict resolution \n"
+            assert response == "error key is in conflict resolution \n"
         else:
-            assert answer == "ok \n"
+            assert response == "ok \n"
             self.model[key] = Key()
 
     # -- arbiters --------------------------------------------------------------------------------
@@ -171,7 +171,7 @@ class Case:
         if self.arbiters:
             self.arbiters.pop(number % len(self.arbiters)).client.close()
 
-    def answer(self, which: int, place: int, version: int | None, value: str) -> None:
+    def response(self, which: int, place: int, version: int | None, value: str) -> None:
         """Let an arbiter resolve a conflict that it has received, possibly a second time."""
         if not self.arbiters:
             return
@@ -186,13 +186,13 @@ class Case:
         given = int(shown) if version is None else version
         command = f"resolve {number} d {key} {given} {value}"
         arbiter.take()
-        answer, *told = arbiter.client.ask(command)
-        arbiter.note(told)
+        response, *notifications = arbiter.client.ask(command)
+        arbiter.note(notifications)
         held = self.model[key]
         if number not in [open_number for open_number, _ in held.pending]:
-            assert answer == f"error no such conflict: $conflicts_{key}_{number} \n"
+            assert response == f"error no such conflict: $conflicts_{key}_{number} \n"
             return
-        assert answer == "ok \n"
+        assert response == "ok \n"
         held.pending = [one for one in held.pending if one[0] != number]
         held.value = value
         if not held.pending:
@@ -248,7 +248,9 @@ class Case:
         (arbiter,) = self.arbiters
         number = 0
         while number < len(arbiter.sent):
-            waiting = len([one for one in self.open_numbers() if one in arbiter.sent])
+            waiting = len(
+                [open_number for open_number in self.open_numbers() if open_number in arbiter.sent]
+            )
             assert waiting <= self.window, "it was sent more than its window holds"
             self.resolve(arbiter, list(arbiter.sent.values())[number], 0, f"last-{number}")
             number += 1
@@ -276,8 +278,8 @@ WINDOWS = st.sampled_from([1, 2, 500])
 WRITE = step("write", KEY, st.sampled_from([-5, -1, 0, 1, 2, 7]), VALUES | st.just("text"))
 CLASH = step("write", KEY, st.just(-5), VALUES)
 COME = step("come", st.sampled_from(USERS))
-ANSWER = step(
-    "answer", st.integers(0, 3), st.integers(0, 9), st.sampled_from([None, -1, 0, 3, 20]), VALUES
+RESPONSE = step(
+    "response", st.integers(0, 3), st.integers(0, 9), st.sampled_from([None, -1, 0, 3, 20]), VALUES
 )
 STEP = st.one_of(
     WRITE,
@@ -285,8 +287,8 @@ STEP = st.one_of(
     CLASH,
     COME,
     COME,
-    ANSWER,
-    ANSWER,
+    RESPONSE,
+    RESPONSE,
     step("increment", KEY, st.integers(-9, 9)),
     step("remove", KEY),
     step("leave", st.integers(0, 3)),
@@ -317,38 +319,38 @@ Patch = pytest.MonkeyPatch
 
 def forget_the_version_before(patch: Patch) -> None:
     """Planted bug: a conflict does not record the version that its key had before."""
-    usual = StateMachine.change
+    original = StateMachine.change
 
     def change(
-        self: StateMachine, database: Database, kind: int, key: bytes, *rest: Any
+        self: StateMachine, database: StoredDatabase, kind: int, key: bytes, *rest: Any
     ) -> LogEntry:
         if rest and rest[0] and rest[0].startswith(b"resolve "):
             rest = rest[0], 0
-        return usual(self, database, kind, key, *rest)
+        return original(self, database, kind, key, *rest)
 
     patch.setattr(StateMachine, "change", change)
 
 
 def lose_one_of_a_chain_at_a_restart(patch: Patch) -> None:
     """Planted bug: a restart keeps only the first open conflict of each key."""
-    usual = Database.sort_by_age
+    original = StoredDatabase.sort_by_age
 
-    def mend(self: Database) -> None:
-        usual(self)
+    def mend(self: StoredDatabase) -> None:
+        original(self)
         for pending in self.conflicts.values():
             del pending[1:]
 
-    patch.setattr(Database, "sort_by_age", mend)
+    patch.setattr(StoredDatabase, "sort_by_age", mend)
 
 
 def forget_the_order_at_a_restart(patch: Patch) -> None:
     """Planted bug: a restart does not sort the open conflicts by age."""
 
-    def mend(self: Database) -> None:
+    def mend(self: StoredDatabase) -> None:
         for pending in self.conflicts.values():
             pending.sort(key=lambda name: name[::-1])
 
-    patch.setattr(Database, "sort_by_age", mend)
+    patch.setattr(StoredDatabase, "sort_by_age", mend)
 
 
 def send_to_anybody(patch: Patch) -> None:
@@ -356,14 +358,14 @@ def send_to_anybody(patch: Patch) -> None:
     patch.setattr(ListPolicy, "allows", lambda self, action, key: True)
 
 
-def take_each_answer(patch: Patch) -> None:
+def take_each_response(patch: Patch) -> None:
     """Planted bug: a second resolution of the same conflict is applied."""
-    usual = Conflicts.resolve
+    original = Conflicts.resolve
 
-    @wraps(usual)
+    @wraps(original)
     def resolve(self: Any, client: Any, *arguments: Any) -> Any:
         try:
-            return usual(self, client, *arguments)
+            return original(self, client, *arguments)
         except Exception:
             _, _, key, version, value = arguments
             self.writer.state.change(client.identity.database, SET, key, value, version + 1)
@@ -379,10 +381,10 @@ def send_only_new_ones(patch: Patch) -> None:
 
 def send_all_at_once(patch: Patch) -> None:
     """Planted bug: the flow-control limit is ignored."""
-    usual = Arbitration.__init__
+    original = Arbitration.__init__
 
     def init(self: Arbitration, *details: Any) -> None:
-        usual(self, *details)
+        original(self, *details)
         self._most = 1_000_000
 
     patch.setattr(Arbitration, "__init__", init)
@@ -393,7 +395,7 @@ FAULTS: Final = (
     lose_one_of_a_chain_at_a_restart,
     forget_the_order_at_a_restart,
     send_to_anybody,
-    take_each_answer,
+    take_each_response,
     send_only_new_ones,
     send_all_at_once,
 )

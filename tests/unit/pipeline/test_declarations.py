@@ -49,7 +49,7 @@ def in_each_role(usual: str = "majority", without: str = "") -> pytest.MarkDecor
     """
     cases = [(kind, role) for kind in (KINDS if CAMPAIGN else [usual]) for role in ROLES]
     cases += [] if CAMPAIGN else [("engine", "primary"), ("engine", "worker-of-secondary")]
-    return pytest.mark.parametrize(("kind", "role"), [one for one in cases if one[1] != without])
+    return pytest.mark.parametrize(("kind", "role"), [case for case in cases if case[1] != without])
 
 
 def declared(example: Example) -> Operation:
@@ -67,8 +67,8 @@ OTHERS: Final = where(lambda one: not (one.reads or one.writes))
 
 def contents(name: str) -> list[str]:
     """Return the commands that create a database in which most examples succeed."""
-    made = [f"create-db {name} {TOKEN}", f"use-db {name} {PASSWORD}"]
-    return [*made, f"set {KEY} []", f"create-user {ANN} {TOKEN}"]
+    created = [f"create-db {name} {TOKEN}", f"use-db {name} {PASSWORD}"]
+    return [*created, f"set {KEY} []", f"create-user {ANN} {TOKEN}"]
 
 
 @cache
@@ -107,18 +107,18 @@ def ask(nodes: AllRoles, askers: Iterable[Asker], seconds: float = 0.0) -> None:
 def finish(nodes: AllRoles, askers: list[Asker]) -> None:
     """Wait for all responses, and assert that no request hangs or causes an internal error."""
     end = nodes.clock.seconds() + LIMIT
-    while waiting := [one for one in askers if one.is_refused is None and not one.read()]:
+    while waiting := [asker for asker in askers if asker.is_refused is None and not asker.read()]:
         assert nodes.clock.seconds() < end, waiting
         nodes.run(0.05)
-    assert [one for one in askers if INTERNAL.message.decode() in one.text] == []
+    assert [asker for asker in askers if INTERNAL.message.decode() in asker.text] == []
 
 
 def unlike_alone(askers: Iterable[Asker]) -> list[Asker]:
-    return [one for one in askers if one.is_refused != alone(one.example)[0]]
+    return [asker for asker in askers if asker.is_refused != alone(asker.example)[0]]
 
 
 def saying(askers: Iterable[Asker], *texts: str) -> list[Asker]:
-    return [one for one in askers if any(text in one.text for text in texts)]
+    return [asker for asker in askers if any(text in asker.text for text in texts)]
 
 
 def data_of(nodes: AllRoles) -> set[tuple[int, LogEntry]]:
@@ -152,13 +152,13 @@ def test_a_request_without_the_declared_login_or_right_is_refused(kind: str, rol
     needy = where(lambda one: one.needs is not Needs.NOTHING)
     askers = [nodes.asker(one, "d", LINEARIZABLE) for one in needy]
     for_admins = where(lambda one: one.needs & Needs.ADMIN)
-    askers += [nodes.asker(one, "d", f"use-db d {TOKEN}") for one in for_admins]
+    askers += [nodes.asker(for_admin, "d", f"use-db d {TOKEN}") for for_admin in for_admins]
     with_right = where(lambda one: one.right is not None)
     askers += [nodes.asker(one, "d", f"use-db d {ANN} {TOKEN}", LINEARIZABLE) for one in with_right]
     before = data_of(nodes)
     ask(nodes, askers, 0.1)
     finish(nodes, askers)
-    assert [one for one in askers if not one.is_refused] == []
+    assert [asker for asker in askers if not asker.is_refused] == []
     assert data_of(nodes) == before
 
 
@@ -193,7 +193,7 @@ def test_a_node_that_is_behind_gives_nothing_stale_to_linearizable_reads(
     # A worker relays some calls to its main process, which is up to date if it is the primary.
     is_relayed = {name for name, one in nodes.asked.registry.operations.items() if not one.reads}
     fresh = is_relayed if role == "worker-of-primary" else ()
-    assert [one for one in reads if one.read() and one.example.operation not in fresh] == []
+    assert [read for read in reads if read.read() and read.example.operation not in fresh] == []
     nodes.release_commits()
     finish(nodes, reads)
     assert unlike_alone(reads) == saying(reads, "stale") == []
@@ -224,9 +224,11 @@ def check_writes(nodes: AllRoles, role: str, askers: list[Asker]) -> None:
     The exception is a write that is never forwarded (``is_local``), which only the primary accepts.
     """
     finish(nodes, askers)
-    elsewhere = [one for one in askers if declared(one.example).is_local and "primary" not in role]
+    elsewhere = [
+        asker for asker in askers if declared(asker.example).is_local and "primary" not in role
+    ]
     assert saying(elsewhere, "restore on the primary") == elsewhere
-    assert unlike_alone(one for one in askers if one not in elsewhere) == []
+    assert unlike_alone(asker for asker in askers if asker not in elsewhere) == []
 
 
 @in_each_role()
@@ -249,7 +251,9 @@ def test_a_write_with_the_concern_majority_waits_for_its_commit(kind: str, role:
     ask(nodes, askers)
     nodes.run(0.5)
     assert [
-        one for one in askers if alone(one.example)[1] and one.read() and not one.is_refused
+        asker
+        for asker in askers
+        if alone(asker.example)[1] and asker.read() and not asker.is_refused
     ] == []
     nodes.release_commits()
     check_writes(nodes, role, askers)

@@ -39,16 +39,16 @@ class One:
             registry.operations[name] = replace(DECLARED[name], run=self._handler(name))
         self.dispatcher = Dispatcher(registry, self.journal, mock.Mock(), mock.Mock(), 100)
         self.ran: list[str] = []
-        self.answer: Any = None
+        self.response: Any = None
         self.session = Session(GONE, LINES, Identity("somewhere", principal=Principal(admin=True)))
         self.session.identity.database = mock.Mock(permissions={}, number=1)
 
     def _handler(self, name: str) -> Any:
         def handle(client: Session, *arguments: object) -> Any:
             self.ran.append(name)
-            if isinstance(self.answer, CommandError):
-                raise self.answer
-            return self.answer
+            if isinstance(self.response, CommandError):
+                raise self.response
+            return self.response
 
         return handle
 
@@ -78,8 +78,8 @@ def test_a_missing_login_is_reported_before_a_missing_primary(one: One) -> None:
 
 @pytest.mark.parametrize("word", ["get", "set", "increment", "remove"])
 def test_a_missing_database_is_reported_before_a_forbidden_secure_key(word: str) -> None:
-    answer = MemoryNode().tcp().ask(f"{word} $$token")
-    assert answer == "error no-db-selected\nerror error no-db-selected\n \n"
+    response = MemoryNode().tcp().ask(f"{word} $$token")
+    assert response == "error no-db-selected\nerror error no-db-selected\n \n"
 
 
 def test_reads_work_while_writes_are_refused_also_inside_rp(one: One) -> None:
@@ -94,25 +94,25 @@ def test_reads_work_while_writes_are_refused_also_inside_rp(one: One) -> None:
 def test_the_response_to_a_refused_write_also_waits_for_durability(one: One) -> None:
     one.ask(b"get k")
     assert one.session.output.index == 0
-    one.answer = CommandError(b"it is there already")
+    one.response = CommandError(b"it is there already")
     assert one.ask(b"set k v").message == b"it is there already"
     assert one.session.output.index == 7
 
 
 def test_the_audit_log_records_refused_calls_too(one: One) -> None:
-    told: list[tuple[str, Error | None]] = []
+    notifications: list[tuple[str, Error | None]] = []
     one.dispatcher.audit = mock.Mock(
-        outcome=lambda client, call, outcome: told.append((call.name, outcome))
+        outcome=lambda client, call, outcome: notifications.append((call.name, outcome))
     )
     one.ask(b"set k v")
     one.journal.refusal = NO_PRIMARY
     one.ask(b"set k v")
-    assert told == [("set", None), ("set", NO_PRIMARY)]
+    assert notifications == [("set", None), ("set", NO_PRIMARY)]
 
 
 def test_the_outcome_of_an_operation_that_waits_is_its_deferred(one: One) -> None:
-    one.answer = Deferred()
-    assert one.ask(b"get k") is one.answer
+    one.response = Deferred()
+    assert one.ask(b"get k") is one.response
 
 
 @pytest.mark.parametrize("waits", [False, True])

@@ -114,13 +114,13 @@ def test_the_fast_path_matches_the_general_path_for_keys_with_lifetimes(
             sent = [client_frame(t.encode()) if framed else f"{t}\n".encode() for t in texts]
             for data in [b"".join(sent)] if together else sent:
                 client.deliver(data)
-        answers = client.taken()
-        assert answers.count(b"value <Empty>") == 2
+        responses = client.taken()
+        assert responses.count(b"value <Empty>") == 2
         page.close()
         node.clock.advance(60.0)
         left = node.page("d").call("get", pattern="*")["entries"]
         assert [entry["key"] for entry in left] == sorted(keys)
-        return answers, [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
+        return responses, [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
 
     hot = run()
     with without_fast_path():

@@ -9,8 +9,7 @@ from msgspec import msgpack
 
 from nuntwist.cluster.forwarding.requests import decode_call, encode_call
 from nuntwist.database import expired_sessions
-from nuntwist.pipeline import idempotency
-from nuntwist.pipeline import response_expiry as answer_expiry
+from nuntwist.pipeline import idempotency, response_expiry
 from nuntwist.protocol.calls.requests import Numbering, Write
 from nuntwist.protocol.jsonrpc.methods import write_call
 from nuntwist.storage.files import MemoryFiles
@@ -108,12 +107,12 @@ def test_a_new_primary_trusts_the_records_unless_version_1_3_wrote_them(
     write(first, "a")
     with monkeypatch.context() as patch:
         if is_upgrade:
-            patch.setattr(answer_expiry, "CHUNK_VERSION", 0)
+            patch.setattr(response_expiry, "CHUNK_VERSION", 0)
         wait(first, 120)
     snapshot(first)
     second = start(killed(files))
     wait(second, 120)
-    second.node.answer_expiry.lead()
+    second.node.response_expiry.lead()
     assert retry(second.page("board", session="b"), 120) == (UNKNOWN if is_upgrade else 2)
     write(second, "c")
     wait(second, 120)

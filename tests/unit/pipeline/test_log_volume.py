@@ -26,7 +26,7 @@ def increments(numbers: Iterable[int], **params: Any) -> bytes:
 
 
 def values(page: PageConnection) -> list[int]:
-    return [answer["result"]["value"] for answer in page.messages()]
+    return [response["result"]["value"] for response in page.messages()]
 
 
 @pytest.mark.parametrize("member", [1, 2], ids=["direct", "forwarded"])

@@ -44,8 +44,8 @@ def test_a_long_write_needs_only_a_login(site: Site) -> None:
 def test_long_credentials_are_refused_in_both_dialects(site: Site) -> None:
     text = "x" * MAX_CREDENTIALS
     for field in ("token", "user", "session"):
-        answer = site.node.page().call("login", database="d", **{field: text})
-        assert "of a login may have" in answer["message"]
+        response = site.node.page().call("login", database="d", **{field: text})
+        assert "of a login may have" in response["message"]
     for command in ("auth admin", "use-db d", "use-db d ann"):
         assert "of a login may have" in site.node.tcp().ask(f"{command} {text}")
 

@@ -220,10 +220,10 @@ def test_a_watcher_that_does_not_read_is_closed_and_counted() -> None:
 def test_the_largest_backlogs_are_closed_when_total_output_exceeds_its_limit() -> None:
     node = MemoryNode(limits=Limits(output_limit=100_000, output_total=400_000))
     node.admin("create-db d t").close()
-    most = [connect(node, "watch k", "watch big") for _ in range(3)]
+    maximum = [connect(node, "watch k", "watch big") for _ in range(3)]
     few = [connect(node, "watch k") for _ in range(10)]
     quick, writer = connect(node, "watch k", "watch big"), connect(node)
-    for client in (*most, *few):
+    for client in (*maximum, *few):
         client.transport.producer.pauseProducing()
     for _ in range(8):
         writer.send("set big " + "x" * 3000)
@@ -235,7 +235,7 @@ def test_the_largest_backlogs_are_closed_when_total_output_exceeds_its_limit() -
     for _ in range(40):
         writer.send("set k " + "x" * 300)
         quick.received()
-    closed = [client.transport.aborted for client in most]
+    closed = [client.transport.aborted for client in maximum]
     assert any(closed)
     assert not any(client.transport.aborted for client in (*few, quick, writer))
     assert node.node.counters.watchers_closed == sum(closed)

@@ -12,7 +12,7 @@ import pytest
 
 from nuntwist.database import expired_sessions
 from nuntwist.database.database import SESSION_PREFIX, SHARDS
-from nuntwist.pipeline import response_expiry as answer_expiry
+from nuntwist.pipeline import response_expiry
 from nuntwist.pipeline.response_expiry import CHECK_SECONDS, KEEP_SECONDS
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
@@ -50,7 +50,7 @@ def increment(node: MemoryNode, session: str, once: int, **params: Any) -> Any:
 def test_only_the_sessions_that_have_not_written_for_an_hour_lose_their_keys(
     node: MemoryNode,
 ) -> None:
-    count = 2 * answer_expiry.AT_ONCE + 1
+    count = 2 * response_expiry.AT_ONCE + 1
     for number in range(count):
         increment(node, str(number), 1)
     wait(node, KEEP_SECONDS - CHECK_SECONDS)
@@ -133,8 +133,8 @@ def test_responses_expire_once_writes_are_accepted_again(node: MemoryNode) -> No
 def test_a_forwarded_result_expires_on_all_nodes_and_forwarding_continues(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(answer_expiry, "KEEP_SECONDS", 1.0)
-    monkeypatch.setattr(answer_expiry, "CHECK_SECONDS", 0.5)
+    monkeypatch.setattr(response_expiry, "KEEP_SECONDS", 1.0)
+    monkeypatch.setattr(response_expiry, "CHECK_SECONDS", 0.5)
     nodes = formed()
     page = nodes.nodes[2].page("d", "t", session="s")
 

@@ -19,7 +19,7 @@ def pipeline(page: PageConnection, *calls: tuple[str, dict[str, object]]) -> Non
         {"id": once, "method": method, "params": {**params, "once": once, "answered": 0}}
         for once, (method, params) in enumerate(calls, 1)
     ]
-    page.deliver(b"".join(client_frame(json.dumps(one).encode()) for one in messages))
+    page.deliver(b"".join(client_frame(json.dumps(message).encode()) for message in messages))
 
 
 @pytest.mark.parametrize("majority", [True, False])

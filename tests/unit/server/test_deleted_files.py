@@ -65,7 +65,7 @@ def alarm_after(running: Running, checks: int) -> str:
     with capturedLogs() as events:
         for _ in range(checks):
             running.wait()
-    (alarm,) = [formatEvent(one) for one in events if one["log_level"] is LogLevel.critical]
+    (alarm,) = [formatEvent(event) for event in events if event["log_level"] is LogLevel.critical]
     return str(alarm)
 
 

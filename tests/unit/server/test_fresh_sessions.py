@@ -17,11 +17,11 @@ READER = 4
 def nodes() -> MemorySet:
     """Return a replica set with the write concern ``primary``. A non-voting node acts as the
     worker."""
-    made = MemorySet(readers=1)
-    made.run(2.0)
-    node = made.nodes[READER].node
+    created = MemorySet(readers=1)
+    created.run(2.0)
+    node = created.nodes[READER].node
     FreshSessions(node.pipeline, node.info)
-    return made
+    return created
 
 
 def test_a_new_session_sees_an_acknowledged_write_that_is_not_committed_yet(
@@ -54,12 +54,12 @@ def test_a_new_session_reads_after_a_delay_if_the_primary_is_unreachable(nodes: 
 def on_engine() -> EngineSet:
     """Return a primary with a shared log and the key ``k``. Node 2 is a reader that acts as the
     worker."""
-    made = EngineSet(1, readers=1)
-    made.form()
-    made.ask(1, "create-db d t", "use-db d t", "set k old")
-    node = made.nodes[2].node
+    created = EngineSet(1, readers=1)
+    created.form()
+    created.ask(1, "create-db d t", "use-db d t", "set k old")
+    node = created.nodes[2].node
     FreshSessions(node.pipeline, node.info)
-    return made
+    return created
 
 
 def test_a_new_session_appends_nothing_to_an_engine(on_engine: EngineSet) -> None:
@@ -83,4 +83,4 @@ def test_a_new_session_can_read_while_a_write_waits_for_the_engine(on_engine: En
     on_engine.run(0.1)
     read = Request(on_engine.network, address_of(2), ["use-db d t", "get k"])
     on_engine.run(1.0)
-    assert "value old" in read.answers[-1]
+    assert "value old" in read.responses[-1]

@@ -72,12 +72,12 @@ def test_members_with_different_plugins_log_the_difference_once() -> None:
         nodes.run(10)
         nodes.heal()
         nodes.run(10)
-    said = sorted(text for text in map(formatEvent, events) if "other plugins" in text)
-    assert [text.partition(", so")[0] for text in said] == [
+    output = sorted(text for text in map(formatEvent, events) if "other plugins" in text)
+    assert [text.partition(", so")[0] for text in output] == [
         "the node at node-1:3014 has other plugins (none) than this one (commands)",
         "the node at node-2:3014 has other plugins (none) than this one (commands)",
         *["the node at node-3:3014 has other plugins (commands) than this one (none)"] * 2,
     ]
-    answer = nodes.nodes[1].admin().ask("cluster-state json").splitlines()[0]
-    replicas = json.loads(answer.partition(" ")[2])["replicas"]
-    assert [one["plugins"] for one in replicas] == [[], [], ["commands"]]
+    response = nodes.nodes[1].admin().ask("cluster-state json").splitlines()[0]
+    replicas = json.loads(response.partition(" ")[2])["replicas"]
+    assert [replica["plugins"] for replica in replicas] == [[], [], ["commands"]]

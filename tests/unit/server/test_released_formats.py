@@ -24,7 +24,7 @@ releases = pytest.mark.parametrize("release", sorted(FORMATS.iterdir()), ids=lam
 def check_database(node: MemoryNode) -> None:
     page = node.page("shop")
     entries = page.call("get", pattern="*")["entries"]
-    assert {one["key"]: one["value"] for one in entries} == VALUES
+    assert {entry["key"]: entry["value"] for entry in entries} == VALUES
     assert (
         node.page().call("login", database="shop", user="peer", token="secret")["rights"] == "s *"
     )
@@ -61,7 +61,7 @@ def test_a_snapshot_that_was_split_by_hash_is_loaded_and_replaced_by_a_sorted_on
         found = {key: value for key, (value, _) in state(node)[b"d"].items() if key[:1] != b"$"}
         assert found == expected
         entries = node.page("d", "t").call("get", pattern="k*")["entries"]
-        assert [one["key"].encode() for one in entries] == sorted(expected)
+        assert [entry["key"].encode() for entry in entries] == sorted(expected)
         using(node).send(f"remove k5{partitions}")
         del expected[b"k5%d" % partitions]
         snapshot(node)

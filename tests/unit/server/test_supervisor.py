@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError
-from nuntwist.server.workers.channel import NO_ANSWER, Channel
+from nuntwist.server.workers.channel import NO_RESPONSE, Channel
 from nuntwist.server.workers.supervisor import (
     FIRST_DELAY,
     SILENT_SECONDS,
@@ -84,12 +84,19 @@ class Child(StringTransport):
 
 @pytest.fixture
 def child(tmp_path: Path) -> Child:
-    made = Child(tmp_path)
-    assert (made.status(), made.metrics()) == (("this worker is starting", None), ("0.0", "0.0"))
-    made.channel.call("ready")
-    made.run(2 * START_SECONDS)
-    assert (made.status(), made.metrics(), made.signals) == ((None, None), ("1.0", "0.0"), [])
-    return made
+    created = Child(tmp_path)
+    assert (created.status(), created.metrics()) == (
+        ("this worker is starting", None),
+        ("0.0", "0.0"),
+    )
+    created.channel.call("ready")
+    created.run(2 * START_SECONDS)
+    assert (created.status(), created.metrics(), created.signals) == (
+        (None, None),
+        ("1.0", "0.0"),
+        [],
+    )
+    return created
 
 
 def test_a_paused_worker_is_reported_as_down_and_then_replaced(child: Child) -> None:
@@ -139,9 +146,9 @@ def test_a_stop_leaves_no_timer(child: Child) -> None:
 def test_a_late_response_to_an_abandoned_call_is_ignored(child: Child) -> None:
     results: list[Any] = []
     child.channel.call("ready").addBoth(results.append)
-    child.channel.give_up(NO_ANSWER)
+    child.channel.give_up(NO_RESPONSE)
     child.run(1.0)
-    assert [one.type for one in results] == [CommandError]
+    assert [result.type for result in results] == [CommandError]
 
 
 def test_cleaning_the_log_fails_while_a_worker_is_down(tmp_path: Path) -> None:

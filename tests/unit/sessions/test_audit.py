@@ -19,7 +19,7 @@ from nuntwist.server.logger import AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.rules import BOARDS, Site
-from tests.support.memory_sets.forwarding_set import answers, formed
+from tests.support.memory_sets.forwarding_set import formed, responses
 
 
 @pytest.fixture
@@ -158,7 +158,7 @@ def test_a_forwarded_command_is_audited_on_the_secondary_and_the_primary(
         )
     admin = three.nodes[2].admin("use-db d t")
     noted.clear()
-    assert answers(three, admin, "create-user ana hush") == "ok \n"
+    assert responses(three, admin, "create-user ana hush") == "ok \n"
     assert noted == [
         ("admin", "d", "create-user", "ana ***", "forwarded"),
         ("admin", "d", "create-user", "ana ***", "ok"),
@@ -194,12 +194,12 @@ def test_a_forwarded_pattern_removal_is_audited_on_both_nodes(noted: list[tuple[
             node.node.catalogue, node.node.registry.operations
         )
     admin = three.nodes[2].admin("use-db d t")
-    answers(three, admin, "create-user ana hush")
-    answers(three, admin, "set-permissions ana rwx *")
+    responses(three, admin, "create-user ana hush")
+    responses(three, admin, "set-permissions ana rwx *")
     page = three.nodes[2].page("d", "hush", user="ana")
     noted.clear()
     page.call("remove", pattern="orders/*")
-    answers(three, admin, "ping")
+    responses(three, admin, "ping")
     assert noted == [
         ("user ana", "d", "remove_matching", "orders/*", "forwarded"),
         ("user ana", "d", "remove_matching", "orders/*", "ok"),
@@ -275,11 +275,11 @@ def test_a_new_audit_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
 def test_a_full_disk_drops_audit_lines_reports_them_and_fails_no_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock, told = Clock(), list[LogEvent]()
+    clock, log_lines = Clock(), list[LogEvent]()
 
     def see(event: LogEvent) -> None:
         if event.get("lost"):
-            told.append(event)
+            log_lines.append(event)
 
     def full(*_: object) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -292,11 +292,11 @@ def test_a_full_disk_drops_audit_lines_reports_them_and_fails_no_command(
             assert audited().admin("create-db d t").ask("ping") == "pong\nok \n"
             file.writer.close()
             audited().admin().close()
-            assert [event["lost"] for event in told] == [2]
+            assert [event["lost"] for event in log_lines] == [2]
             clock.advance(LOG_SECONDS)
             file.writer.close()
         audited().admin().close()
-        assert [event["lost"] for event in told] == [2, 3]
+        assert [event["lost"] for event in log_lines] == [2, 3]
     finally:
         globalLogPublisher.removeObserver(see)
         file.close()

@@ -79,8 +79,8 @@ def test_held_responses_to_pipelined_writes_are_stored_once() -> None:
     session, _ = connected()
     session.output.depend_on(1)
     for _number in range(100):
-        delivery.add_answers(session, "answer", b"ok \n", calls=1, cost=0)
+        delivery.add_responses(session, "response", b"ok \n", calls=1, cost=0)
     delivery.send_batch(visible=0, last=1)
     (batch,) = session.output.held_batches()
-    assert [(part.kind, part.calls) for part in batch.parts] == [("answer", 100)]
+    assert [(part.kind, part.calls) for part in batch.parts] == [("response", 100)]
     assert batch.parts[0].data is batch.data

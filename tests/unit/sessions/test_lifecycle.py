@@ -16,25 +16,25 @@ class Connection:
     """A fake connection that records the calls that it receives."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.notifications: list[str] = []
 
     def write(self, data: bytes) -> None:
-        self.told.append(data.decode())
+        self.notifications.append(data.decode())
 
     def pause_reading(self) -> None:
-        self.told.append("pause")
+        self.notifications.append("pause")
 
     def release_input(self) -> None:
         pass
 
     def resume_reading(self) -> None:
-        self.told.append("resume")
+        self.notifications.append("resume")
 
     def end(self) -> None:
-        self.told.append("end")
+        self.notifications.append("end")
 
     def abort(self, reason: str) -> None:
-        self.told.append(f"abort: {reason}")
+        self.notifications.append(f"abort: {reason}")
 
 
 class One:
@@ -66,11 +66,11 @@ def test_pending_commands_get_their_responses_before_the_close(one: One) -> None
     one.send(b"use-db d t", b"get k")
     one.connections.finish(one.session)
     one.node.settle()
-    text, _, after = "".join(one.connection.told).partition("end")
+    text, _, after = "".join(one.connection.notifications).partition("end")
     assert text == "ok \nvalue v\nok \n"
     one.send(b"get k")
     one.node.settle()
-    assert "value" not in after + one.connection.told[-1]
+    assert "value" not in after + one.connection.notifications[-1]
 
 
 def test_a_blocked_call_delays_the_close(one: One) -> None:
@@ -78,11 +78,11 @@ def test_a_blocked_call_delays_the_close(one: One) -> None:
     one.send(b"ping")
     one.connections.finish(one.session)
     one.node.settle()
-    assert "end" not in one.connection.told
+    assert "end" not in one.connection.notifications
     one.session.input.unblock(Reason.CALL)
     one.pipeline._resume(one.session)
     one.node.settle()
-    assert one.connection.told[-2:] == ["pong\nok \n", "end"]
+    assert one.connection.notifications[-2:] == ["pong\nok \n", "end"]
 
 
 def test_queued_commands_of_a_paused_connection_delay_the_close(one: One) -> None:
@@ -90,10 +90,10 @@ def test_queued_commands_of_a_paused_connection_delay_the_close(one: One) -> Non
     one.send(b"ping")
     one.connections.finish(one.session)
     one.node.settle()
-    assert "end" not in one.connection.told
+    assert "end" not in one.connection.notifications
     one.connections.set_paused(one.session, False)
     one.node.settle()
-    assert one.connection.told[-2:] == ["pong\nok \n", "end"]
+    assert one.connection.notifications[-2:] == ["pong\nok \n", "end"]
 
 
 def test_the_first_close_reason_is_kept(one: One) -> None:
@@ -116,20 +116,20 @@ def test_a_revoked_session_loses_its_watches_and_queued_commands(one: One) -> No
     one.node.settle()
     assert one.session.identity.database is None
     assert one.session.status.close_reason == SIGNED_OUT
-    assert one.connection.told[-1] == "end"
-    assert "value" not in "".join(one.connection.told)
+    assert one.connection.notifications[-1] == "end"
+    assert "value" not in "".join(one.connection.notifications)
 
 
 def test_a_revoked_client_that_is_not_reading_is_aborted_at_once(one: One) -> None:
     one.connections.set_paused(one.session, True)
     one.connections.revoke(one.session)
-    assert one.connection.told == ["pause", "abort: signed out"]
+    assert one.connection.notifications == ["pause", "abort: signed out"]
 
 
 def test_a_revoked_client_that_stops_reading_during_the_close_is_aborted(one: One) -> None:
     one.connections.revoke(one.session)
     one.connections.set_paused(one.session, True)
-    assert one.connection.told[-1] == "abort: signed out"
+    assert one.connection.notifications[-1] == "abort: signed out"
 
 
 def test_disconnect_releases_everything_and_is_idempotent(one: One) -> None:

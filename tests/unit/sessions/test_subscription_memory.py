@@ -19,7 +19,7 @@ OK = "ok \n"
 
 
 @pytest.fixture
-def told() -> Iterator[list[str]]:
+def log_lines() -> Iterator[list[str]]:
     """The log messages about connections that were closed for their watches."""
     lines: list[str] = []
 
@@ -50,32 +50,32 @@ def watch(client: LineConnection, name: str, size: int) -> str:
     return client.ask("\n".join(f"watch {f'{name}{n:05}':x<{LONG}}" for n in range(count)))
 
 
-def test_the_connection_that_watches_most_is_closed_at_the_limit(told: list[str]) -> None:
+def test_the_connection_that_watches_most_is_closed_at_the_limit(log_lines: list[str]) -> None:
     node = node_with()
-    usual, much, most = using(node), using(node), using(node)
-    usual.ask("watch a\nwatch b")
+    original, much, maximum = using(node), using(node), using(node)
+    original.ask("watch a\nwatch b")
     assert watch(much, "much", LIMIT // 3) == OK * (LIMIT // 3 // (EACH + LONG))
-    watch(most, "most", LIMIT // 2)
-    assert told == []
+    watch(maximum, "most", LIMIT // 2)
+    assert log_lines == []
     # A smaller connection crosses the limit, but the largest one is closed.
     watch(using(node), "new", LIMIT // 5)
-    (line,) = told
-    assert line.startswith(f"closed {most.protocol.session.identity.peer}: its ")
+    (line,) = log_lines
+    assert line.startswith(f"closed {maximum.protocol.session.identity.peer}: its ")
     assert node.node.counters.watches_closed == 1
-    assert most.closed
+    assert maximum.closed
     assert not much.closed
     using(node).ask("set a 1")
     assert node.admin("use-db d t").ask("set a 1") == OK
-    assert usual.received() == "changed a 1\nchanged-version a 0 1\n"
+    assert original.received() == "changed a 1\nchanged-version a 0 1\n"
 
 
-def test_a_connection_closed_for_its_watches_adds_no_more_of_them(told: list[str]) -> None:
+def test_a_connection_closed_for_its_watches_adds_no_more_of_them(log_lines: list[str]) -> None:
     node = node_with()
     client = using(node)
     # The commands arrive in one chunk, so many are still queued when the connection is closed.
     watch(client, "k", 3 * LIMIT)
     assert client.closed
-    assert len(told) == 1
+    assert len(log_lines) == 1
     assert node.node.pipeline.subscriptions.total == 0
     assert not node.node.catalogue.by_name[b"d"].watchers
 

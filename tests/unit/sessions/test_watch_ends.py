@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.forwarding_set import at, formed, responses
 
 NO_DB = "error no-db-selected\nerror error no-db-selected\n \n"
 DROPPED = "error the database was dropped \n"
@@ -100,5 +100,5 @@ def test_watchers_on_every_node_of_a_replica_set_are_notified_of_a_drop() -> Non
     for client in watching.values():
         assert client.ask("watch k") == "ok \n"
     admin = nodes.nodes[nodes.secondaries()[0]].admin()
-    assert answers(nodes, admin, "drop-db d") == "drop-db success\nok \n"
+    assert responses(nodes, admin, "drop-db d") == "drop-db success\nok \n"
     assert [client.received() for client in watching.values()] == [DROPPED] * 3

@@ -71,15 +71,15 @@ def test_a_value_is_erased_although_other_writes_begin_at_any_step(
         writer = using(node, database)
         threads.hold = True
         admin.send("\n".join(ERASE))
-        answers = ""
+        responses = ""
         step = 0
-        while answers.count("ok \n") < len(ERASE):
+        while responses.count("ok \n") < len(ERASE):
             if step >= first:
                 writer.send(f"set n {step}")
             threads.run_one()
             node.settle()
-            answers += admin.received()
-            assert "error" not in answers
+            responses += admin.received()
+            assert "error" not in responses
             step += 1
         assert holders(disk) == []
         oplog.close()

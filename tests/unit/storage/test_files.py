@@ -185,20 +185,20 @@ def test_a_replacement_that_fails_leaves_the_old_one(files: MemoryFiles, operati
 def test_a_flush_on_macos_falls_back_to_fsync_only_where_a_full_flush_is_not_supported(
     monkeypatch: pytest.MonkeyPatch, error: int | None, calls: list[str]
 ) -> None:
-    made = []
+    created = []
 
     def control(descriptor: int, command: int) -> None:
         assert (descriptor, command) == (7, 51)
-        made.append("full")
+        created.append("full")
         if error:
             raise OSError(error, os.strerror(error))
 
     with monkeypatch.context() as patch:
         patch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
         patch.setattr(fcntl, "fcntl", control)
-        patch.setattr(os, "fsync", lambda _: made.append("fsync"))
+        patch.setattr(os, "fsync", lambda _: created.append("fsync"))
         try:
             flush_to_disk(7)
         except OSError:
-            made.append("raised")
-    assert made == calls
+            created.append("raised")
+    assert created == calls

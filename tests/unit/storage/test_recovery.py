@@ -42,9 +42,9 @@ def snapshot_of(files: MemoryFiles, number: int) -> dict[str, bytes]:
     return {name: bytes(files.contents[name]) for name in files.names() if name.startswith(begins)}
 
 
-def put_back(files: MemoryFiles, kept: dict[str, bytes]) -> None:
+def put_back(files: MemoryFiles, saved: dict[str, bytes]) -> None:
     """Restore files to the saved contents."""
-    files.contents.update({name: bytearray(content) for name, content in kept.items()})
+    files.contents.update({name: bytearray(content) for name, content in saved.items()})
 
 
 @pytest.mark.parametrize("admin_first", [False, True])

@@ -135,7 +135,7 @@ def test_a_suspended_visitor_is_sent_nothing_until_it_watches_again(
     site.node.settle()
     for page in pages:
         page.messages()
-        assert [message["method"] for message in page.told] == ["ended"]
+        assert [message["method"] for message in page.notifications] == ["ended"]
     site.set({"cards/1": 1})
     assert methods(pages[-1]) == ["changes"]
 
@@ -192,4 +192,8 @@ def test_a_flood_does_not_drop_other_messages(
         message = json.encode(Published(value=Raw(b"1"), session="", user=user))
         node.pipeline.state.apply((message, 0, 1, 0, PUBLISH, number, target))
     site.node.settle()
-    assert [told["params"]["from"] for told in pages[0].messages()] == ["eve", "eve", sender]
+    assert [notification["params"]["from"] for notification in pages[0].messages()] == [
+        "eve",
+        "eve",
+        sender,
+    ]

@@ -11,7 +11,7 @@ import pytest
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import REMOVE, SET
 from nuntwist.database import key_index
-from nuntwist.database.database import TOKEN_KEY, USER_PREFIX, Database
+from nuntwist.database.database import TOKEN_KEY, USER_PREFIX, StoredDatabase
 from nuntwist.database.queries import field_index
 from nuntwist.database.queries.field_index import FieldIndex, sort_key
 from nuntwist.database.ranges import EVERYTHING
@@ -22,7 +22,7 @@ from tests.support.memory_nodes.json_node import kind
 LARGE = 1_000
 
 
-def filled(**limits: Any) -> tuple[MemoryNode, Database]:
+def filled(**limits: Any) -> tuple[MemoryNode, StoredDatabase]:
     node = MemoryNode(limits=Limits(**limits))
     sets = "\n".join(f'set q/{n} {{"votes":{n}}}' for n in range(LARGE))
     node.admin("create-db board tok", "use-db board tok", sets)
@@ -30,8 +30,8 @@ def filled(**limits: Any) -> tuple[MemoryNode, Database]:
 
 
 def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> Any:
-    answer = page.call("get", pattern=pattern, order_by=member, reverse=True, limit=1)
-    return answer["entries"][0]["key"] if "entries" in answer else kind(answer)
+    response = page.call("get", pattern=pattern, order_by=member, reverse=True, limit=1)
+    return response["entries"][0]["key"] if "entries" in response else kind(response)
 
 
 def elsewhere(node: MemoryNode, number: int = 1) -> PageConnection:
@@ -41,7 +41,7 @@ def elsewhere(node: MemoryNode, number: int = 1) -> PageConnection:
     return page
 
 
-def indexes(database: Database) -> int:
+def indexes(database: StoredDatabase) -> int:
     return sum(map(len, database.key_index.followers.values()))
 
 
@@ -52,18 +52,18 @@ def test_indexes_are_right_after_writes_during_their_build(
     monkeypatch.setattr(key_index, "BATCH", 3)
     for name, value in {"BATCH": 3, "_STEP_KEYS": 50, "_RUN": 128, "_SAMPLE": 8}.items():
         monkeypatch.setattr(field_index, name, value)
-    chance, database = random.Random(seed), Database(1, b"d", b"none")
+    rng, database = random.Random(seed), StoredDatabase(1, b"d", b"none")
     data = {b"%d" % number: number % 7 for number in range(0, 3_000, 2)}
     database.load([(b"%d" % value, 0, 1, 1, SET, 1, key) for key, value in data.items()])
 
     def write() -> None:
         for _ in range(4):
-            key = b"%d" % chance.randrange(3_000)
-            if chance.random() < 0.4:
+            key = b"%d" % rng.randrange(3_000)
+            if rng.random() < 0.4:
                 data.pop(key, None)
                 database.store((None, -1, 2, 2, REMOVE, 1, key))
             else:
-                data[key] = chance.randrange(7)
+                data[key] = rng.randrange(7)
                 database.store((b"%d" % data[key], 0, 2, 2, SET, 1, key))
 
     for _ in database.key_index.build():
@@ -82,7 +82,7 @@ def test_indexes_are_right_after_writes_during_their_build(
 
 
 def test_a_built_index_equals_one_maintained_by_writes() -> None:
-    database, paths = Database(1, b"d", b"none"), (("a", "b"), ("c",))
+    database, paths = StoredDatabase(1, b"d", b"none"), (("a", "b"), ("c",))
     built, written = (FieldIndex(database, b"", EVERYTHING, None, paths) for _ in range(2))
     list(written.build())
     for number in range(300):
@@ -96,7 +96,7 @@ def test_a_built_index_equals_one_maintained_by_writes() -> None:
 
 
 def test_callers_share_a_build_and_a_load_restarts_it() -> None:
-    database, keys = Database(1, b"d", b"none"), [b"%d" % number for number in range(4_000)]
+    database, keys = StoredDatabase(1, b"d", b"none"), [b"%d" % number for number in range(4_000)]
     database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[:2_000]])
     first, second = database.key_index.build(), database.key_index.build()
     for _ in range(20):
@@ -110,7 +110,7 @@ def test_callers_share_a_build_and_a_load_restarts_it() -> None:
 
 
 def test_only_growth_freezes_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:
-    database, freezes = Database(1, b"d", b"none"), list[None]()
+    database, freezes = StoredDatabase(1, b"d", b"none"), list[None]()
     monkeypatch.setattr(key_index, "_FREEZE_AFTER", 100)
     monkeypatch.setattr(key_index, "freeze_heap", lambda: freezes.append(None))
     for number in range(5_000):
@@ -227,8 +227,8 @@ def test_a_small_index_is_built_while_a_large_one_waits() -> None:
 
 
 def watch(page: PageConnection, pattern: str, member: str = "votes") -> str:
-    answer = page.call("watch", query={"pattern": pattern, "order_by": member})
-    return "window" if "window" in answer else kind(answer)
+    response = page.call("watch", query={"pattern": pattern, "order_by": member})
+    return "window" if "window" in response else kind(response)
 
 
 def test_unused_indexes_make_room_and_an_address_gets_only_its_share() -> None:
@@ -237,8 +237,8 @@ def test_unused_indexes_make_room_and_an_address_gets_only_its_share() -> None:
     assert [top(page, "votes", f"q/{n}*") for n in (7, 8, 9)] == ["q/799", "q/899", "q/999"]
     assert indexes(database) == 2
     assert [watch(page, f"q/{n}*") for n in (1, 2, 3)] == ["window", "window", "too_large"]
-    answers = [watch(elsewhere(node, n), f"q/{n}*") for n in range(10, 17)]
-    assert answers == ["window"] * 6 + ["too_large"]
+    responses = [watch(elsewhere(node, n), f"q/{n}*") for n in range(10, 17)]
+    assert responses == ["window"] * 6 + ["too_large"]
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["longer and longer", "shorter and shorter"])
@@ -249,11 +249,11 @@ def test_a_key_is_in_a_limited_number_of_indexes(step: int) -> None:
     page.call("set", key=key, value=1)
     assert {top(page, "votes", pattern) for pattern in patterns} == {key}
     assert indexes(database) == share
-    answers = [
+    responses = [
         [watch(page, patterns.pop()) for _ in range(share + 1)].count("window")
         for page in [page, *(elsewhere(node, number) for number in range(4))]
     ]
-    assert answers == [share] * 4 + [0]
+    assert responses == [share] * 4 + [0]
     assert watch(page, "q/1*") == "window"
 
 
@@ -274,8 +274,8 @@ def test_a_database_may_be_dropped_while_its_index_is_built() -> None:
         page.send(json.dumps(request))
         admin.send("drop-db board")
     node.settle()
-    (answer,) = page.messages()
-    assert "error" in answer
+    (response,) = page.messages()
+    assert "error" in response
     assert node.node.pipeline.subscriptions.total == 0
 
 

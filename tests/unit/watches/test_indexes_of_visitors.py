@@ -43,8 +43,8 @@ def visitor(site: Site, address: int) -> PageConnection:
 
 
 def watch(page: PageConnection, room: object) -> str:
-    answer = page.call("watch", query={"pattern": f"rooms/{room}/*", "order_by": "at"})
-    return "window" if "window" in answer else kind(answer)
+    response = page.call("watch", query={"pattern": f"rooms/{room}/*", "order_by": "at"})
+    return "window" if "window" in response else kind(response)
 
 
 @pytest.mark.parametrize("query", [{}, {"order_by": "at"}, {"where": {"by": 1}}])
@@ -59,7 +59,7 @@ def test_the_prefixes_within_a_segment_share_an_index() -> None:
     site = chat()
     page = visitor(site, 1)
     patterns = ["rooms/1/*", "rooms/1/1*", "rooms/1/12*", "rooms/1/3*", "rooms/1/1", "r*", "room*"]
-    counts = [page.call("get", pattern=one, count=True)["count"] for one in patterns]
+    counts = [page.call("get", pattern=pattern, count=True)["count"] for pattern in patterns]
     assert (counts, sizes(site)) == ([3, 2, 1, 0, 1, 9, 9], [3, 9])
     page.call("watch", query={"pattern": "rooms/1/1*"})
     page.changes()

@@ -24,9 +24,9 @@ def test_a_client_resumes_from_its_position(node: MemoryNode) -> None:
     writer.call("remove", key="k2")
     writer.call("set", key="other", value=1)
     again = node.page("board")
-    answer = again.call("watch", patterns=["k*"], since=position)
-    assert answer["reset"] is False
-    changes = {one["key"]: one.get("value") for one in again.changes()}
+    response = again.call("watch", patterns=["k*"], since=position)
+    assert response["reset"] is False
+    changes = {change["key"]: change.get("value") for change in again.changes()}
     assert changes == {"k1": "changed", "k2": None}
 
 
@@ -38,8 +38,8 @@ def test_an_unknown_position_gets_the_whole_state(node: MemoryNode, since: str) 
     page = node.page("board")
     page.send(f'{{"id":9,"method":"watch","params":{{"patterns":["k"],"since":"{since}"}}}}')
     node.clock.advance(3.0)
-    answer = page.messages()[-1]
-    assert (answer["id"], answer["result"]["reset"]) == (9, True)
+    response = page.messages()[-1]
+    assert (response["id"], response["result"]["reset"]) == (9, True)
 
 
 def test_returning_clients_share_one_read_of_the_log(
@@ -59,7 +59,7 @@ def test_only_the_oldest_blocks_of_the_log_are_dropped_for_room(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resume, "BLOCK", 10)
-    monkeypatch.setattr(resume, "KEPT_BYTES", 9_000)
+    monkeypatch.setattr(resume, "SAVED_BYTES", 9_000)
     positions = []
     for _ in range(2):
         positions.append(node.page("board").call("watch", patterns=[])["position"])

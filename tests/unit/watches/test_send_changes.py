@@ -60,8 +60,8 @@ def hall(monkeypatch: pytest.MonkeyPatch) -> Hall:
     return Hall(monkeypatch)
 
 
-def told(page: PageConnection) -> list[Any]:
-    return [one["params"] for one in page.messages() if one.get("method") == "changes"]
+def notifications(page: PageConnection) -> list[Any]:
+    return [message["params"] for message in page.messages() if message.get("method") == "changes"]
 
 
 def test_a_large_audience_gets_merged_changes_in_a_bounded_share_of_the_time(hall: Hall) -> None:
@@ -70,7 +70,7 @@ def test_a_large_audience_gets_merged_changes_in_a_bounded_share_of_the_time(hal
     run(hall.clock, 1.0, [voter])
     hall.clock.advance(0.2)
     assert len(voter.waits) > 250
-    for messages in map(told, crowd):
+    for messages in map(notifications, crowd):
         assert 5 < len(messages) <= 0.4 / (300 * 0.1 * MS)
         assert messages[-1]["changes"][0]["value"] == hall.site.value("cards/1")
 
@@ -86,7 +86,10 @@ def test_the_first_change_is_sent_at_once_and_a_small_audience_waits_for_no_larg
     assert not any(page.changes() for page in crowd)
     # One resume token covers all of a client's watches, so the change to chat/1 cannot be sent
     # without the delayed change to cards/1.
-    assert {one["key"]: one["value"] for one in both.changes()} == {"cards/1": 2, "chat/1": "hello"}
+    assert {change["key"]: change["value"] for change in both.changes()} == {
+        "cards/1": 2,
+        "chat/1": "hello",
+    }
     hall.clock.advance(0.1)
     assert all(page.changes()[0]["value"] == 2 for page in crowd)
     assert both.changes() == []
@@ -102,10 +105,10 @@ def test_a_count_is_sent_less_often_while_clients_wait_for_their_handshake(
     for votes in (1, 2):
         hall.site.set({f"cards/{votes}": {"votes": votes}})
         hall.clock.advance(0.05)
-    assert len(told(listing[0])) == 2
-    assert len(told(counting[0])) == (1 if clients_wait else 2)
+    assert len(notifications(listing[0])) == 2
+    assert len(notifications(counting[0])) == (1 if clients_wait else 2)
     hall.clock.advance(send_changes.MAX_COUNT_REST)
-    assert told(counting[1])[-1]["windows"][0]["count"] == 2
+    assert notifications(counting[1])[-1]["windows"][0]["count"] == 2
 
 
 def test_a_writer_gets_its_own_change_before_its_response_and_the_audience(hall: Hall) -> None:
@@ -115,9 +118,9 @@ def test_a_writer_gets_its_own_change_before_its_response_and_the_audience(hall:
         page.changes()
     send(writer, "set", key="cards/2", value={"votes": 2})
     hall.node.settle()
-    change, answer = writer.messages()
+    change, response = writer.messages()
     assert change["params"]["windows"][0]["placed"] == [[0, "cards/2"]]
-    assert "result" in answer
+    assert "result" in response
     assert not any(page.changes() for page in crowd)
 
 
@@ -146,7 +149,7 @@ def test_window_refreshes_are_charged_to_the_watchers_and_not_to_the_writer(hall
     assert writer.protocol.session.identity.account.level < paid
     for windows in attackers:
         assert windows.page.protocol.session.identity.account.level > paid
-        *chunks, last = told(windows.page)
+        *chunks, last = notifications(windows.page)
         assert sum(len(one["windows"]) for one in [*chunks, last]) == 100
         assert ["position" in one for one in [*chunks, last]] == [False] * len(chunks) + [True]
 
@@ -185,8 +188,8 @@ def test_a_client_with_a_thousand_slowly_changing_counts_stays_connected(hall: H
     for second in range(15):
         hall.site.set({f"room{n * 99}/{second}": 1 for n in range(10)})
         hall.clock.advance(1.0)
-        messages = told(page)
-        assert [w["count"] for one in messages for w in one["windows"]] == [second + 1] * 10
+        messages = notifications(page)
+        assert [w["count"] for message in messages for w in message["windows"]] == [second + 1] * 10
         assert "position" in messages[-1]
     assert "the limit is 1000" in call(page, "watch", query=TOP)["message"]
 
@@ -195,29 +198,29 @@ def test_a_client_with_a_thousand_slowly_changing_counts_stays_connected(hall: H
 def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    chance, hall, data = random.Random(seed), Hall(monkeypatch), dict[str, Any]()
+    rng, hall, data = random.Random(seed), Hall(monkeypatch), dict[str, Any]()
     for name, value in {"SLICE": 2, "LARGE_TOPIC": 2, "FEW_WINDOWS": 2}.items():
         monkeypatch.setattr(send_changes, name, value)
     monkeypatch.setattr(window, "SPARE_NAMES", 0)
     monkeypatch.setattr(window, "SPARE_ITEMS", 0)
     monkeypatch.setattr(catch_up, "CHUNK", 100)
-    hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: chance.uniform(0, 3 * MS))
+    hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: rng.uniform(0, 3 * MS))
     queries = [TOP, {"pattern": "cards/*", "limit": 4}, {"pattern": "cards/*", "count": True}]
     pages = [Windows(hall.page()) for _ in range(8)]
     watched = [
         (page, call(page.page, "watch", query=query)["window"], query)
         for page in pages
-        for query in chance.sample(queries, chance.randint(1, 3))
+        for query in rng.sample(queries, rng.randint(1, 3))
     ]
     states = {}
     for _ in range(150):
-        keys = {f"cards/{chance.randrange(10)}" for _ in range(chance.choice([1, 1, 2, 9]))}
-        new = {key: chance.choice([None, {"votes": chance.randrange(9)}]) for key in sorted(keys)}
+        keys = {f"cards/{rng.randrange(10)}" for _ in range(rng.choice([1, 1, 2, 9]))}
+        new = {key: rng.choice([None, {"votes": rng.randrange(9)}]) for key in sorted(keys)}
         operations = [
             {"op": "set", "key": key, "value": value} if value else {"op": "remove", "key": key}
             for key, value in new.items()
         ]
-        writer = chance.choice(pages).page
+        writer = rng.choice(pages).page
         if writer.protocol.session.input.waiting or writer.protocol.session.input.queued:
             continue
         index = hall.node.node.journal.index
@@ -226,21 +229,21 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
             hall.clock.step(hall.clock.now + MS)
         data = {key: value for key, value in (data | new).items() if value}
         states[hall.node.node.journal.index] = data
-        for _ in range(chance.randrange(3)):
+        for _ in range(rng.randrange(3)):
             hall.clock.step(hall.clock.now + MS)
         for page, name, query in watched:
             shown, last = page.shown(name), page.messages[-1].get("position")
             if last and (state := states.get(int(last.split("-")[1]))) is not None:
-                assert shown == answer_of(state, query)
+                assert shown == response_of(state, query)
     hall.clock.advance(5.0)
     assert len(states) > 30
     for page, name, query in watched:
-        assert page.shown(name) == answer_of(data, query)
+        assert page.shown(name) == response_of(data, query)
     tracker = hall.node.node.pipeline.subscriptions.tracker
     assert (tracker.scheduled, hall.node.node.pipeline.changes.catch_up.sessions) == (0, {})
 
 
-def answer_of(data: dict[str, Any], query: dict[str, Any]) -> Any:
+def response_of(data: dict[str, Any], query: dict[str, Any]) -> Any:
     return len(data) if query.get("count") else expected(data, query)[: query["limit"]]
 
 
@@ -260,7 +263,7 @@ def test_a_slow_reader_of_a_busy_pattern_and_window_still_gets_positions(hall: H
         hall.site.set({**values, "cards/1": {"votes": turn}})
         connections.set_paused(client, False)
         hall.clock.advance(0.01)
-    assert sum("position" in one for one in told(page)) >= 5
+    assert sum("position" in one for one in notifications(page)) >= 5
 
 
 def test_a_pause_of_the_process_during_a_pass_does_not_silence_the_topic(

@@ -3,13 +3,14 @@
 It is given the time, messages and the end of the log, and returns effects in the order in which
 they must be executed (:class:`Persist` before the messages that rely on it)::
 
-    STARTING ──due──▶ CHECKING ──agreed──▶ STANDING ──won──▶ ELECTED ──compared──▶ PRIMARY
-       ▲                 │ outranked          │ outranked        │ outdone            │ cut off
-       │                 ▼                    ▼                  ▼                    ▼
-       └─────due───── YIELDING ◀──────────────┘               STARTING             STARTING
-                         │ heard
-                         ▼
-                     FOLLOWING ──due (silence)──▶ CHECKING
+    STARTING ──due──▶ PRE_CANDIDATE ──agreed──▶ CANDIDATE ──won──▶ ELECTED ──compared──▶ PRIMARY
+                       ▲    ▲    │ outranked        │ outranked
+                   due │    │ due▼                  │
+               FOLLOWING    YIELDING ◀──────────────┘
+
+A node returns to STARTING if its candidacy is refused or times out, if it learns of a later epoch,
+or if it steps down. In every state, a message from a primary leads to FOLLOWING, and a vote for
+another node leads to YIELDING. ``states.TRANSITIONS`` is the complete table.
 
 In Bully (Garcia-Molina, 1982) the highest node that is alive wins, and announces it. Raft (Ongaro
 and Ousterhout, 2014) adds what makes that safe when messages are lost: a node votes once in an
@@ -81,7 +82,7 @@ class Bully:
     :param members: the ids of all members; this node need not be among them.
     :param position: where this node's log ends.
     :param started: when this node was started, in milliseconds since 1970.
-    :param chance: random numbers, so that two nodes rarely start an election at the same time.
+    :param rng: random numbers, so that two nodes rarely start an election at the same time.
     :param now: the monotonic time in seconds, as in all methods.
     :param promised: the highest epoch in which this node has voted, as stored on disk.
     :param promised_to: the node that got that vote.
@@ -90,8 +91,8 @@ class Bully:
     :param at_once: whether to start an election at once, without listening for a primary first.
     :param may_be_primary: tells whether a node, given by its id, may be primary.
     :ivar state: see the diagram in the module docstring.
-    :ivar number: the number of the latest epoch in which this node was primary or secondary; 0 if
-        there was none.
+    :ivar epoch_number: the number of the latest epoch in which this node was primary or secondary;
+        0 if there was none.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
     :ivar due: when :meth:`tick` must be called next.
     :ivar connected: the members with a connection.
@@ -109,7 +110,7 @@ class Bully:
         position: Position,
         started: int,
         timing: Timing,
-        chance: random.Random,
+        rng: random.Random,
         now: float,
         promised: int = 0,
         promised_to: int = 0,
@@ -124,7 +125,7 @@ class Bully:
         self.incomplete: set[int] = set()
         self._may_be_primary = may_be_primary
         self.state = State.STARTING
-        self.number = 0
+        self.epoch_number = 0
         self.primary: int | None = None
         self.promised = promised
         self.reluctant = False
@@ -133,11 +134,11 @@ class Bully:
         self._position = position
         self._seniority = -started
         self._timing = timing
-        self._chance = chance
+        self._rng = rng
         self._effects: list[Effect] = []
         # Just before its restart, this node may have acknowledged a heartbeat, and so extended a
         # primary's lease. It therefore refuses all votes until that lease must have expired.
-        self._loyal_until = now + timing.suspicion
+        self._no_vote_until = now + timing.suspicion
         # When this node last heard from its primary over a connection that is still open.
         self._heard = _NEVER
         self._known = promised
@@ -261,8 +262,8 @@ class Bully:
         if self.state is State.PRIMARY:
             self._release(0, now, Event.FORCED)
         elif self.state is State.FOLLOWING and self.primary is not None:
-            self._send(self.primary, StepDown(self.number, 0))
-        elif now >= self._loyal_until:
+            self._send(self.primary, StepDown(self.epoch_number, 0))
+        elif now >= self._no_vote_until:
             self._fire(Event.FORCED, now)
 
     def release(self, successor: int, now: float) -> None:
@@ -283,43 +284,43 @@ class Bully:
 
     # -- voting ------------------------------------------------------------------------------
 
-    def _on_pre_vote(self, sender: int, ask: PreVote, now: float) -> None:
+    def _on_pre_vote(self, sender: int, pre_vote: PreVote, now: float) -> None:
         if sender == self.primary:
             # A primary that asks for pre-votes has stepped down, so stop waiting for its
             # heartbeats.
             self._heard = _NEVER
-        is_loyal = self._is_loyal(ask.released, now)
-        keeps_primary = self._keeps_primary(ask.released, now)
-        if ask.number <= self.promised:
+        lease_may_be_valid = self._lease_may_be_valid(pre_vote.released, now)
+        keeps_primary = self._keeps_primary(pre_vote.released, now)
+        if pre_vote.epoch_number <= self.promised:
             self._send(sender, StaleEpoch(self.promised))
-        elif is_loyal or keeps_primary or not self._may_be_primary(sender):
-            self._send(sender, PreVoteReply(ask.number, False))
-        elif self._outranks(ask.rank, ask.insists):
-            self._send(sender, Alive(ask.number, self.rank))
-            self._call(ask.released, now, ask.rank)
+        elif lease_may_be_valid or keeps_primary or not self._may_be_primary(sender):
+            self._send(sender, PreVoteReply(pre_vote.epoch_number, False))
+        elif self._outranks(pre_vote.rank, pre_vote.insists):
+            self._send(sender, Alive(pre_vote.epoch_number, self.rank))
+            self._start_pre_vote(pre_vote.released, now, pre_vote.rank)
         else:
-            self._send(sender, PreVoteReply(ask.number, True))
+            self._send(sender, PreVoteReply(pre_vote.epoch_number, True))
 
-    def _on_request_vote(self, sender: int, stand: RequestVote, now: float) -> None:
+    def _on_request_vote(self, sender: int, request: RequestVote, now: float) -> None:
         # The candidate has already voted for itself in this epoch. Remember the number even if this
         # node refuses its vote, so that this node's next candidacy uses a higher one.
-        self._known = max(self._known, stand.number)
-        again = stand.number == self.promised and self._promised_to == sender
-        if stand.number <= self.promised and not again:
+        self._known = max(self._known, request.epoch_number)
+        again = request.epoch_number == self.promised and self._promised_to == sender
+        if request.epoch_number <= self.promised and not again:
             self._send(sender, StaleEpoch(self.promised))
         elif again:
-            self._send(sender, Vote(stand.number))
-        elif self._is_loyal(stand.released, now) or not self._may_be_primary(sender):
-            self._send(sender, PreVoteReply(stand.number, False))
-        elif self._outranks(stand.rank, True):
-            self._send(sender, Alive(stand.number, self.rank))
-            self._call(stand.released, now, stand.rank)
+            self._send(sender, Vote(request.epoch_number))
+        elif self._lease_may_be_valid(request.released, now) or not self._may_be_primary(sender):
+            self._send(sender, PreVoteReply(request.epoch_number, False))
+        elif self._outranks(request.rank, True):
+            self._send(sender, Alive(request.epoch_number, self.rank))
+            self._start_pre_vote(request.released, now, request.rank)
         else:
-            self._promise(stand.number, sender)
-            self._send(sender, Vote(stand.number))
-            self._fire(Event.VOTED, now, stand.rank)
+            self._promise(request.epoch_number, sender)
+            self._send(sender, Vote(request.epoch_number))
+            self._fire(Event.VOTED, now, request.rank)
 
-    def _is_loyal(self, released: int, now: float) -> bool:
+    def _lease_may_be_valid(self, released: int, now: float) -> bool:
         """Whether this node must refuse its vote, because the lease of a primary may still be
         valid. That also holds just after a restart, when the node does not remember its primary."""
         if self.me not in self.members:
@@ -328,8 +329,8 @@ class Bully:
             return now < self.lease()
         if self.state is State.ELECTED:
             return True
-        free = self.number and released >= self.number
-        return now < self._loyal_until and not free
+        free = self.epoch_number and released >= self.epoch_number
+        return now < self._no_vote_until and not free
 
     def _keeps_primary(self, released: int, now: float) -> bool:
         """Whether this node refuses a pre-vote because the current primary is still connected, and
@@ -337,7 +338,7 @@ class Bully:
         an election whenever the primary is briefly slow."""
         if self.state is State.PRIMARY:
             return not self._is_cut_off(now)
-        if released >= self.number:
+        if released >= self.epoch_number:
             return False
         # Stop refusing slightly before this node's own wait for the primary ends, because the
         # candidate's wait may have started, and so ended, a little earlier.
@@ -352,22 +353,22 @@ class Bully:
             return self._position > rank.position
         return self.rank > rank
 
-    def _call(self, released: int, now: float, asker: Rank | None = None) -> None:
+    def _start_pre_vote(self, released: int, now: float, candidate: Rank | None = None) -> None:
         self._released = max(self._released, released)
-        self._fire(Event.CALLED, now, asker)
+        self._fire(Event.CALLED, now, candidate)
 
     # -- standing for election ---------------------------------------------------------------
 
-    def _on_pre_vote_reply(self, sender: int, would: PreVoteReply, now: float) -> None:
-        asking = self.state is State.CHECKING and would.number == self._next
-        standing = self.state is State.STANDING and would.number == self.promised
-        if asking and would.yes:
+    def _on_pre_vote_reply(self, sender: int, pre_vote: PreVoteReply, now: float) -> None:
+        is_pre_candidate = self.state is State.PRE_CANDIDATE and pre_vote.epoch_number == self._next
+        is_candidate = self.state is State.CANDIDATE and pre_vote.epoch_number == self.promised
+        if is_pre_candidate and pre_vote.yes:
             self._count_vote(sender, Event.AGREED, now)
-        elif asking or standing:
+        elif is_pre_candidate or is_candidate:
             self._count_refusal(sender, now)
 
     def _on_vote(self, sender: int, vote: Vote, now: float) -> None:
-        if self.state is State.STANDING and vote.number == self.promised:
+        if self.state is State.CANDIDATE and vote.epoch_number == self.promised:
             self._count_vote(sender, Event.WON, now)
 
     def _count_vote(self, sender: int, enough: Event, now: float) -> None:
@@ -384,86 +385,92 @@ class Bully:
             self._fire(Event.REFUSED, now)
 
     def _on_alive(self, sender: int, alive: Alive, now: float) -> None:
-        current = self._next if self.state is State.CHECKING else self.promised
-        if alive.number == current and not self._insists:
+        current = self._next if self.state is State.PRE_CANDIDATE else self.promised
+        if alive.epoch_number == current and not self._insists:
             self._fire(Event.OUTRANKED, now, alive.rank)
 
     def _on_stale_epoch(self, sender: int, stale: StaleEpoch, now: float) -> None:
-        self._known = max(self._known, stale.number)
-        if stale.number > self.promised:
+        self._known = max(self._known, stale.epoch_number)
+        if stale.epoch_number > self.promised:
             self._fire(Event.OVERTAKEN, now)
-        elif self.state is State.STANDING and stale.number == self.promised:
+        elif self.state is State.CANDIDATE and stale.epoch_number == self.promised:
             # The sender has voted for another node in the same epoch.
             self._count_refusal(sender, now)
 
     # -- following a primary -----------------------------------------------------------------
 
     def _on_heartbeat(self, sender: int, message: Victory | Heartbeat, now: float) -> None:
-        number = message.number
-        if number < self.promised:
+        epoch_number = message.epoch_number
+        if epoch_number < self.promised:
             self._send(sender, StaleEpoch(self.promised))
             return
-        if self.state in (State.ELECTED, State.PRIMARY) and number == self.number:
+        if self.state in (State.ELECTED, State.PRIMARY) and epoch_number == self.epoch_number:
             # Two primaries in one epoch are impossible, so ignore the message.
             return
-        if number > self.promised:
-            self._promise(number, sender)
-        if self.primary != sender or self.number != number:
-            self.number = number
+        if epoch_number > self.promised:
+            self._promise(epoch_number, sender)
+        if self.primary != sender or self.epoch_number != epoch_number:
+            self.epoch_number = epoch_number
             self.primary = sender
             self._fire(Event.HEARD, now)
         elif self.state is not State.FOLLOWING:
             self._fire(Event.HEARD, now)
         self._heard = now
-        self._extend_loyalty(now)
-        self._send(sender, HeartbeatReply(number, message.sent, self._position))
+        self._restart_election_timer(now)
+        self._send(sender, HeartbeatReply(epoch_number, message.sent, self._position))
 
-    def _extend_loyalty(self, now: float) -> None:
-        self._loyal_until = now + self._timing.suspicion
-        self.due = now + self._timing.suspicion * self._chance.uniform(1.0, 2.0)
+    def _restart_election_timer(self, now: float) -> None:
+        self._no_vote_until = now + self._timing.suspicion
+        self.due = now + self._timing.suspicion * self._rng.uniform(1.0, 2.0)
 
-    def log_received(self, sender: int, number: int, now: float) -> None:
+    def log_received(self, sender: int, epoch_number: int, now: float) -> None:
         """Treat log records from the primary as a heartbeat, because real heartbeats can be delayed
         behind those records on the same connection."""
-        if self.state is not State.FOLLOWING or (sender, number) != (self.primary, self.number):
+        if self.state is not State.FOLLOWING or (sender, epoch_number) != (
+            self.primary,
+            self.epoch_number,
+        ):
             return
         # Restart the period in which this node votes for no other, because its acknowledgement
         # extends the primary's lease.
         self._heard = now
-        self._loyal_until = now + self._timing.suspicion
-        if self.due < self._loyal_until:
-            self._extend_loyalty(now)
+        self._no_vote_until = now + self._timing.suspicion
+        if self.due < self._no_vote_until:
+            self._restart_election_timer(now)
 
-    def log_acknowledged(self, sender: int, number: int, sent: float) -> None:
+    def log_acknowledged(self, sender: int, epoch_number: int, sent: float) -> None:
         """Renew the lease, because a secondary has acknowledged data sent at the time ``sent``."""
-        if self.state is State.PRIMARY and number == self.number:
+        if self.state is State.PRIMARY and epoch_number == self.epoch_number:
             self._lease.renew(sender, sent)
 
-    def _on_heartbeat_reply(self, sender: int, obeyed: HeartbeatReply, now: float) -> None:
-        if self.state not in (State.ELECTED, State.PRIMARY) or obeyed.number != self.number:
+    def _on_heartbeat_reply(self, sender: int, reply: HeartbeatReply, now: float) -> None:
+        if (
+            self.state not in (State.ELECTED, State.PRIMARY)
+            or reply.epoch_number != self.epoch_number
+        ):
             return
-        self._lease.renew(sender, obeyed.sent)
+        self._lease.renew(sender, reply.sent)
         if self.state is State.ELECTED:
-            if self._positions.hear(sender, obeyed.position, self._position):
+            if self._positions.hear(sender, reply.position, self._position):
                 self._release(sender, now, Event.OUTDONE)
             else:
                 self._compare(now)
 
     def _on_step_down(self, sender: int, release: StepDown, now: float) -> None:
-        if self.state is State.PRIMARY and release.number == self.number:
+        if self.state is State.PRIMARY and release.epoch_number == self.epoch_number:
             # A secondary asks for an election.
             self._release(0, now, Event.FORCED)
-        elif sender == self.primary and release.number == self.number:
-            self._released = max(self._released, release.number)
+        elif sender == self.primary and release.epoch_number == self.epoch_number:
+            self._released = max(self._released, release.epoch_number)
             self.primary = None
             if release.successor == self.me:
                 # The old primary has chosen this node, so seniority must not count in the election.
                 self._insists = True
-                self._call(release.number, now)
+                self._start_pre_vote(release.epoch_number, now)
             elif release.successor:
                 self.due = now + self._timing.election_timeout
             else:
-                self.due = now + self._timing.beat * self._chance.uniform(0.0, 2.0)
+                self.due = now + self._timing.beat * self._rng.uniform(0.0, 2.0)
 
     # -- being the primary -------------------------------------------------------------------
 
@@ -472,7 +479,7 @@ class Bully:
             self._fire(Event.COMPARED, now)
 
     def _send_heartbeats(self, now: float) -> None:
-        self._send_to_set(Heartbeat(self.number, now))
+        self._send_to_set(Heartbeat(self.epoch_number, now))
         self.due = now + self._timing.beat
 
     def _is_cut_off(self, now: float) -> bool:
@@ -486,8 +493,8 @@ class Bully:
         return now >= deadline
 
     def _release(self, successor: int, now: float, event: Event) -> None:
-        self._released = self.number
-        self._send_to_set(StepDown(self.number, successor))
+        self._released = self.epoch_number
+        self._send_to_set(StepDown(self.epoch_number, successor))
         self._fire(event, now)
 
     # -- state transitions -------------------------------------------------------------------
@@ -511,11 +518,11 @@ class Bully:
         self._send_to_members(message)
         self._effects += [Send(node, message) for node in sorted(self.learners - self.members)]
 
-    def _promise(self, number: int, node: int) -> None:
-        self.promised = number
+    def _promise(self, epoch_number: int, node: int) -> None:
+        self.promised = epoch_number
         self._promised_to = node
-        self._known = max(self._known, number)
-        self._effects.append(Persist(number, node))
+        self._known = max(self._known, epoch_number)
+        self._effects.append(Persist(epoch_number, node))
 
     def _fire(self, event: Event, now: float, other: Rank | None = None) -> None:
         before = self.state
@@ -528,8 +535,10 @@ class Bully:
             self.primary = None
         place = len(self._effects)
         follow_on = self._enter(now, event)
-        number = self.promised if after is State.STANDING else self.number
-        self._effects.insert(place, StateChanged(before, after, event, number, self.primary, other))
+        epoch_number = self.promised if after is State.CANDIDATE else self.epoch_number
+        self._effects.insert(
+            place, StateChanged(before, after, event, epoch_number, self.primary, other)
+        )
         if follow_on is not None:
             self._fire(follow_on, now)
 
@@ -541,35 +550,35 @@ class Bully:
         self.due = now + self._timing.election_timeout
         if self.state is State.STARTING:
             shortest, longest = _WAITS.get(event, (0.1, 1.0))
-            wait = self._timing.election_timeout * self._chance.uniform(shortest, longest)
+            wait = self._timing.election_timeout * self._rng.uniform(shortest, longest)
             # Without other members there is nothing to wait for.
             self.due = now if self.members == {self.me} else now + wait
-        elif self.state is State.CHECKING:
+        elif self.state is State.PRE_CANDIDATE:
             if not self._may_win():
                 return Event.REFUSED
             self._tally = Tally(self.me)
             self._send_to_members(PreVote(self._next, self.rank, self._insists, self._released))
             return Event.AGREED if self._is_elected() else None
-        elif self.state is State.STANDING:
+        elif self.state is State.CANDIDATE:
             self._promise(self._next, self.me)
             self._tally = Tally(self.me)
             self._send_to_members(RequestVote(self.promised, self.rank, self._released))
             return Event.WON if self._is_elected() else None
         elif self.state is State.ELECTED:
-            self.number = self.promised
+            self.epoch_number = self.promised
             self.primary = self.me
             self._positions.begin()
             self._lease = Lease(self._timing.lease)
             self._won = now
             self.due = now + self._timing.compare
-            self._send_to_set(Victory(self.number, now))
+            self._send_to_set(Victory(self.epoch_number, now))
             return Event.COMPARED if not self.connected & self.members else None
         elif self.state is State.PRIMARY:
             self.due = now
         return None
 
 
-_ALONE: Final = {State.CHECKING: Event.AGREED, State.STANDING: Event.WON}
+_ALONE: Final = {State.PRE_CANDIDATE: Event.AGREED, State.CANDIDATE: Event.WON}
 """With NUN_ELECTION_QUORUM=none, a candidate that gets no responses wins anyway. This maps the
 candidate's state to the event that its timeout is then treated as."""
 

@@ -46,7 +46,7 @@ class BullyElection:
             voter.last,
             voter.started,
             voter.peers.options.timing,
-            voter.chance,
+            voter.rng,
             voter.peers.clock.seconds(),
             *voter.epoch,
             survives=options.quorum == "none",
@@ -86,7 +86,7 @@ class BullyElection:
         """Stop the timer, and fail the pending calls of :meth:`confirm`."""
         self._is_started = False
         self._set_timer(float("inf"))
-        self._answer(float("inf"), False)
+        self._respond(float("inf"), False)
 
     def step_down(self, successor: int = 0) -> None:
         """Step down in favour of the node with the id ``successor``; if that is 0, force a new
@@ -158,12 +158,12 @@ class BullyElection:
         self._set_timer(self.machine.due)
         if self._confirming:
             is_primary = self.machine.state is State.PRIMARY
-            self._answer(self.machine.confirmed() if is_primary else float("inf"), is_primary)
+            self._respond(self.machine.confirmed() if is_primary else float("inf"), is_primary)
 
     def _execute(self, effect: Effect) -> bool:
         voter = self._voter
         if isinstance(effect, Persist):
-            return voter.save_epoch(Epoch(effect.number, effect.node))
+            return voter.save_epoch(Epoch(effect.epoch_number, effect.node))
         if isinstance(effect, Send):
             voter.peers.send(effect.to, effect.message)
             return True
@@ -174,22 +174,22 @@ class BullyElection:
         if is_role:
             self.primary = None
             if effect.after in _ROLES:
-                self.number = effect.number
+                self.number = effect.epoch_number
                 self.primary = effect.primary
             voter.updated()
         return self._is_started
 
-    def _describe(self, turned: StateChanged) -> str:
+    def _describe(self, change: StateChanged) -> str:
         """Describe a transition, with the ranks of this node and of the node that caused it."""
         line = (
-            f"{turned.before.name} -> {turned.after.name}, as {turned.event.value}; epoch"
-            f" {turned.number}, {_words(self.machine.rank)}"
+            f"{change.before.name} -> {change.after.name}, as {change.event.value}; epoch"
+            f" {change.epoch_number}, {_words(self.machine.rank)}"
         )
-        if turned.other is None:
+        if change.other is None:
             return line
-        return f"{line}, {self._peers.names(turned.other.node)} {_words(turned.other)}"
+        return f"{line}, {self._peers.names(change.other.node)} {_words(change.other)}"
 
-    def _answer(self, until: float, is_primary: bool) -> None:
+    def _respond(self, until: float, is_primary: bool) -> None:
         """Complete the calls of :meth:`confirm` that were made up to the time ``until``."""
         answered = [done for asked, done in self._confirming if asked <= until]
         self._confirming = [waiter for waiter in self._confirming if waiter[0] > until]

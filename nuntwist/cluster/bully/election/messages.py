@@ -43,7 +43,7 @@ class Rank(Struct, frozen=True, order=True, array_like=True):
 class PreVote(Message):
     """Asks whether the receiver would vote for the sender. It changes no state.
 
-    :ivar number: the epoch in which the sender would be a candidate.
+    :ivar epoch_number: the epoch in which the sender would be a candidate.
     :ivar rank: the rank of the sender.
     :ivar insists: whether to compare only the logs and ignore seniority. The sender sets this after
         it has deferred to a node with a longer uptime, which then did not win.
@@ -84,7 +84,7 @@ class Alive(Message):
 
 
 class StaleEpoch(Message):
-    """Rejects a message of an old epoch. ``number`` is the sender's highest epoch."""
+    """Rejects a message of an old epoch. ``epoch_number`` is the sender's highest epoch."""
 
 
 class Victory(Message):

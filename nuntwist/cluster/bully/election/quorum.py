@@ -88,11 +88,11 @@ class Lease:
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        self._answered: dict[int, float] = {}
+        self._acknowledged: dict[int, float] = {}
 
     def renew(self, node: int, sent: float) -> None:
         """Record that a secondary has acknowledged a message that was sent at the time ``sent``."""
-        self._answered[node] = max(self._answered.get(node, _NEVER), sent)
+        self._acknowledged[node] = max(self._acknowledged.get(node, _NEVER), sent)
 
     def until(self, others: Collection[int], needed: int) -> float:
         """Return the monotonic time at which the primary's lease expires.
@@ -102,5 +102,5 @@ class Lease:
         """
         if needed == 0:
             return float("inf")
-        sent = sorted((self._answered.get(node, _NEVER) for node in others), reverse=True)
+        sent = sorted((self._acknowledged.get(node, _NEVER) for node in others), reverse=True)
         return sent[needed - 1] + self._seconds

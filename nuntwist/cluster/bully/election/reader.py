@@ -42,11 +42,11 @@ class Observer:
         """Choose the primary again, because a ``Hello`` or a connection may have changed."""
         peers = self._voter.peers
         # Ignore the epoch of the local log if that log still belongs to another replica set.
-        least = max(self.number, self._voter.last.epoch.number if peers.is_logged else 0)
+        minimum = max(self.number, self._voter.last.epoch.number if peers.is_logged else 0)
         serving = [
-            (hello.number, node)
+            (hello.epoch_number, node)
             for node in peers.connected
-            if (hello := peers.hellos[node]).serves and hello.number >= least
+            if (hello := peers.hellos[node]).serves and hello.epoch_number >= minimum
         ]
         found = max(serving) if serving else (self.number, None)
         if self._is_started and found != (self.number, self.primary):

@@ -15,9 +15,9 @@ class State(Enum):
 
     STARTING = "there is no known primary"
     FOLLOWING = "secondary of a known primary"
-    CHECKING = "pre-vote: asks whether it would be elected"
+    PRE_CANDIDATE = "pre-vote: asks whether it would be elected"
     YIELDING = "waits for another node to win"
-    STANDING = "candidate: asks for votes"
+    CANDIDATE = "candidate: asks for votes"
     ELECTED = "has won, and compares its log with the others"
     PRIMARY = "primary"
 
@@ -44,22 +44,22 @@ S = State
 E = Event
 
 TRANSITIONS: Final[dict[tuple[State, Event], State]] = {
-    (S.STARTING, E.DUE): S.CHECKING,
-    (S.STARTING, E.CALLED): S.CHECKING,
-    (S.STARTING, E.FORCED): S.CHECKING,
-    (S.FOLLOWING, E.DUE): S.CHECKING,
-    (S.FOLLOWING, E.CALLED): S.CHECKING,
-    (S.CHECKING, E.DUE): S.STARTING,
-    (S.CHECKING, E.AGREED): S.STANDING,
-    (S.CHECKING, E.OUTRANKED): S.YIELDING,
-    (S.CHECKING, E.REFUSED): S.STARTING,
-    (S.CHECKING, E.OVERTAKEN): S.STARTING,
-    (S.YIELDING, E.DUE): S.CHECKING,
-    (S.STANDING, E.DUE): S.STARTING,
-    (S.STANDING, E.WON): S.ELECTED,
-    (S.STANDING, E.OUTRANKED): S.YIELDING,
-    (S.STANDING, E.REFUSED): S.STARTING,
-    (S.STANDING, E.OVERTAKEN): S.STARTING,
+    (S.STARTING, E.DUE): S.PRE_CANDIDATE,
+    (S.STARTING, E.CALLED): S.PRE_CANDIDATE,
+    (S.STARTING, E.FORCED): S.PRE_CANDIDATE,
+    (S.FOLLOWING, E.DUE): S.PRE_CANDIDATE,
+    (S.FOLLOWING, E.CALLED): S.PRE_CANDIDATE,
+    (S.PRE_CANDIDATE, E.DUE): S.STARTING,
+    (S.PRE_CANDIDATE, E.AGREED): S.CANDIDATE,
+    (S.PRE_CANDIDATE, E.OUTRANKED): S.YIELDING,
+    (S.PRE_CANDIDATE, E.REFUSED): S.STARTING,
+    (S.PRE_CANDIDATE, E.OVERTAKEN): S.STARTING,
+    (S.YIELDING, E.DUE): S.PRE_CANDIDATE,
+    (S.CANDIDATE, E.DUE): S.STARTING,
+    (S.CANDIDATE, E.WON): S.ELECTED,
+    (S.CANDIDATE, E.OUTRANKED): S.YIELDING,
+    (S.CANDIDATE, E.REFUSED): S.STARTING,
+    (S.CANDIDATE, E.OVERTAKEN): S.STARTING,
     (S.ELECTED, E.DUE): S.PRIMARY,
     (S.ELECTED, E.COMPARED): S.PRIMARY,
     (S.ELECTED, E.OUTDONE): S.STARTING,
@@ -79,7 +79,7 @@ class Persist:
     """Store the highest epoch that this node has voted in, and the id of the node that got the vote
     (0 for none). The write must be on disk before the next effect is executed."""
 
-    number: int
+    epoch_number: int
     node: int
 
 
@@ -95,7 +95,7 @@ class Send:
 class StateChanged:
     """The state of the election has changed, and perhaps the role of the node.
 
-    :ivar number: the epoch in which this node is now primary, secondary or candidate.
+    :ivar epoch_number: the epoch in which this node is now primary, secondary or candidate.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
     :ivar other: the rank of the node whose message caused the change; None if it is not known.
     """
@@ -103,7 +103,7 @@ class StateChanged:
     before: State
     after: State
     event: Event
-    number: int
+    epoch_number: int
     primary: int | None
     other: Rank | None = None
 

@@ -46,7 +46,7 @@ class Voter:
     peers: BullyPeers
     identity: Identity
     oplog: IOplog
-    chance: random.Random
+    rng: random.Random
     started: int
     updated: Callable[[], None]
     on_failed: Callable[[OSError], None]

@@ -272,9 +272,13 @@ class Discovery:
 
     def _member_list_received(self, node: int, message: MemberList) -> None:
         peers = self._peers
-        told = decode_members(message.members)
-        if not peers.is_member and told.set_id == peers.set_id and told != peers.membership:
-            peers.membership = told
+        announced = decode_members(message.members)
+        if (
+            not peers.is_member
+            and announced.set_id == peers.set_id
+            and announced != peers.membership
+        ):
+            peers.membership = announced
             self.connector.connect()
 
     # -- this node ---------------------------------------------------------------------------
@@ -302,12 +306,12 @@ class Discovery:
         is_later = self._replica.members_index > self._seen_index
         self._seen_members = self._replica.members
         self._seen_index = self._replica.members_index
-        told = decode_members(self._seen_members)
+        announced = decode_members(self._seen_members)
         was_member = peers.is_member
-        peers.is_logged = told.set_id == peers.set_id
+        peers.is_logged = announced.set_id == peers.set_id
         if not peers.is_logged:
             return
-        peers.membership = told
+        peers.membership = announced
         self._changed_at = self._replica.last.index
         self.connector.connect()
         if peers.is_member:

@@ -47,7 +47,7 @@ _Address = Annotated[str, Meta(pattern=r"\A[!-~]{1,255}\Z")]
 class Hello(Message):
     """Announces a node's replica set, role and log position to another node.
 
-    :ivar number: the epoch in which the sender is primary or secondary; 0 for none.
+    :ivar epoch_number: the epoch in which the sender is primary or secondary; 0 for none.
     :ivar set_id: the id of the sender's replica set; 0 for none.
     :ivar formed: whether that replica set has had more than one member.
     :ivar complete: whether the sender's log has all entries that the sender has acknowledged.
@@ -151,11 +151,11 @@ def decode_members(value: bytes | None) -> Membership:
     """Decode a stored list of members. A missing or invalid value means that there is no replica
     set."""
     try:
-        kept = json.decode(value or b"", type=_Stored)
+        saved = json.decode(value or b"", type=_Stored)
     except (MsgspecError, RecursionError):
         return Membership()
-    members = {int(node, 16): address for node, address in kept.members.items()}
-    return Membership() if 0 in members else Membership(int(kept.set, 16), members)
+    members = {int(node, 16): address for node, address in saved.members.items()}
+    return Membership() if 0 in members else Membership(int(saved.set, 16), members)
 
 
 def gives_way(mine: Hello, theirs: Hello) -> bool | None:

@@ -94,7 +94,7 @@ class Primary:
         if peers.failed is not None:
             return
         try:
-            epoch = Epoch(peers.number, self._voter.chance.getrandbits(64))
+            epoch = Epoch(peers.number, self._voter.rng.getrandbits(64))
             # A worker process serves clients only after it has applied a committed entry, so an
             # empty log needs a first entry.
             needs_entry = peers.is_followed and not replica.last.index
@@ -196,7 +196,7 @@ class Primary:
     def _begin_stream(self, node: int, summary: LogSummary) -> None:
         peers = self._peers
         progress = self._peers.progress[node]
-        if not self.leads or summary.number != peers.number:
+        if not self.leads or summary.epoch_number != peers.number:
             progress.summary = summary
             return
         send = partial(peers.send, node)
@@ -233,11 +233,11 @@ class Primary:
 
     def _acknowledged(self, node: int, reply: AppendReply) -> None:
         stream = self._peers.progress[node].stream
-        if stream is not None and reply.number == self._peers.number:
+        if stream is not None and reply.epoch_number == self._peers.number:
             stream.acknowledged(reply)
             self.replication_time += (stream.took * 1000.0 - self.replication_time) * 0.1
             if (events := self._voter.events) is not None:
-                events.log_acknowledged(node, reply.number, stream.answered)
+                events.log_acknowledged(node, reply.epoch_number, stream.answered)
             self._tell_recovered(node)
             self.count()
 

@@ -110,10 +110,10 @@ class Secondary:
         self._voter.updated()
 
     def _received(self, node: int, message: Message) -> None:
-        if (node, message.number) != (self._peers.primary, self._peers.number):
+        if (node, message.epoch_number) != (self._peers.primary, self._peers.number):
             return
         if (events := self._voter.events) is not None:
-            events.log_received(node, message.number)
+            events.log_received(node, message.epoch_number)
         try:
             if isinstance(message, Append):
                 self._append(message)

@@ -162,8 +162,8 @@ class LogSender:
         if self.took <= max(QUICK, 2 * self._fastest):
             self._flow_limit = min(self._largest_flow_limit, self._flow_limit + size)
         else:
-            least = min(self._largest_flow_limit, MIN_FLOW_LIMIT)
-            self._flow_limit = max(least, self._flow_limit - size // 2)
+            minimum = min(self._largest_flow_limit, MIN_FLOW_LIMIT)
+            self._flow_limit = max(minimum, self._flow_limit - size // 2)
 
     # -- events on this node -----------------------------------------------------------------
 

@@ -100,7 +100,7 @@ class StateCheck:
                 self._compare(node)
 
     def _received(self, node: int, message: StateChecksum) -> None:
-        if (message.number, message.index) == (self._peers.number, self._index):
+        if (message.epoch_number, message.index) == (self._peers.number, self._index):
             self._peers.progress[node].checksum = message.sum
             self._compare(node)
 

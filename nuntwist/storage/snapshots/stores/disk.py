@@ -51,7 +51,7 @@ class DiskStorage:
     :param files: the directory.
     :param in_thread: runs a function in a thread and returns a Deferred of its result.
     :param copy: the copy in S3; None if there is none.
-    :param chance: the random generator for file names.
+    :param rng: the random generator for file names.
     :ivar snapshots: the current snapshots, by database id.
     :ivar dropped: the manifest files of dropped databases, which may still exist on the disk.
     :ivar changing: a lock that is held while a manifest is replaced or removed.
@@ -64,7 +64,7 @@ class DiskStorage:
         files: Files,
         in_thread: InThread,
         copy: BucketCopy | None = None,
-        chance: random.Random | None = None,
+        rng: random.Random | None = None,
     ) -> None:
         self.files = files
         self.in_thread = in_thread
@@ -73,7 +73,7 @@ class DiskStorage:
         self.held: dict[int, SnapshotHeader] = {}
         self.dropped: set[str] = set()
         self.changing = DeferredLock()
-        self._chance = random.SystemRandom() if chance is None else chance
+        self._rng = random.SystemRandom() if rng is None else rng
 
     @property
     def copy(self) -> BucketCopy | None:
@@ -134,8 +134,8 @@ class DiskStorage:
 
     def tidy(self) -> Deferred[None]:
         """Remove the snapshot files that no manifest lists."""
-        kept = self._needed()
-        left = [n for n in self.files.names() if WRITTEN.fullmatch(n) and n not in kept]
+        needed = self._needed()
+        left = [n for n in self.files.names() if WRITTEN.fullmatch(n) and n not in needed]
         if not left:
             return succeed(None)
         self._logger.info("removing {count} files of unfinished snapshots", count=len(left))
@@ -170,9 +170,9 @@ class DiskStorage:
         """Begin a snapshot that rewrites the ``changed`` partitions, or all if that is None."""
         parts: Parts = (None,) * header.partitions
         if changed is not None:
-            parts = self.snapshots[header.database_id].kept(header.partitions, changed)
+            parts = self.snapshots[header.database_id].saved(header.partitions, changed)
         # Use a random name, because the files of a failed attempt may still exist.
-        name = f"database-{header.database_id}-{self._chance.getrandbits(64):016x}"
+        name = f"database-{header.database_id}-{self._rng.getrandbits(64):016x}"
         return _DiskWriter(self, name, Snapshot(header, parts))
 
     @property

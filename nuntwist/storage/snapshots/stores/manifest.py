@@ -74,7 +74,7 @@ class Snapshot:
             *(part.name for part in self.parts if part is not None),
         ]
 
-    def kept(self, partitions: int, changed: Collection[int]) -> Parts:
+    def saved(self, partitions: int, changed: Collection[int]) -> Parts:
         """Return the partitions that the next snapshot reuses, with None for those it rewrites.
 
         :param partitions: the number of partitions of the next snapshot.

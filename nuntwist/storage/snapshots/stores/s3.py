@@ -132,11 +132,11 @@ def connect(
 
 def reason_of(error: Exception) -> str:
     """Describe an error of boto3 in one line."""
-    answer = getattr(error, "response", None)
-    if isinstance(answer, dict):
-        told = answer.get("Error", {})
-        code = str(told.get("Code", ""))
-        message = str(told.get("Message", "")).splitlines()
+    response = getattr(error, "response", None)
+    if isinstance(response, dict):
+        details = response.get("Error", {})
+        code = str(details.get("Code", ""))
+        message = str(details.get("Message", "")).splitlines()
         said = f"{code}: {message[0]}" if message else code
         return _REASONS.get(code, said.rstrip(" .:") or "the server gave no reason")
     name = type(error).__name__
@@ -167,18 +167,18 @@ class Prefix:
         try:
             yield
         except (BotoCoreError, ClientError) as error:
-            why = reason_of(error)
-            raise StorageUnavailable(f"{self.uri(name)} cannot be {what}: {why}") from None
+            reason = reason_of(error)
+            raise StorageUnavailable(f"{self.uri(name)} cannot be {what}: {reason}") from None
 
     def get(self, name: str) -> tuple[bytes, str] | None:
         """Return the content and the ETag of an object, or None if it does not exist."""
         failures = 0
         with self._errors(name, "read"):
             while True:
-                if (answer := self._request(name)) is None:
+                if (response := self._request(name)) is None:
                     return None
                 try:
-                    return answer["Body"].read(), str(answer["ETag"])
+                    return response["Body"].read(), str(response["ETag"])
                 except BotoCoreError:
                     # botocore does not retry a request after its response has started.
                     failures += 1
@@ -193,8 +193,8 @@ class Prefix:
                 yield from body.iter_chunks(1 << 20)
 
         with self._errors(name, "read"):
-            answer = self._request(name)
-        return None if answer is None else read(answer["Body"])
+            response = self._request(name)
+        return None if response is None else read(response["Body"])
 
     def _request(self, name: str) -> Any:
         try:
@@ -228,14 +228,14 @@ class Prefix:
             checksum.update(piece)
         file.seek(0)
         with self._errors(name, "written"):
-            answer = self._client.put_object(
+            response = self._client.put_object(
                 Bucket=self._bucket,
                 Key=self._root + name,
                 Body=file,
                 ContentMD5=b64encode(checksum.digest()).decode(),
                 **condition,
             )
-        return str(answer["ETag"])
+        return str(response["ETag"])
 
     def remove(self, names: Sequence[str]) -> None:
         """Delete objects. Missing objects are ignored."""
@@ -244,10 +244,10 @@ class Prefix:
                 keys = [
                     {"Key": self._root + name} for name in names[start : start + DELETED_AT_ONCE]
                 ]
-                answer = self._client.delete_objects(
+                response = self._client.delete_objects(
                     Bucket=self._bucket, Delete={"Objects": keys, "Quiet": True}
                 )
-                for error in answer.get("Errors", ()):
+                for error in response.get("Errors", ()):
                     raise ClientError({"Error": error}, "DeleteObjects")
 
     def close(self) -> None:
@@ -463,19 +463,19 @@ class BucketCopy:
 def _without(snapshots: list[Snapshot], names: Collection[str]) -> list[Snapshot]:
     """Return the snapshots without those of the databases in ``names``, given by name or id. For
     ``$admin`` only the keys are left out, because the node needs its snapshot header to start."""
-    kept = []
+    remaining = []
     unknown = set(names)
     for snapshot in snapshots:
         header = snapshot.header
         known_as = {header.name.decode(), str(header.database_id)}
         unknown -= known_as
         if known_as.isdisjoint(names):
-            kept.append(snapshot)
+            remaining.append(snapshot)
         elif header.database_id == ADMIN_ID:
-            kept.append(Snapshot(header, (None,)))
+            remaining.append(Snapshot(header, (None,)))
     if unknown:
         raise StartError(f"The bucket has no database {min(unknown)}; nothing was changed.")
-    return kept
+    return remaining
 
 
 def _is_damaged(manifest: bytes) -> bool:

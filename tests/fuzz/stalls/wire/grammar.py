@@ -48,14 +48,14 @@ class Grammar:
         self.slots: list[str] = []
         self.story: list[str] = []
         self._seed = seed
-        self._chance = Random(seed)
+        self._rng = Random(seed)
         self._filled = filled
         self._share = share
 
     def one_of(self, *options: T) -> T:
         """Choose a random option. For a given seed, the choice is the same whichever slots are
         filled."""
-        return self._chance.choice(options)
+        return self._rng.choice(options)
 
     def room(self, slot: str, limit: int) -> int:
         """Declare a slot (a place for repeated content), and return how many bytes to put into it.
@@ -71,8 +71,8 @@ class Grammar:
         room = self.room(slot, limit)
         if not room:
             return b""
-        chance = Random(f"{self._seed} {slot}")
-        (part,) = chance.choices(parts, [1 / max(2, len(part)) for part in parts])
+        rng = Random(f"{self._seed} {slot}")
+        (part,) = rng.choices(parts, [1 / max(2, len(part)) for part in parts])
         repetitions = _repeated(part, room)
         self.story.append(f"{slot}: {len(repetitions)} x {part[:40]!r}")
         return b"".join(repetitions)

@@ -131,8 +131,8 @@ class _Probe:
 
     def _running(self, seconds: float) -> str:
         samples = dict(self._samples)
-        most = max(samples.values(), default=0)
-        common = [stack for stack, count in samples.items() if 2 * count > most]
+        maximum = max(samples.values(), default=0)
+        common = [stack for stack, count in samples.items() if 2 * count > maximum]
         running = " < ".join(max(common, key=len, default=())[:9])
         if self._collecting > seconds / 4:
             running += f", with {self._collecting * 1_000:.0f} ms of garbage collection"

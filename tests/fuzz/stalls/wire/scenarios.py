@@ -61,16 +61,16 @@ class Scenario:
 def scenario_of(seed: str) -> Scenario:
     """Return the scenario of a seed."""
     first, *mutations = seed.split(".")
-    chance = Random(first)
-    has_tls = chance.random() < 0.3
-    resets = chance.random() < 0.5
-    guesses = chance.random() < 0.25
-    floods = [_flood(target, chance) for target in chance.sample(list(TARGETS), FLOODS)]
-    if chance.random() < 0.15:
+    rng = Random(first)
+    has_tls = rng.random() < 0.3
+    resets = rng.random() < 0.5
+    guesses = rng.random() < 0.25
+    floods = [_flood(target, rng) for target in rng.sample(list(TARGETS), FLOODS)]
+    if rng.random() < 0.15:
         floods[0] = replace(floods[0], slots=(), records="full records", crowd=2_000)
     for mutation in mutations:
-        chance = Random(f"{first} {mutation}")
-        floods = [_mutated(flood, chance) for flood in floods]
+        rng = Random(f"{first} {mutation}")
+        floods = [_mutated(flood, rng) for flood in floods]
     if guesses:
         # Failed logins make the node throttle all logins from the address, so a scenario uses wrong
         # tokens either in all of its floods or in none.
@@ -78,28 +78,28 @@ def scenario_of(seed: str) -> Scenario:
     return Scenario(has_tls=has_tls, resets=resets, floods=tuple(floods))
 
 
-def _flood(target: str, chance: Random) -> Flood:
-    seed = chance.randrange(1_000_000)
-    choices = {name: chance.choice(options) for name, options in _CHOICES.items()}
-    return Flood(target=target, seed=seed, slots=_slots(target, seed, chance), **choices)
+def _flood(target: str, rng: Random) -> Flood:
+    seed = rng.randrange(1_000_000)
+    choices = {name: rng.choice(options) for name, options in _CHOICES.items()}
+    return Flood(target=target, seed=seed, slots=_slots(target, seed, rng), **choices)
 
 
-def _slots(target: str, seed: int, chance: Random) -> tuple[str, ...]:
+def _slots(target: str, seed: int, rng: Random) -> tuple[str, ...]:
     grammar = Grammar(seed)
     TARGETS[target](grammar)
     # Favor the slots (places to fill with repeated content) at the start of the list. They are
     # specific to this message, while later ones belong to the HTTP or WebSocket layer.
-    first = chance.choice(grammar.slots[: chance.choice((2, 4, None))])
-    return tuple({first: None, chance.choice(grammar.slots): None})
+    first = rng.choice(grammar.slots[: rng.choice((2, 4, None))])
+    return tuple({first: None, rng.choice(grammar.slots): None})
 
 
-def _mutated(flood: Flood, chance: Random) -> Flood:
-    name = chance.choice([*_CHOICES, "seed", "slots"])
+def _mutated(flood: Flood, rng: Random) -> Flood:
+    name = rng.choice([*_CHOICES, "seed", "slots"])
     if name == "seed":
-        return replace(flood, seed=chance.randrange(1_000_000))
+        return replace(flood, seed=rng.randrange(1_000_000))
     if name == "slots" and flood.slots:
-        added = _slots(flood.target, flood.seed, chance)
-        return replace(flood, slots=(chance.choice(flood.slots), added[0]))
+        added = _slots(flood.target, flood.seed, rng)
+        return replace(flood, slots=(rng.choice(flood.slots), added[0]))
     if name in _CHOICES:
-        return replace(flood, **{name: chance.choice(_CHOICES[name])})
+        return replace(flood, **{name: rng.choice(_CHOICES[name])})
     return flood

@@ -26,8 +26,8 @@ Changes = dict[str, Any]
 
 
 def outcome(page: PageConnection, method: str, **params: Any) -> str:
-    answer = page.call(method, **params)
-    return str(answer["data"]["kind"]) if "code" in answer else "ok"
+    response = page.call(method, **params)
+    return str(response["data"]["kind"]) if "code" in response else "ok"
 
 
 def write(page: PageConnection, changes: Changes) -> str:

@@ -33,8 +33,11 @@ def chat() -> tuple[Scene, PageConnection, PageConnection, PageConnection]:
 def check(*steps: tuple[PageConnection, str, dict[str, Any], str]) -> None:
     """Make calls in order. Each must end with ``ok``, or with the given kind of error."""
     for page, method, params, expected in steps:
-        answer = page.call(method, **params)
-        assert (answer["data"]["kind"] if "code" in answer else "ok") == expected, (params, answer)
+        response = page.call(method, **params)
+        assert (response["data"]["kind"] if "code" in response else "ok") == expected, (
+            params,
+            response,
+        )
 
 
 def test_every_term_in_the_reference_table_occurs_in_the_rules_of_the_guide() -> None:

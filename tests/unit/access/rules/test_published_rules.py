@@ -15,8 +15,8 @@ ANN, BOB = "signed:ann", "signed:bob"
 
 def outcome(page: PageConnection, method: str, **params: Any) -> str:
     """Make a call, and return ``ok`` or the kind of its error."""
-    answer = page.call(method, **params)
-    return str(answer["data"]["kind"]) if "code" in answer else "ok"
+    response = page.call(method, **params)
+    return str(response["data"]["kind"]) if "code" in response else "ok"
 
 
 def check_sets(*steps: tuple[PageConnection, str, Any, bool]) -> None:

@@ -31,24 +31,24 @@ FOR_ALL = {
 }
 
 
-def random_table(chance: random.Random, template: str) -> Table:
+def random_table(rng: random.Random, template: str) -> Table:
     terms = ["anyone"] * 6 + ["signed-in", "role m", "{x}", "exists a/{x}", "not exists a/{me}"]
     terms += ["exists m/{x}/{me}", "exists m/{me}/*", "not exists b/{x}/*", "exists ab/{me}"]
     terms += ["open of a/{x} is true", "open of ab/{me} is null", "by of b/{x} is {me}"]
     terms += ['open of ab/{x} is "true"', "open of b/{me} is true"]
     terms += ["{y}", "not exists ab/{y}"] * ("{y}" in template)
     table: Table = {"rate": "1000/second", "order_by": ["n"]}
-    if chance.random() < 0.5:
+    if rng.random() < 0.5:
         table["owner"] = "by"
-    if chance.random() < 0.5:
+    if rng.random() < 0.5:
         table["schema"] = {"properties": {"n": {"maximum": 8}}}
-    if template[0] == "a" and chance.random() < 0.5:
-        table["counts"] = {"total": chance.choice(("m/{x}/*", "b/{x}/*"))}
+    if template[0] == "a" and rng.random() < 0.5:
+        table["counts"] = {"total": rng.choice(("m/{x}/*", "b/{x}/*"))}
     for action in ("read", "list", "create", "update", "delete", "publish"):
         own = terms + ["owner"] * 4 * ("owner" in table and action in ("update", "delete"))
-        sizes = chance.choice(((), (1,), (2,), (1, 1), (1, 2), (1, 1, 2)))
+        sizes = rng.choice(((), (1,), (2,), (1, 1), (1, 2), (1, 1, 2)))
         if sizes:
-            table[action] = [" and ".join(chance.sample(own, size)) for size in sizes]
+            table[action] = [" and ".join(rng.sample(own, size)) for size in sizes]
     return table
 
 
@@ -94,10 +94,10 @@ class Trial:
     """
 
     def __init__(self, seed: int) -> None:
-        chance = self.chance = random.Random(seed)
-        rules = {one: random_table(chance, one) for one in chance.sample(TEMPLATES, 4)}
-        auth = 'auth.anonymous = "9/hour"\n' * (chance.random() < 0.7)
-        for_all = {name: chance.sample(some, chance.randrange(3)) for name, some in FOR_ALL.items()}
+        rng = self.rng = random.Random(seed)
+        rules = {one: random_table(rng, one) for one in rng.sample(TEMPLATES, 4)}
+        auth = 'auth.anonymous = "9/hour"\n' * (rng.random() < 0.7)
+        for_all = {name: rng.sample(some, rng.randrange(3)) for name, some in FOR_ALL.items()}
         auth += "".join(f"auth.{name} = {toml(some)}\n" for name, some in for_all.items())
         self.site = Site(f"{auth}keys = {toml(rules)}")
         self.model = Reference(rules, auth=for_all)
@@ -110,65 +110,68 @@ class Trial:
 
     def _login(self, token: str) -> Tab:
         page = self.site.node.page()
-        answer = page.call("login", database="d", token=token)
+        response = page.call("login", database="d", token=token)
         # Give the model the roles that the token contains, not those that the login reports. The
         # test then fails if the login drops a role.
-        return Tab(User(answer["user"], ("m",) * (answer["user"] == "signed:bob")), page)
+        return Tab(User(response["user"], ("m",) * (response["user"] == "signed:bob")), page)
 
     def run(self) -> None:
         kinds = [self._write] * 6 + [self._get, self._watch, self._watch, self._publish]
         kinds += [self._change_field] * 2
         kinds.append(self._remove_matching)
         for _ in range(STEPS):
-            act = self._expire if self.chance.random() < 0.02 else self.chance.choice(kinds)
+            act = self._expire if self.rng.random() < 0.02 else self.rng.choice(kinds)
             before = replace(self.model, values={k: {**v} for k, v in self.model.values.items()})
-            act(self.chance.choice(self.tabs))
+            act(self.rng.choice(self.tabs))
             for tab in self.tabs:
-                self._check_told(tab, before)
+                self._check_notifications(tab, before)
                 self.seen.update(one for one in FOR_ALL if self.model.is_one_of(one, tab.user))
             entries = self.site.back_end.call("get", pattern="*")["entries"]
-            found = {one["key"]: one["value"] for one in entries if one["key"][0] != "$"}
+            found = {entry["key"]: entry["value"] for entry in entries if entry["key"][0] != "$"}
             assert found == self.model.values, "other values"
 
     def _key(self) -> str:
-        is_old = self.model.values and self.chance.random() < 0.5
-        return self.chance.choice(sorted(self.model.values) if is_old else self.keys)
+        is_old = self.model.values and self.rng.random() < 0.5
+        return self.rng.choice(sorted(self.model.values) if is_old else self.keys)
 
     def _pattern(self) -> str:
         key = self._key()
         ends = [at + 1 for at, letter in enumerate(key) if letter == "/"]
-        end = self.chance.choice([*ends, *ends, ends[-1] - 1, 1, self.chance.randrange(len(key))])
-        return key if self.chance.random() < 0.25 else key[:end] + "*"
+        end = self.rng.choice([*ends, *ends, ends[-1] - 1, 1, self.rng.randrange(len(key))])
+        return key if self.rng.random() < 0.25 else key[:end] + "*"
 
     def _call(self, tab: Tab, is_allowed: bool, method: str, **params: Any) -> Any:
-        answer = tab.page.call(method, **params)
-        self._check_keys(tab, answer)
-        outcome = answer["data"]["kind"] if "code" in answer else "ok"
-        assert outcome == ("ok" if is_allowed else "forbidden"), ("other outcome", params, answer)
+        response = tab.page.call(method, **params)
+        self._check_keys(tab, response)
+        outcome = response["data"]["kind"] if "code" in response else "ok"
+        assert outcome == ("ok" if is_allowed else "forbidden"), ("other outcome", params, response)
         self.seen[f"{method} {outcome}"] += 1
-        return answer
+        return response
 
     def _check_keys(self, tab: Tab, message: Any) -> None:
         for key in set(texts(message)).intersection(self.keys):
             assert self.model.may(tab.user, "read", key), ("a leak", tab.user, key, message)
 
-    def _check_told(self, tab: Tab, before: Reference) -> None:
+    def _check_notifications(self, tab: Tab, before: Reference) -> None:
         tab.page.messages()
-        told, tab.page.told = tab.page.told, []
+        notifications, tab.page.notifications = tab.page.notifications, []
         # An ``ended`` notification only repeats the visitor's own patterns, so it leaks nothing.
-        self._check_keys(tab, [one for one in told if one["method"] != "ended"])
+        self._check_keys(
+            tab,
+            [notification for notification in notifications if notification["method"] != "ended"],
+        )
         goes_on = all(self.model.may_watch(tab.user, one) for one in tab.watched | tab.queried)
-        has_ended = any(one["method"] == "ended" for one in told)
+        has_ended = any(notification["method"] == "ended" for notification in notifications)
         # The node may also end a watch that is still allowed, if the result of a rule condition for
         # this user has changed.
         assert has_ended != goes_on or (
             has_ended and before.facts(tab.user) != self.model.facts(tab.user)
-        ), ("other end", tab, told)
+        ), ("other end", tab, notifications)
         if has_ended:
             self.seen["ended"] += 1
             tab.watched, tab.queried, tab.copy = set(), set(), {}
             return
-        for message in told:
+        for message in notifications:
             self.seen[message["method"]] += 1
             tab.position = message["params"].get("position", tab.position)
             for change in message["params"].get("changes", ()):
@@ -177,67 +180,69 @@ class Trial:
             assert self.model.shown(pattern).items() <= tab.copy.items(), ("other picture", pattern)
 
     def _random_write(self, key: str) -> Table:
-        chance = self.chance
-        op = chance.choice(("set", "set", "set", "merge", "remove", "remove", "check"))
+        rng = self.rng
+        op = rng.choice(("set", "set", "set", "merge", "remove", "remove", "check"))
         write: Table = {"op": op, "key": key}
         if op in ("set", "merge"):
-            write["value"] = {"of": key, "n": chance.randrange(10)}
-            if chance.random() < 0.8:
+            write["value"] = {"of": key, "n": rng.randrange(10)}
+            if rng.random() < 0.8:
                 # In a patch, null would remove the field.
-                write["value"]["open"] = chance.choice(
+                write["value"]["open"] = rng.choice(
                     (True, True, 1, "true", None)[: 4 + (op == "set")]
                 )
-            if chance.random() < 0.2:
+            if rng.random() < 0.2:
                 write["value"]["by"] = "signed:bob"
-            if op == "set" and chance.random() < 0.15:
+            if op == "set" and rng.random() < 0.15:
                 write["ttl_ms"] = 500
-        if op == "check" or (op == "set" and chance.random() < 0.25):
-            write["if_exists"] = chance.random() < 0.5
+        if op == "check" or (op == "set" and rng.random() < 0.25):
+            write["if_exists"] = rng.random() < 0.5
         return write
 
     def _write(self, tab: Tab) -> None:
-        user = None if self.chance.random() < 0.4 else tab.user
-        keys = dict.fromkeys(self._key() for _ in range(self.chance.choice((1, 1, 1, 2, 3))))
+        user = None if self.rng.random() < 0.4 else tab.user
+        keys = dict.fromkeys(self._key() for _ in range(self.rng.choice((1, 1, 1, 2, 3))))
         writes = [self._random_write(key) for key in keys]
         expected = self.model.refusals(user, writes)
-        answer = (tab.page if user else self.site.back_end).call("transaction", operations=writes)
-        outcome = answer["data"]["kind"] if "code" in answer else "ok"
+        response = (tab.page if user else self.site.back_end).call("transaction", operations=writes)
+        outcome = response["data"]["kind"] if "code" in response else "ok"
         if user and expected and not all(self.model.may(user, "read", key) for key in keys):
             # The node may return another error, so that the response reveals nothing about keys
             # that the user cannot read.
             expected |= {"forbidden", "invalid"}
             if len(keys) == 1:
                 expected -= {"conflict", "not_found"}
-                assert answer.get("data", {}).get("action", "write") in ("write", "read"), answer
+                assert response.get("data", {}).get("action", "write") in ("write", "read"), (
+                    response
+                )
             else:
                 expected |= self.model.refusals(None, writes)
-        assert outcome in (expected or {"ok"}), ("other outcome", user, writes, answer)
+        assert outcome in (expected or {"ok"}), ("other outcome", user, writes, response)
         if user:
-            self._check_keys(tab, answer)
+            self._check_keys(tab, response)
             self.seen[f"write {outcome}"] += 1
         if not expected:
             self.model.apply(user, writes)
 
     def _change_field(self, tab: Tab) -> None:
         """Overwrite a key whose fields the rules may read to determine a user's rights."""
-        key = f"{self.chance.choice(('a', 'ab', 'b'))}/{tab.user.name or 'other'}"
-        value = {"of": key, "n": 0, "open": self.chance.choice((True, True, 1, "true", None))}
+        key = f"{self.rng.choice(('a', 'ab', 'b'))}/{tab.user.name or 'other'}"
+        value = {"of": key, "n": 0, "open": self.rng.choice((True, True, 1, "true", None))}
         writes = [{"op": "set", "key": key, "value": value}]
         assert "code" not in self.site.back_end.call("transaction", operations=writes)
         self.model.apply(None, writes)
 
     def _remove_matching(self, tab: Tab) -> None:
         pattern = self._pattern()
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             # A random pattern is usually forbidden or matches at most one key. To test the removal
             # of several keys, try ten patterns and pick the allowed one with the most keys.
             tried = [self._pattern() for _ in range(10)]
             allowed = [one for one in tried if self.model.may_remove(tab.user, one)]
             pattern = max(allowed, key=lambda one: len(self.model.shown(one)), default=pattern)
         is_allowed, keys = self.model.may_remove(tab.user, pattern), self.model.shown(pattern)
-        answer = self._call(tab, is_allowed, "remove", pattern=pattern)
+        response = self._call(tab, is_allowed, "remove", pattern=pattern)
         if is_allowed:
-            assert (answer["removed"], answer["more"]) == (len(keys), False), "other outcome"
+            assert (response["removed"], response["more"]) == (len(keys), False), "other outcome"
             self.model.apply(tab.user, [{"op": "remove", "key": key} for key in keys])
             self.seen["removed several"] += len(keys) > 1
 
@@ -249,8 +254,8 @@ class Trial:
         pattern = self._pattern()
         is_allowed, shown = self.model.may_watch(tab.user, pattern), self.model.shown(pattern)
         if not pattern.endswith("*"):
-            answer = self._call(tab, is_allowed, "get", key=pattern)
-            assert not is_allowed or answer.get("value") == shown.get(pattern)
+            response = self._call(tab, is_allowed, "get", key=pattern)
+            assert not is_allowed or response.get("value") == shown.get(pattern)
             return
         listed = self._call(tab, is_allowed, "get", pattern=pattern)
         counted = self._call(tab, is_allowed, "get", pattern=pattern, count=True)
@@ -259,13 +264,13 @@ class Trial:
             assert counted["count"] == len(shown)
 
     def _watch(self, tab: Tab) -> None:
-        pattern, chance = self._pattern(), self.chance
+        pattern, rng = self._pattern(), self.rng
         is_allowed = self.model.may_watch(tab.user, pattern)
-        if pattern.endswith("/*") and chance.random() < 0.3:
+        if pattern.endswith("/*") and rng.random() < 0.3:
             query = {"pattern": pattern, "order_by": "n", "limit": 2}
             self._call(tab, is_allowed, "watch", query=query)
             tab.queried |= {pattern} if is_allowed else set()
-        elif tab.position and chance.random() < 0.3:
+        elif tab.position and rng.random() < 0.3:
             # A resumed watch sends only what has changed, so the visitor's copy is not compared.
             self._call(tab, is_allowed, "watch", patterns=[pattern], since=tab.position)
             tab.queried |= {pattern} if is_allowed else set()

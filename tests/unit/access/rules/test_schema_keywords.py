@@ -100,4 +100,4 @@ def test_stored_rules_keep_working_and_the_log_warns() -> None:
         ann = site.visitor("ann")
         assert "version" in ann.call("set", key="a", value="long")
         assert kind(ann.call("set", key="a", value=1)) == "invalid"
-    assert sum("did you mean maxLength?" in formatEvent(one) for one in events) == 1
+    assert sum("did you mean maxLength?" in formatEvent(event) for event in events) == 1

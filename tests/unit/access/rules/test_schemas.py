@@ -115,8 +115,8 @@ def test_a_value_with_the_format_regex_has_a_length_limit() -> None:
 
 
 def test_new_rules_with_an_unbounded_schema_are_refused(deployment: Deployment) -> None:
-    answer = deployment.call(deployment.admin, "set_rules", text=TREES)
-    assert re.fullmatch(r'\[keys."trees/{id}"\] schema: .* form a cycle', answer["message"])
+    response = deployment.call(deployment.admin, "set_rules", text=TREES)
+    assert re.fullmatch(r'\[keys."trees/{id}"\] schema: .* form a cycle', response["message"])
 
 
 def test_a_stored_unbounded_schema_denies_visitors_writes_to_its_template(
@@ -131,8 +131,8 @@ def test_a_stored_unbounded_schema_denies_visitors_writes_to_its_template(
         for _ in range(25):
             tree = {"a": 1, "children": [tree]}
         for method, action in (("set", "write"), ("publish", "publish")):
-            answer = call(ann, method, key="trees/1", value=tree)
-            assert refused(answer) == ("forbidden", "trees/{id}", action)
+            response = call(ann, method, key="trees/1", value=tree)
+            assert refused(response) == ("forbidden", "trees/{id}", action)
     lines = [line for line in map(formatEvent, events) if "trees/{id}" in line]
     assert len(lines) == (1 if deployment.nodes is None else 3)
     assert "its references form a cycle" in lines[0]

@@ -40,16 +40,19 @@ WATCHES: list[dict[str, Any]] = [
 ]
 
 
-def told(page: PageConnection) -> list[str]:
+def notifications(page: PageConnection) -> list[str]:
     page.messages()
-    methods, page.told = [one["method"] for one in page.told], []
+    methods, page.notifications = (
+        [notification["method"] for notification in page.notifications],
+        [],
+    )
     return methods
 
 
 def watching(site: Site, name: str, *roles: str, **params: Any) -> PageConnection:
     page = site.visitor(name, *roles)
     assert "position" in page.call("watch", **(params or WATCHES[0]))
-    told(page)
+    notifications(page)
     return page
 
 
@@ -126,13 +129,17 @@ def test_a_watch_ends_only_when_the_outcome_of_its_term_changes(watch: dict[str,
     site = rooms()
     ann, bob = watching(site, "ann", **watch), watching(site, "bob", **watch)
     site.set({"rooms/1": PUBLIC | {"topic": "x"}, "rooms/10": {}})
-    assert (told(ann), told(bob)) == ([], [])
+    assert (notifications(ann), notifications(bob)) == ([], [])
     private = {"op": "merge", "key": "rooms/1", "value": {"type": "private"}}
     secret = {"op": "set", "key": "messages/1/a", "value": {"n": 1}}
     site.back_end.call("transaction", operations=[secret, private])
-    assert (len(seen := told(ann)), "ended" in seen, told(bob)) == (1, False, ["ended"])
+    assert (len(seen := notifications(ann)), "ended" in seen, notifications(bob)) == (
+        1,
+        False,
+        ["ended"],
+    )
     site.back_end.call("remove", key="rooms/1")
-    assert told(ann) == ["ended"]
+    assert notifications(ann) == ["ended"]
     assert refused(ann.call("watch", **watch))[2] == "list"
 
 
@@ -146,7 +153,7 @@ def test_a_long_value_is_decoded_once_for_all_sessions(monkeypatch: pytest.Monke
     site.set({"rooms/1": PUBLIC | {"topic": "x" * 999}})
     assert "position" in pages[0].call("watch", patterns=[f"messages/1/{n}" for n in range(50)])
     assert len(decoded) <= 4
-    assert not any("ended" in told(page) for page in pages)
+    assert not any("ended" in notifications(page) for page in pages)
 
 
 def test_a_superuser_may_do_everything_on_templates_only() -> None:
@@ -162,7 +169,7 @@ def test_a_superuser_may_do_everything_on_templates_only() -> None:
     assert keys == ["rooms/1", "secrets/1"]
     eve = watching(site, "eve", patterns=["secrets/*"])
     site.back_end.call("remove", key="staff/signed:eve")
-    assert told(eve) == ["ended"]
+    assert notifications(eve) == ["ended"]
     assert refused(eve.call("get", key="secrets/1"))[0] == "forbidden"
 
 
@@ -171,7 +178,7 @@ def test_a_ban_wins_and_ends_the_watches_of_one_user(ban: dict[str, Any]) -> Non
     site = rooms()
     ann, bob = (watching(site, name, "admin", patterns=["rooms/1"]) for name in ("ann", "bob"))
     site.set(ban)
-    assert (told(ann), told(bob)) == (["ended"], [])
+    assert (notifications(ann), notifications(bob)) == (["ended"], [])
     for page in (ann, site.visitor("eve", "admin", "blocked")):
         for method in ("get", "remove"):
             assert refused(page.call(method, key="rooms/1"))[0] == "forbidden"
@@ -222,9 +229,12 @@ def test_a_watch_resumes_only_if_it_was_allowed_all_the_time(
     for write in (*meanwhile, set_to("messages/1/a", 1), {"op": "remove", "key": "messages/1/a"}):
         assert "code" not in site.back_end.call("transaction", operations=[write])
     bob = site.visitor("bob")
-    answer = bob.call("watch", **WATCHES[0], since=position)
+    response = bob.call("watch", **WATCHES[0], since=position)
     bob.messages()
-    assert ("messages/1/a" in str(bob.told), not answer.get("reset")) == (resumes, resumes)
+    assert ("messages/1/a" in str(bob.notifications), not response.get("reset")) == (
+        resumes,
+        resumes,
+    )
 
 
 @pytest.mark.parametrize("write", [BAN, set_to("rooms/1", {"type": "private"})])
@@ -237,10 +247,10 @@ def test_a_secondary_ends_watches_and_refuses_writes_when_access_is_lost(
     assert "version" in nodes.call(root, "set", key="rooms/1", value=PUBLIC)
     assert "position" in nodes.call(bob, "watch", **WATCHES[0])
     assert "version" in nodes.call(bob, "set", key="messages/1/a", value=1)
-    told(bob)
+    notifications(bob)
     nodes.call(nodes.admin, "transaction", operations=[set_to("messages/1/b", 1), write])
     nodes.wait(1.0)
-    assert told(bob) == ["ended"]
+    assert notifications(bob) == ["ended"]
     assert refused(nodes.call(bob, "set", key="messages/1/a", value=2))[0] == "forbidden"
     blocked = nodes.page(token_of("eve", "admin", "blocked"))
     assert refused(nodes.call(blocked, "remove", key="rooms/1"))[0] == "forbidden"

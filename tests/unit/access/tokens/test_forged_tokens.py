@@ -30,14 +30,14 @@ def test_forged_logins_are_delayed_and_valid_ones_are_not(
                 json.dumps({"id": 1, "method": "login", "params": {"database": "d", **login}})
             )
         deployment.wait()
-    most = Limits().failed_logins + 1
-    assert len(page.messages()) == most
-    assert sum("wrong credentials" in formatEvent(event) for event in events) == most
+    maximum = Limits().failed_logins + 1
+    assert len(page.messages()) == maximum
+    assert sum("wrong credentials" in formatEvent(event) for event in events) == maximum
     assert deployment.node.page().call("login", database="d", token=token_of("ann"))["user"]
 
 
 def test_forged_requests_over_http_are_delayed(deployment: Deployment) -> None:
     deployment.set_rules(QA)
-    answers = [deployment.http("GET", "keys/questions/1", "ey.a.b") for _ in range(20)]
-    assert (b" 401 " in answers[0], answers[-1]) == (True, b"")
+    responses = [deployment.http("GET", "keys/questions/1", "ey.a.b") for _ in range(20)]
+    assert (b" 401 " in responses[0], responses[-1]) == (True, b"")
     assert b" 200 " in deployment.http("GET", "keys?pattern=questions/*", token_of("ann"))

@@ -37,7 +37,7 @@ from nuntwist.testing.clock import SkewedClock
 from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.signed_tokens import NOW, SECRET, claims, node_with, signed
 from tests.support.memory_sets.forwarding_set import NO_DATABASE as NOT_SELECTED
-from tests.support.memory_sets.forwarding_set import answers, at, formed, forwarder, run
+from tests.support.memory_sets.forwarding_set import at, formed, forwarder, responses, run
 from tests.support.memory_sets.full_sync_pair import FullSyncPair, trim
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -348,18 +348,18 @@ def test_renewing_a_token_loses_and_repeats_no_change(
         node.clock.advance(240)
         assert watcher.received() == ["token-expiring 60\n"]
         change(node, f"{number}")
-        heard = watcher.received()
+        received = watcher.received()
         # Renew the session directly after a change, and do so twice. The watcher must still receive
         # each change exactly once.
         token = signed(exp=NOW + 300 + number * 240)
-        heard += [*watcher.ask(f"use-db d jwt {token}"), *watcher.ask(f"use-db d jwt {token}")]
+        received += [*watcher.ask(f"use-db d jwt {token}"), *watcher.ask(f"use-db d jwt {token}")]
         change(node, f"{number}.5")
-        heard += watcher.received()
-        assert [text for text in heard if text.startswith("changed ")] == [
+        received += watcher.received()
+        assert [text for text in received if text.startswith("changed ")] == [
             f"changed a1 {number}\n",
             f"changed a1 {number}.5\n",
         ]
-        assert heard.count(OK) == 2
+        assert received.count(OK) == 2
     assert node.node.counters.tokens_expired == 0
     node.clock.advance(300)
     assert watcher.received() == ["token-expiring 60\n", "token-expired d\n"]
@@ -498,9 +498,9 @@ def test_dropping_a_database_cancels_the_timers_of_its_tokens(
 )
 def test_keys_that_cannot_be_used_are_refused(node: MemoryNode, keys: str, said: str) -> None:
     admin = node.admin("use-db d t")
-    answer = admin.ask(f"set-signing-keys keep {keys}")
-    assert answer.startswith(f"error {said}")
-    assert answer.count("\n") == 1
+    response = admin.ask(f"set-signing-keys keep {keys}")
+    assert response.startswith(f"error {said}")
+    assert response.count("\n") == 1
     # The previous keys still work.
     using(node, signed())
 
@@ -511,10 +511,10 @@ def test_signing_keys_change_only_through_set_signing_keys_by_an_admin(node: Mem
     for command in (f"set-signing-keys keep {SECRET}", "get-signing-keys"):
         assert client.ask(command) == "error To read security keys you must auth as an admin! \n"
     admin = node.admin("use-db d t")
-    said = "error set-signing-keys sets the keys of signed tokens \n"
-    assert admin.ask("set $$signing_keys x") == said
-    assert admin.ask("remove $$signing_keys") == said
-    assert admin.ask("replicate d $$signing_keys 7 x") == said
+    output = "error set-signing-keys sets the keys of signed tokens \n"
+    assert admin.ask("set $$signing_keys x") == output
+    assert admin.ask("remove $$signing_keys") == output
+    assert admin.ask("replicate d $$signing_keys 7 x") == output
     assert admin.ask("set-signing-keys later x").startswith("error set-signing-keys takes keep")
     assert admin.ask(f"use-db $admin {node.node.info.password.decode()}") == OK
     assert admin.ask(f"set-signing-keys keep {SECRET}") == "error $admin takes no signed tokens \n"
@@ -547,13 +547,13 @@ def test_the_signing_secret_is_never_shown_or_stored_in_clear(node: MemoryNode) 
     node = node_with(oplog=FileOplog(disk, 1, execute))
     admin = node.admin("use-db d t")
     assert admin.ask("get $$signing_keys") == "value <hidden>\nok \n"
-    kept = node.node.catalogue.by_name[b"d"].value(b"$$signing_keys") or b""
-    assert kept.startswith(b"$sealed$")
+    stored_keys = node.node.catalogue.by_name[b"d"].value(b"$$signing_keys") or b""
+    assert stored_keys.startswith(b"$sealed$")
     encoded = jwt.utils.base64url_encode(SECRET.encode())
     for secret in (SECRET.encode(), encoded):
-        assert secret not in kept
+        assert secret not in stored_keys
         assert not any(secret in content for content in disk.contents.values())
-    assert any(kept in content for content in disk.contents.values())
+    assert any(stored_keys in content for content in disk.contents.values())
 
 
 def test_keys_survive_a_restart_but_not_a_change_of_the_admin_password() -> None:
@@ -580,7 +580,7 @@ def set_with_keys() -> MemorySet:
     nodes = formed()
     admin = nodes.nodes[1].admin("use-db d t")
     for command in ("set a1 x", "set b y", f"set-signing-keys keep {SECRET}"):
-        assert answers(nodes, admin, command) == OK
+        assert responses(nodes, admin, command) == OK
     return nodes
 
 
@@ -589,8 +589,8 @@ def test_a_token_grants_the_same_permissions_on_a_secondary() -> None:
     token = signed(exp=EPOCH_2026 + nodes.clock.seconds() + 100)
     client = at(nodes, 2, f"use-db d jwt {token}")
     assert client.ask("watch a1") == OK
-    assert answers(nodes, client, "set b z") == OK
-    assert answers(nodes, client, "increment b").startswith("permission denied")
+    assert responses(nodes, client, "set b z") == OK
+    assert responses(nodes, client, "increment b").startswith("permission denied")
     # A second session of the same user has other permissions, and the two must not mix.
     other = at(nodes, 2, f"use-db d jwt {signed(exp=NOW + 1000, permissions='w c')}")
     for one, key in ((client, "b"), (other, "c"), (other, "b"), (client, "c")):
@@ -613,17 +613,17 @@ def forwarded_set(
 
 def test_the_primary_checks_the_permissions_of_a_forwarded_write_again() -> None:
     nodes = set_with_keys()
-    heard: list[WriteResult] = []
+    received: list[WriteResult] = []
     # Only the first write is allowed. The primary must refuse the others: a key outside the
     # permissions, an unknown permission letter (as from a later release), and no permissions.
     items = [
         forwarded_set(nodes, Principal(b"ana", False, rights), key)
         for key, rights in ((b"b", b"w b"), (b"c", b"w b"), (b"b", b"q *"), (b"b", None))
     ]
-    run(nodes.members[1].services.forwarding._executor, items, heard)
+    run(nodes.members[1].services.forwarding._executor, items, received)
     nodes.run(0.1)
-    assert isinstance(heard[0], Written)
-    assert heard[1:] == [DENIED] * 3
+    assert isinstance(received[0], Written)
+    assert received[1:] == [DENIED] * 3
     reader = nodes.nodes[1].admin("use-db d t")
     assert [reader.ask(f"get {key}") for key in "bc"] == [
         "value 1\nok \n",
@@ -650,19 +650,19 @@ def test_a_write_that_waited_for_a_primary_beyond_the_end_of_its_token_is_refuse
     nodes.run(5.0)
     assert nodes.primary() != 1
     assert other.received() == OK
-    heard = mine.received()
+    received = mine.received()
     if counts:
-        assert heard == f"{OK}value late\n{OK}"
+        assert received == f"{OK}value late\n{OK}"
     else:
         # The client is notified at expiry, and gets its responses once there is a primary.
-        assert heard.endswith(f"token-expired d\n{NOT_SELECTED * 2}")
+        assert received.endswith(f"token-expired d\n{NOT_SELECTED * 2}")
     reader = at(nodes, 3)
     assert reader.ask("get b") == f"value {'late' if counts else 'y'}\nok \n"
 
 
 def test_the_primary_refuses_a_forwarded_write_whose_token_has_expired() -> None:
     nodes = set_with_keys()
-    heard: list[WriteResult] = []
+    received: list[WriteResult] = []
     now = EPOCH_2026 + nodes.clock.seconds()
     items = [
         forwarded_set(nodes, Principal(b"ana", admin, rights, until), b"b")
@@ -673,18 +673,18 @@ def test_the_primary_refuses_a_forwarded_write_whose_token_has_expired() -> None
             (True, b"w b", now - 1.0),
         )
     ]
-    run(nodes.members[1].services.forwarding._executor, items, heard)
+    run(nodes.members[1].services.forwarding._executor, items, received)
     nodes.run(0.1)
     # The writes with an expired token get the "no database selected" error, even an admin's.
-    assert heard[1:] == [NO_DATABASE] * 3
-    assert isinstance(heard[0], Written)
+    assert received[1:] == [NO_DATABASE] * 3
+    assert isinstance(received[0], Written)
 
 
 def test_a_key_change_on_any_node_disconnects_token_sessions_on_all_nodes() -> None:
     nodes = set_with_keys()
     clients = [at(nodes, me, f"use-db d jwt {signed(exp=NOW + 1000)}") for me in (1, 2, 3)]
     admin = nodes.nodes[3].admin("use-db d t")
-    assert answers(nodes, admin, f"set-signing-keys close {OTHER}") == OK
+    assert responses(nodes, admin, f"set-signing-keys close {OTHER}") == OK
     nodes.run(0.1)
     assert [client.closed for client in clients] == [True] * 3
     again = nodes.nodes[2].tcp()
@@ -710,15 +710,15 @@ def test_the_audit_log_names_the_user_and_hides_tokens_and_keys(node: MemoryNode
         node.admin("use-db d t", f"set-signing-keys keep {OTHER}")
     finally:
         globalLogPublisher.removeObserver(observer)
-    told = [
+    log_lines = [
         (event["who"], event["arguments"], event["outcome"])
         for event in events
         if event.get("log_namespace") == "nuntwist.audit"
     ]
-    assert told[0] == ("signed ana", "d jwt ***", "ok")
-    assert told[1] == ("nobody", "d jwt ***", "error Invalid token")
-    assert ("admin", "keep ***", "ok") in told
-    assert not any(secret in str(told) for secret in (token, OTHER))
+    assert log_lines[0] == ("signed ana", "d jwt ***", "ok")
+    assert log_lines[1] == ("nobody", "d jwt ***", "error Invalid token")
+    assert ("admin", "keep ***", "ok") in log_lines
+    assert not any(secret in str(log_lines) for secret in (token, OTHER))
 
 
 # -- edge cases of expiry and revocation --
@@ -733,9 +733,9 @@ def test_a_delayed_http_request_loses_access_when_its_token_expires(node: Memory
         b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body.encode())
     )
     node.clock.advance(200)
-    answer = connection.taken().decode()
-    assert "error no-db-selected" in answer
-    assert "value x" not in answer
+    response = connection.taken().decode()
+    assert "error no-db-selected" in response
+    assert "value x" not in response
     assert node.admin("use-db d t").ask("get b") == "value y\nok \n"
 
 

@@ -185,7 +185,7 @@ def waiting(node: MemoryNode, command: str) -> LineConnection:
 
 
 @pytest.mark.parametrize(
-    ("command", "answer"),
+    ("command", "response"),
     [
         ("use-db d ana u\nping", "ok \npong\nok \n"),
         ("use-db d x\nping", "error Invalid token \npong\nok \n"),
@@ -193,7 +193,7 @@ def waiting(node: MemoryNode, command: str) -> LineConnection:
     ],
 )
 def test_a_delayed_login_also_delays_the_commands_behind_it(
-    node: MemoryNode, command: str, answer: str
+    node: MemoryNode, command: str, response: str
 ) -> None:
     fail(node, 3)
     first = node.tcp()
@@ -204,7 +204,7 @@ def test_a_delayed_login_also_delays_the_commands_behind_it(
     assert client.received() == ""
     node.clock.advance(0.2)
     node.settle()
-    assert client.received() == answer
+    assert client.received() == response
     assert node.node.counters.delayed_logins == 1
 
 

@@ -33,9 +33,9 @@ from tests.support.memory_nodes.signed_tokens import NOW
 from tests.support.memory_sets.forwarding_set import formed
 
 
-def answer_of(page: PageConnection) -> Any:
-    (answer,) = [one for one in page.messages() if "id" in one]
-    return answer.get("result") or answer["error"]
+def response_of(page: PageConnection) -> Any:
+    (response,) = [message for message in page.messages() if "id" in message]
+    return response.get("result") or response["error"]
 
 
 SHAPES: dict[str, dict[str, Any]] = {
@@ -102,10 +102,10 @@ def test_the_rules_of_the_guide_accept_the_tokens_of_each_provider(name: str) ->
         site.web.documents[uri[1]] = {"keys": keys}
     else:
         site.web.publish(claims["iss"], *keys)
-    answer = site.login(token(key, algorithm, **claims))
+    response = site.login(token(key, algorithm, **claims))
     source = "entra:TENANT" if name == "entra" else name
-    assert (answer["user"], answer["rights"]) == (f"{source}:{claims['sub']}", "rules")
-    assert answer["roles"] == (["moderator"] if "roles." in table else [])
+    assert (response["user"], response["rights"]) == (f"{source}:{claims['sub']}", "rules")
+    assert response["roles"] == (["moderator"] if "roles." in table else [])
 
 
 @pytest.mark.parametrize(
@@ -124,8 +124,8 @@ def test_the_rules_of_the_guide_accept_the_tokens_of_each_provider(name: str) ->
 def test_the_key_decides_the_algorithm(key: str, algorithm: str, more: Any, is_right: bool) -> None:
     site = Scene()
     site.web.publish(ISSUER, 7, {"kty": []}, {"kty": "RSA", "n": 1}, jwk("a"), jwk(key, **more))
-    answer = site.login(token(key, algorithm))
-    assert answer["user"] == "acme:ann" if is_right else kind(answer) == "unauthorized"
+    response = site.login(token(key, algorithm))
+    assert response["user"] == "acme:ann" if is_right else kind(response) == "unauthorized"
 
 
 @pytest.mark.parametrize(
@@ -260,7 +260,7 @@ def test_a_slow_provider_delays_only_its_own_logins(monkeypatch: pytest.MonkeyPa
     site.visitor("bob")
     site.web.release()
     site.advance(0)
-    assert [answer_of(page)["user"] for page in pages] == ["acme:x", "acme:y"]
+    assert [response_of(page)["user"] for page in pages] == ["acme:x", "acme:y"]
     assert site.web.asked.count(JWKS) == 1
 
 
@@ -272,7 +272,7 @@ def test_a_closed_session_stops_waiting_for_the_provider(monkeypatch: pytest.Mon
     page = site.waiting(token())
     site.web.release()
     site.advance(0)
-    assert answer_of(page)["user"] == "acme:ann"
+    assert response_of(page)["user"] == "acme:ann"
 
 
 @pytest.mark.parametrize("change", ["rules", "no rules", "drop", "stop"])
@@ -290,7 +290,7 @@ def test_a_login_fails_if_its_database_changes_while_it_waits(change: str) -> No
             site.admin.call("set_rules", text=QA if change == "rules" else None)
         site.web.release()
     site.advance(0)
-    assert kind(answer_of(page)) == ("not_found" if change == "drop" else "unavailable")
+    assert kind(response_of(page)) == ("not_found" if change == "drop" else "unavailable")
     assert site.counters.provider_failures == 0
 
 
@@ -314,7 +314,7 @@ def test_a_secondary_signs_users_in_and_forwards_their_roles() -> None:
         page = nodes.nodes[2].page("d", token(**claims))
         page.call("set", key="questions/1", value={"text": claims["sub"]})
         nodes.run(0.5)
-        outcomes.append("version" in answer_of(page))
+        outcomes.append("version" in response_of(page))
     assert outcomes == [True, False, True]
     assert admin.call("get", key="questions/1")["value"]["author"] == "acme:ann"
 

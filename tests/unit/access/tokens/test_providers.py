@@ -191,9 +191,9 @@ CAUSES = {
 def test_only_the_admin_and_the_log_learn_the_cause(cause: str) -> None:
     site, text = with_tenants('["one", "two"]'), CAUSES[cause]
     with capturedLogs() as events:
-        answer = site.login(text)
-    assert (kind(answer), answer["message"]) == ("unauthorized", "Invalid token")
-    assert cause not in json.dumps(answer)
+        response = site.login(text)
+    assert (kind(response), response["message"]) == ("unauthorized", "Invalid token")
+    assert cause not in json.dumps(response)
     (reason,), log = reasons(site), "\n".join(map(formatEvent, events))
     assert cause in reason
     assert cause in log
@@ -215,7 +215,7 @@ def test_a_wrong_audience_is_logged_once() -> None:
     with capturedLogs() as events:
         for _ in range(3):
             site.login(token(aud="another"))
-    assert sum("an audience other than qa" in formatEvent(one) for one in events) == 1
+    assert sum("an audience other than qa" in formatEvent(event) for event in events) == 1
 
 
 def test_the_log_has_a_limited_number_of_causes_in_a_minute() -> None:

@@ -312,8 +312,8 @@ def test_a_login_is_refused_and_counted_when_too_many_checks_are_waiting(
     assert [client.received() for client in clients[-3:]] == ["", refused, refused]
     assert node.node.counters.refused_logins == 2
     assert node.node.counters.failed_logins == 0
-    told = [event for event in logged if "too many tokens" in str(formatEvent(event))]
-    assert len(told) == 1
+    log_lines = [event for event in logged if "too many tokens" in str(formatEvent(event))]
+    assert len(log_lines) == 1
 
 
 def test_later_commands_keep_their_order(node: MemoryNode, threads: Threads) -> None:
@@ -500,12 +500,12 @@ def test_no_secret_appears_in_storage_responses_or_log_messages(logged: list[Log
     node = MemoryNode()
     sent, watcher = converse(node)
     assert sent[0] == "create-db success\nok \n"
-    kept: list[object] = [op for batch in node.oplog.read(0) for op in batch]
-    node.storage.load(kept.append, kept.extend)
-    kept += [op for d in node.node.catalogue.by_id.values() for s in d.shards for op in s.values()]
-    texts = [repr(op) for op in kept] + sent + watcher.received()
+    saved: list[object] = [op for batch in node.oplog.read(0) for op in batch]
+    node.storage.load(saved.append, saved.extend)
+    saved += [op for d in node.node.catalogue.by_id.values() for s in d.shards for op in s.values()]
+    texts = [repr(op) for op in saved] + sent + watcher.received()
     texts += [str(formatEvent(event)) + repr(event.get("log_failure")) for event in logged]
-    assert len(kept) > 20
+    assert len(saved) > 20
     assert any("wrong credentials" in text for text in texts)
     for text in texts:
         for word in WORDS:

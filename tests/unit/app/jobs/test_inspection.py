@@ -151,9 +151,9 @@ def test_complete_arguments_are_listed_in_responses_of_bounded_size() -> None:
 def all_pages(node: MemoryNode) -> Iterator[dict[str, Any]]:
     after = ""
     while after is not None:
-        answer = ask(node, "jobs", after=after)
-        yield from answer["jobs"]
-        after = answer["next"]
+        response = ask(node, "jobs", after=after)
+        yield from response["jobs"]
+        after = response["next"]
 
 
 def test_paging_lists_each_job_with_a_key_once(monkeypatch: pytest.MonkeyPatch) -> None:

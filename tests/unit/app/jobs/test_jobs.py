@@ -181,10 +181,10 @@ def test_no_client_can_forge_a_job_and_only_the_admin_manages_them(node: MemoryN
     for command in ("set $$job_1 x", "set $$jobs_held x", f"remove $$job_{job_id}"):
         assert "the server alone" in admin.ask(command)
     page = node.page("shop")
-    answers = [page.call("jobs"), page.call("functions"), page.call("get", key=f"$$job_{job_id}")]
-    answers.append(page.call("function_errors"))
-    answers += [page.call(method, id=job_id) for method in ("retry_job", "discard_job")]
-    assert {answer["data"]["kind"] for answer in answers} == {"forbidden"}
+    responses = [page.call("jobs"), page.call("functions"), page.call("get", key=f"$$job_{job_id}")]
+    responses.append(page.call("function_errors"))
+    responses += [page.call(method, id=job_id) for method in ("retry_job", "discard_job")]
+    assert {response["data"]["kind"] for response in responses} == {"forbidden"}
 
 
 def test_a_job_whose_function_is_missing_waits_until_it_is_deployed(mailer: Mailer) -> None:

@@ -138,14 +138,14 @@ def test_concurrency_limits_one_function_and_not_the_others() -> None:
     assert worker.started == ["a", "b", "c"]
 
 
-def queue_of(payers: str) -> JobQueue:
+def queue_of(charged_addresses: str) -> JobQueue:
     """Return a queue with one due job per character.
 
     A letter names the client that is charged for the job, and ``-`` means that no client is.
     """
     queue = JobQueue()
-    for number, payer in enumerate(payers):
-        queue.add(QueuedJob(0, number, b"%d" % number, "work", payer.strip("-"), False))
+    for number, charged_address in enumerate(charged_addresses):
+        queue.add(QueuedJob(0, number, b"%d" % number, "work", charged_address.strip("-"), False))
     queue.advance(0)
     return queue
 
@@ -154,7 +154,7 @@ def take(queue: JobQueue, running: list[str]) -> str | None:
     job = queue.choose(running, lambda name: True)
     if job is not None:
         queue.remove(job.key)
-    return job and job.payer
+    return job and job.charged_address
 
 
 def test_addresses_are_served_in_turn() -> None:
@@ -162,9 +162,9 @@ def test_addresses_are_served_in_turn() -> None:
     assert [take(queue, []) for _ in range(8)] == ["a", "b", "", "c", "a", "", "c", "a"]
 
 
-@pytest.mark.parametrize(("payer", "slots"), [("a", 8), ("-", 16)])
-def test_one_address_leaves_half_of_the_slots_to_others(payer: str, slots: int) -> None:
-    queue = queue_of(payer * 30)
+@pytest.mark.parametrize(("charged_address", "slots"), [("a", 8), ("-", 16)])
+def test_one_address_leaves_half_of_the_slots_to_others(charged_address: str, slots: int) -> None:
+    queue = queue_of(charged_address * 30)
     running: list[str] = []
     while (taken := take(queue, running)) is not None:
         running.append(taken)

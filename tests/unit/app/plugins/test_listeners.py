@@ -76,12 +76,15 @@ def test_a_listener_that_raises_is_retried_with_backoff_and_fails_no_write() -> 
 def test_a_listener_resumes_from_its_stored_position_after_a_restart() -> None:
     node = node_with(listener := Listener())
     line = node.admin("use-db d tok", "set a1 1")
-    stored = listener.told[-1].position
+    stored = listener.notifications[-1].position
     line.send("set a2 2")
-    for position, told in ((stored, ({"a2": 2}, [], False)), ("?", ({"a1": 1, "a2": 2}, [], True))):
+    for position, notifications in (
+        (stored, ({"a2": 2}, [], False)),
+        ("?", ({"a1": 1, "a2": 2}, [], True)),
+    ):
         again = MemoryNode(node.oplog, node.storage, plugins=[after := Listener(stored=position)])
         again.clock.advance(0.5)
-        assert after.taken() == [told]
+        assert after.taken() == [notifications]
 
 
 def test_a_restored_or_recreated_database_is_a_reset() -> None:
@@ -117,7 +120,9 @@ def test_a_listener_never_sees_a_write_that_a_failover_rolls_back() -> None:
     nodes = set_with(lambda me: [listeners[me]])
     old, other = nodes.primary(), nodes.secondaries()[0]
     result(nodes.clock, nodes.nodes[old].database("d").set("a1", 1), 1)
-    assert [one.taken() for one in listeners.values()] == [[EMPTY, ({"a1": 1}, [], False)]] * 3
+    assert [listener.taken() for listener in listeners.values()] == [
+        [EMPTY, ({"a1": 1}, [], False)]
+    ] * 3
     nodes.isolate(old)
     assert result(nodes.clock, nodes.nodes[old].database("d").set("a-lost", 1), 10)
     result(nodes.clock, nodes.nodes[other].database("d").set("a2", 2), 1)
@@ -135,12 +140,12 @@ def test_a_primary_only_listener_resumes_on_the_new_primary_from_its_position() 
     db = nodes.nodes[old].database("d")
     result(nodes.clock, db.set("a1", 1))
     for one in listeners.values():
-        one.stored = listeners[old].told[-1].position
+        one.stored = listeners[old].notifications[-1].position
     listeners[old].then = lambda: Deferred(cancelled.append)
     result(nodes.clock, db.set("a2", 2), 1)
     assert [me for me, one in listeners.items() if one.taken()] == [old]
     nodes.isolate(old)
     nodes.run(10)
-    told = {me: one.taken() for me, one in listeners.items() if one.told}
-    assert told == {nodes.primary(): [({"a2": 2}, [], False)]}
+    notifications = {me: one.taken() for me, one in listeners.items() if one.notifications}
+    assert notifications == {nodes.primary(): [({"a2": 2}, [], False)]}
     assert (len(cancelled), nodes.nodes[old].node.counters.plugin_errors) == (1, 0)

@@ -45,13 +45,13 @@ def test_a_command_works_in_both_dialects_over_rest_and_in_the_process() -> None
 
 def test_a_forwarded_command_with_a_sequence_number_runs_once() -> None:
     nodes = set_with(lambda me: [Commands()])
-    answers = []
+    responses = []
     for me in nodes.secondaries():
         page = nodes.nodes[me].page("d", session="secret")
-        page.call("append", key="l", value="x", once=1, again=bool(answers))
+        page.call("append", key="l", value="x", once=1, again=bool(responses))
         nodes.run(0.1)
-        answers += [one["result"] for one in page.messages()]
-    assert answers == [{"version": answers[0]["version"], "value": 1}] * 2
+        responses += [message["result"] for message in page.messages()]
+    assert responses == [{"version": responses[0]["version"], "value": 1}] * 2
     line = nodes.nodes[nodes.secondaries()[0]].admin("use-db d tok")
     assert line.ask("length l") == "value 1\nok \n"
     line.send("append l y")
@@ -112,8 +112,10 @@ REQUIRE = Command("require", lambda context, key, _: context.require(*_), "r", "
 def outcomes(page: Any, key: str) -> str:
     """Return the outcomes of ``require`` for read, create, update, set and delete."""
     actions = ("read", "create", "update", "set", "delete")
-    answers = [page.call("require", key="open/any", value=[one, key]) for one in actions]
-    return " ".join(one["data"]["kind"] if "code" in one else "ok" for one in answers)
+    responses = [page.call("require", key="open/any", value=[action, key]) for action in actions]
+    return " ".join(
+        response["data"]["kind"] if "code" in response else "ok" for response in responses
+    )
 
 
 def test_require_asks_the_rules_for_a_visitor() -> None:
@@ -161,11 +163,11 @@ def test_no_method_of_the_context_exceeds_the_rights_of_a_command(
     site.set({"hidden/1": {}})
     node.admin("use-db d t", "create-user u p", "set-permissions u rw open/*|wx hidden/*")
     page = site.visitor("ann") if is_visitor else node.page("d", "p", user="u")
-    answer = page.call("try", key="open/1")
+    response = page.call("try", key="open/1")
     if trusted:
-        assert "data" not in answer
+        assert "data" not in response
     else:
-        assert answer["data"]["kind"] == "forbidden"
+        assert response["data"]["kind"] == "forbidden"
         assert site.value("hidden/1") == {}
 
 
@@ -180,8 +182,8 @@ def test_a_command_for_release_1_2_0_works() -> None:
 
     node = node_with(Commands(Command("run", run, "w", "")))
     node.admin("use-db d tok", "create-user u p", "set-permissions u rw large/*|wx write-only")
-    answer = node.page("d", "p", user="u").call("run", key="large/1")
-    assert answer["value"] == ["d", 0, 900_000]
+    response = node.page("d", "p", user="u").call("run", key="large/1")
+    assert response["value"] == ["d", 0, 900_000]
     assert node.page("d").call("get", key="write-only")["value"] == 2
     node.clock.advance(2)
     assert node.page("d").call("get", key="write-only") == {}

@@ -29,8 +29,8 @@ class Table:
 
     def call(self, user: str, name: str, **arguments: Any) -> str:
         """Call a function, and return ``ok`` or the message of its error."""
-        answer = self.pages[user].call("call", name=name, args={"room": "r", **arguments})
-        return str(answer.get("message", "ok"))
+        response = self.pages[user].call("call", name=name, args={"room": "r", **arguments})
+        return str(response.get("message", "ok"))
 
 
 def test_only_a_move_in_turn_onto_an_empty_cell_changes_the_game() -> None:

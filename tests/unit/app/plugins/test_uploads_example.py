@@ -70,8 +70,8 @@ def bucket() -> Bucket:
     return Bucket()
 
 
-def kind(answer: Any) -> str:
-    return str(answer["data"]["kind"]) if "code" in answer else "ok"
+def kind(response: Any) -> str:
+    return str(response["data"]["kind"]) if "code" in response else "ok"
 
 
 def test_the_rules_of_a_key_control_its_upload_and_download(bucket: Bucket) -> None:
@@ -214,7 +214,7 @@ def test_a_new_primary_deletes_objects_but_not_for_a_rolled_back_removal(
 ) -> None:
     nodes = set_with(lambda me: [bucket.plugin()])
     first, other = nodes.primary(), nodes.nodes[nodes.secondaries()[0]]
-    kept, late, _ = (bucket.upload(other, f"files/{key}") for key in ("kept", "late", "removed"))
+    saved, late, _ = (bucket.upload(other, f"files/{key}") for key in ("kept", "late", "removed"))
     result(nodes.clock, other.database("d").remove("files/late"), 1)
     bucket.objects.add(late)
     nodes.isolate(first)
@@ -222,10 +222,10 @@ def test_a_new_primary_deletes_objects_but_not_for_a_rolled_back_removal(
     nodes.run(10)
     assert nodes.primary() != first
     result(nodes.clock, other.database("d").remove("files/removed"), 1)
-    assert bucket.objects == {kept, late}
+    assert bucket.objects == {saved, late}
     nodes.heal()
     nodes.run(SECONDS)
-    assert bucket.objects == {kept}
+    assert bucket.objects == {saved}
 
 
 def test_linked_sites_delete_only_their_own_objects(bucket: Bucket) -> None:

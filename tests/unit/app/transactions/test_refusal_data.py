@@ -11,7 +11,7 @@ from nuntwist.app import App, Context, Refused
 from nuntwist.client.errors import Conflict
 from nuntwist.errors import Error, UsageError
 from nuntwist.operations.plugin_types import MAX_DATA
-from nuntwist.pipeline.idempotency import decode_answers
+from nuntwist.pipeline.idempotency import decode_responses
 from nuntwist.plugins import Command
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
 from tests.support.memory_nodes.memory_client import MemoryDatabase
@@ -65,8 +65,8 @@ def test_a_retry_gets_the_data_from_another_primary() -> None:
 def test_rest_has_the_data_in_its_response() -> None:
     headers = (b"Authorization: Bearer tok", b"Content-Type: application/json")
     node = node_with(make_app())
-    _, answer = node.request(b"POST", '{"name":"rename"}', b"/v1/db/d/call", *headers)
-    assert EXPECTED.items() < json.loads(answer).items()
+    _, response = node.request(b"POST", '{"name":"rename"}', b"/v1/db/d/call", *headers)
+    assert EXPECTED.items() < json.loads(response).items()
 
 
 def test_the_python_client_has_the_data() -> None:
@@ -102,8 +102,8 @@ def test_data_at_the_size_limit_and_empty_data_are_accepted() -> None:
 def test_validators_and_commands_can_attach_data_to_a_refusal() -> None:
     page = node_with(Validator(refuse), Commands(Command("claim", refuse, "w", ""))).page("d")
     assert page.call("claim", key="a")["data"] == EXPECTED
-    answer = page.call("transaction", operations=[{"key": "a", "value": 1}])
-    assert answer["data"] == {**EXPECTED, "index": 0}
+    response = page.call("transaction", operations=[{"key": "a", "value": 1}])
+    assert response["data"] == {**EXPECTED, "index": 0}
 
 
 def test_code_inside_the_node_has_the_data() -> None:
@@ -148,7 +148,9 @@ def test_the_primary_saves_a_limited_amount_of_data_for_a_secondary(
     nodes.run(0.1)
     assert [message["error"]["data"] for message in page.messages()[1:]] == [EXPECTED] * 12
     table = nodes.nodes[nodes.primary()].node.catalogue.admin
-    saved = [decode_answers(table.value(key) or b"") for key in table.sessions]
-    results = [one for kept in saved for number in kept.answers for one in kept.results(number)]
-    has_data = [bool(one.data) for one in results if isinstance(one, Error)]
+    saved = [decode_responses(table.value(key) or b"") for key in table.sessions]
+    results = [
+        one for stored in saved for number in stored.responses for one in stored.results(number)
+    ]
+    has_data = [bool(result.data) for result in results if isinstance(result, Error)]
     assert has_data == [True] * 2 + [False] * 10

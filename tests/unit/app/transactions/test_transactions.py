@@ -72,8 +72,8 @@ def make_site(body: Callable[[Any], Any] = lambda context: None, *plugins: objec
 
 def call(page: PageConnection, name: str = "run", **args: Any) -> Any:
     """Return the value of a call, or the kind of its error."""
-    answer = page.call("call", name=name, args=args)
-    return answer["value"] if "value" in answer else answer["data"]["kind"]
+    response = page.call("call", name=name, args=args)
+    return response["value"] if "value" in response else response["data"]["kind"]
 
 
 def fill(site: Site, count: int) -> None:
@@ -131,8 +131,8 @@ def test_an_id_is_one_segment_that_a_template_matches(table: str) -> None:
 def test_rest_calls_a_function() -> None:
     headers = (b"Authorization: Bearer tok", b"Content-Type: application/json")
     body = '{"name":"take_seat","args":{"table":"7"}}'
-    _, answer = node_with(make_app()).request(b"POST", body, b"/v1/db/d/call", *headers)
-    assert json.loads(answer) == {"value": 1}
+    _, response = node_with(make_app()).request(b"POST", body, b"/v1/db/d/call", *headers)
+    assert json.loads(response) == {"value": 1}
 
 
 def test_a_forwarded_call_takes_effect_once_through_a_failover() -> None:
@@ -190,9 +190,9 @@ def test_a_failed_call_changes_and_reveals_nothing(step: Callable[[Any], Any], k
     site = make_site(body, Validator(validate))
     site.set({"hidden": "a secret"})
     with capturedLogs() as events:
-        answer = site.visitor("ann").call("call", name="run")
-    assert answer["data"]["kind"] == kind
-    assert "a secret" not in str(answer)
+        response = site.visitor("ann").call("call", name="run")
+    assert response["data"]["kind"] == kind
+    assert "a secret" not in str(response)
     assert site.value("first") is None
     assert any("log_failure" in event for event in events) == (kind == "internal")
 
@@ -352,9 +352,9 @@ def test_a_schema_error_names_fields_only_to_a_reader_of_the_key(role: str, is_s
     rules = RULES + '[keys.bids]\nread = "role boss"\nschema.additionalProperties.maximum = 5'
     site = Site(rules, MemoryNode(plugins=[make_app(body)]))
     site.set({"bids": {"secret_bidder": 5}})
-    answer = site.visitor("ann", role).call("call", name="run")
-    assert answer["data"]["kind"] == "invalid"
-    assert ("secret_bidder" in str(answer)) == is_shown
+    response = site.visitor("ann", role).call("call", name="run")
+    assert response["data"]["kind"] == "invalid"
+    assert ("secret_bidder" in str(response)) == is_shown
 
 
 def test_a_rest_response_does_not_say_whether_the_function_wrote() -> None:

@@ -96,9 +96,9 @@ def test_a_copy_of_a_running_member_is_refused(errors: list[str], they_meet: boo
         assert "is in use by node-3:3014, and node-4:3014 uses it, too" in second
     else:
         assert sum("by node-3:3014, and node-4:3014 uses it, too" in line for line in errors) == 2
-    told = set_.nodes[1].member.peers.connections[3].peer
-    assert told is not None
-    assert told.run == set_.nodes[3].member.run
+    announced = set_.nodes[1].member.peers.connections[3].peer
+    assert announced is not None
+    assert announced.run == set_.nodes[3].member.run
     assert sorted(set_.nodes[1].member.peers.members) == [1, 2, 3]
 
 

@@ -22,11 +22,11 @@ from tests.support.memory_sets.memory_set import MemorySet
 @pytest.fixture
 def nodes() -> MemorySet:
     """Return a replica set with the members 1 to 3, the readers 4 and 5, and a database."""
-    made = MemorySet(readers=2)
-    made.run(2.0)
-    made.nodes[1].admin("create-db d t")
-    made.run(0.1)
-    return made
+    created = MemorySet(readers=2)
+    created.run(2.0)
+    created.nodes[1].admin("create-db d t")
+    created.run(0.1)
+    return created
 
 
 def ask(nodes: MemorySet, me: int, command: str) -> str:

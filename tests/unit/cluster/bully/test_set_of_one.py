@@ -34,10 +34,10 @@ def test_a_linearizable_read_succeeds_on_an_empty_log() -> None:
 
 
 def test_a_node_alone_does_not_start_if_it_cannot_persist_its_epoch() -> None:
-    node, files, chance = MemoryNode(in_set=True), MemoryFiles(), random.Random(1)
-    world = World(chance, lambda address: None, "", bytes, execute)
+    node, files, rng = MemoryNode(in_set=True), MemoryFiles(), random.Random(1)
+    world = World(rng, lambda address: None, "", bytes, execute)
     replicas = BullyReplicas(
-        NodeConfig(), node.node, Identity(files, chance), files, node.clock, world
+        NodeConfig(), node.node, Identity(files, rng), files, node.clock, world
     )
     files.failing["sync"] = errno.EIO
     with pytest.raises(StartError, match=r"^The epoch cannot be stored: Input/output error\.$"):

@@ -61,8 +61,8 @@ def test_slow_connections_cause_no_elections_with_the_recommended_timeout(
     before = unchanged(set_)
     use = ("use-db d t", "write-concern majority 4000", "read-concern linearizable")
     for number in range(20):
-        answers = set_.ask(primary, *use, f"set k {number}", "get k")
-        assert answers[-2:] == ["ok \n", f"value {number}\nok \n"]
+        responses = set_.ask(primary, *use, f"set k {number}", "get k")
+        assert responses[-2:] == ["ok \n", f"value {number}\nok \n"]
     set_.run(60.0)
     assert unchanged(set_) == before
     # If the primary dies, its successor keeps the role without further elections.
@@ -122,8 +122,8 @@ def test_secondaries_accept_and_count_entries_whose_timestamps_are_in_the_future
     assert secondary.node.counters.stamps_ahead == ahead >= 10
     assert set_.nodes[primary].node.counters.stamps_ahead == 0
     assert said(events, "ahead of the clock of this node", "warn") == 2
-    (told,) = set_.ask(secondary.place, "cluster-state json")
-    assert f'"stamps_ahead": {ahead}' in told
+    (log_lines,) = set_.ask(secondary.place, "cluster-state json")
+    assert f'"stamps_ahead": {ahead}' in log_lines
     highest = stamps(secondary)[-1]
     set_.nodes[primary].crash()
     set_.until(set_.primaries)
@@ -203,8 +203,12 @@ def test_a_survivor_that_takes_over_without_a_majority_logs_a_critical_message(
     for place in dead:
         set_.nodes[place].crash()
     set_.until(lambda: set_.primaries() == [survivor], 10.0)
-    (told,) = [e for e in events if "without a majority" in str(e.get("log_format"))]
-    assert (told["log_level"].name, told["reached"], told["members"]) == ("critical", 1, 3)
+    (log_lines,) = [e for e in events if "without a majority" in str(e.get("log_format"))]
+    assert (log_lines["log_level"].name, log_lines["reached"], log_lines["members"]) == (
+        "critical",
+        1,
+        3,
+    )
 
 
 def test_only_the_fixed_primary_is_ever_elected() -> None:
@@ -368,9 +372,9 @@ def test_nodes_that_wait_for_the_fixed_primary_log_its_address(events: list[LogE
     set_ = QuietSet(election=address_of(2))
     set_.start(1, 3)
     set_.run(60.0)
-    told = [line for line in lines(events, "warn") if "NUN_ELECTION" in line]
-    assert len(told) == 2
-    assert all("waits for node-2:3014, which alone may be primary" in line for line in told)
+    log_lines = [line for line in lines(events, "warn") if "NUN_ELECTION" in line]
+    assert len(log_lines) == 2
+    assert all("waits for node-2:3014, which alone may be primary" in line for line in log_lines)
 
 
 # -- forced elections ------------------------------------------------------------------------------

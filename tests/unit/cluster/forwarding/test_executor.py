@@ -15,11 +15,10 @@ from nuntwist.access.policy import Principal
 from nuntwist.base.log_entry import KEY
 from nuntwist.cluster.bully.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import NOT_KNOWN
-from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
+from nuntwist.cluster.forwarding.forwarder import NOT_SAVED
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
-from nuntwist.pipeline import idempotency
-from nuntwist.pipeline import response_expiry as answer_expiry
+from nuntwist.pipeline import idempotency, response_expiry
 from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.server.logger import AuditFile
@@ -31,12 +30,12 @@ from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import killed, snapshot, start, state
 from tests.support.memory_sets.forwarding_set import (
-    answers,
     at,
     encoded,
     executor_of,
     formed,
     forwarder,
+    responses,
 )
 from tests.support.memory_sets.memory_set import MemorySet, Pipe
 
@@ -67,7 +66,7 @@ class Primary:
         self.executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
         return opened[0]
 
-    def kept(self, session: int) -> idempotency.SavedAnswers | None:
+    def saved(self, session: int) -> idempotency.SavedResponses | None:
         """Return the results that the primary has saved for a session."""
         node = self.node.node
         return node.pipeline.idempotency.find(node.catalogue.admin, session)
@@ -104,7 +103,7 @@ def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
     texts = (b"increment n", b"increment $connections", b"set-safe n 9 1", b"set-safe n 1 1")
     replies = first.run(2, *texts)
     assert replies is not None
-    assert [one.text if isinstance(one, Error) else type(one) for one in replies] == [
+    assert [reply.text if isinstance(reply, Error) else type(reply) for reply in replies] == [
         Written,
         "$connections cannot be changed",
         Written,
@@ -126,9 +125,9 @@ def test_saved_results_are_dropped_when_the_secondary_has_received_them() -> Non
     primary.run(1, b"create-db d t")
     for number in range(2, 9):
         assert primary.run(number, b"increment n", lowest=number - 1) == (Written(ANY, ANY),)
-    kept = primary.kept(primary.session)
-    assert kept is not None
-    assert (kept.lowest, kept.answers.keys()) == (7, {7, 8})
+    saved = primary.saved(primary.session)
+    assert saved is not None
+    assert (saved.lowest, saved.responses.keys()) == (7, {7, 8})
     # The secondary already has the result of request 3, so this late duplicate is ignored.
     assert primary.run(3, b"increment n") is None
     assert state(primary.node)[b"d"][b"n"][0] == b"7"
@@ -196,9 +195,9 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
     client, node = three.nodes[2].admin("use-db d t"), three.nodes[1].node
     file = AuditFile(str(tmp_path / "audit"), three.clock, node)
     node.pipeline.dispatcher.audit = Audit(node.catalogue, node.registry.operations, node)
-    heard = answers(three, client, "rp 1 set k v")
+    received = responses(three, client, "rp 1 set k v")
     file.close()
-    assert heard == "ok \n"
+    assert received == "ok \n"
     assert "set k ***: ok" in (tmp_path / "audit").read_text()
 
 
@@ -211,7 +210,7 @@ def test_the_least_recently_used_session_is_evicted_at_the_limit(
     others = [primary.open() for _ in range(2)]
     assert primary.run(2, b"set k 1") == (OK,)
     primary.open()
-    find = primary.kept
+    find = primary.saved
     assert [find(one) is None for one in (primary.session, *others)] == [False, True, False]
     primary.session = others[0]
     assert primary.run(1, b"set k 2") == ()
@@ -221,7 +220,7 @@ def test_a_request_whose_results_have_expired_gets_an_error_for_each_call() -> N
     primary = Primary(MemoryFiles())
     primary.run(1, b"create-db d t")
     assert primary.run(2, b"set a 1", b"set b 1") == (OK, OK)
-    primary.node.clock.advance(answer_expiry.KEEP_SECONDS + answer_expiry.CHECK_SECONDS)
+    primary.node.clock.advance(response_expiry.KEEP_SECONDS + response_expiry.CHECK_SECONDS)
     primary.node.settle()
     assert primary.run(2, b"set a 1", b"set b 1") == (idempotency.UNKNOWN,) * 2
     assert primary.run(3, b"set a 2") == (OK,)
@@ -229,10 +228,10 @@ def test_a_request_whose_results_have_expired_gets_an_error_for_each_call() -> N
 
 def test_a_node_whose_session_is_gone_opens_another(three: MemorySet) -> None:
     client = at(three, 2)
-    assert answers(three, client, "set k 1") == "ok \n"
+    assert responses(three, client, "set k 1") == "ok \n"
     forwarder(three, 2)._session = 1
-    assert answers(three, client, "set k 2") == f"error {NOT_KEPT.text} \n"
-    assert answers(three, client, "set k 3\nget k") == "ok \nvalue 3\nok \n"
+    assert responses(three, client, "set k 2") == f"error {NOT_SAVED.text} \n"
+    assert responses(three, client, "set k 3\nget k") == "ok \nvalue 3\nok \n"
 
 
 def test_a_command_that_is_repeated_while_it_hashes_a_secret_runs_once() -> None:
@@ -241,7 +240,7 @@ def test_a_command_that_is_repeated_while_it_hashes_a_secret_runs_once() -> None
     threads.hold = True
     for _ in range(2):
         assert primary.run(1, b"create-db e t") is None
-    assert len(threads._kept) == 1
+    assert len(threads._saved) == 1
     threads.run_one()
     primary.node.settle()
     assert primary.run(1, b"create-db e t") == (CREATED,)
@@ -265,16 +264,16 @@ def test_a_hash_that_was_started_in_an_earlier_epoch_does_not_complete_the_comma
 def test_clients_can_neither_list_nor_write_the_keys_of_forwarding_sessions(
     three: MemorySet,
 ) -> None:
-    answers(three, at(three, 2), "set k 1")
+    responses(three, at(three, 2), "set k 1")
     admin = three.nodes[2].admin("use-db $admin nun-pwd")
     (key, *_) = [key for key in state(three.nodes[3])[b"$admin"] if b"session" in key]
     assert "session" not in admin.ask("keys")
-    kept = "error the server alone writes keys that begin with $$session_ \n"
+    saved = "error the server alone writes keys that begin with $$session_ \n"
     name = key.decode()
     for command in (f"set {name} 1", f"remove {name}", f"increment {name}"):
-        assert answers(three, admin, command) == kept
-    assert answers(three, admin, f"rp 1 replicate $admin {name} -1 x") == kept
-    assert answers(three, three.nodes[2].admin("use-db d t"), f"set {name} 1") == kept
+        assert responses(three, admin, command) == saved
+    assert responses(three, admin, f"rp 1 replicate $admin {name} -1 x") == saved
+    assert responses(three, three.nodes[2].admin("use-db d t"), f"set {name} 1") == saved
 
 
 def test_a_backup_omits_forwarding_sessions_and_a_restore_keeps_the_current_ones() -> None:
@@ -306,7 +305,7 @@ def test_a_response_from_another_epoch_node_or_request_is_ignored(three: MemoryS
     handle(1, Outcome(number, session, request + 1, 0, (Written(None),)))
     three.run(0.0)
     assert client.received() == ""
-    assert answers(three, client, "get n") == "ok \nvalue 1\nok \n"
+    assert responses(three, client, "get n") == "ok \nvalue 1\nok \n"
 
 
 def test_the_eviction_order_of_sessions_survives_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -319,7 +318,7 @@ def test_the_eviction_order_of_sessions_survives_a_restart(monkeypatch: pytest.M
     second = Primary(files, opened[-1])
     for _ in range(10):
         second.open()
-    assert [one for one in opened if second.kept(one)] == opened[10:]
+    assert [one for one in opened if second.saved(one)] == opened[10:]
 
 
 def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None:
@@ -330,10 +329,10 @@ def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None
     nodes.disks[1].room = 0
     nodes.nodes[1].admin("use-db d t", "set last 1")
     client = at(nodes, 2)
-    assert "No space left on device" in answers(nodes, client, "set k 1")
+    assert "No space left on device" in responses(nodes, client, "set k 1")
     nodes.disks[1].room = None
     nodes.run(2.0)
-    assert answers(nodes, client, "set k 1") == "ok \n"
+    assert responses(nodes, client, "set k 1") == "ok \n"
 
 
 @pytest.mark.parametrize(
@@ -352,14 +351,14 @@ def test_no_secret_is_forwarded_in_clear_text(
 ) -> None:
     def write(self: Pipe, data: bytes) -> None:
         sent.append(data)
-        usual(self, data)
+        original(self, data)
 
     sent: list[bytes] = []
-    usual, secret = Pipe.write, "a-long-secret-" * 3
+    original, secret = Pipe.write, "a-long-secret-" * 3
     monkeypatch.setattr(Pipe, "write", write)
     client = three.nodes[2].admin("use-db d t")
-    heard = answers(three, client, f"set a 1\n{command.format(secret)}\nset b 2")
-    assert heard.count("ok \n") == 3, heard
+    received = responses(three, client, f"set a 1\n{command.format(secret)}\nset b 2")
+    assert received.count("ok \n") == 3, received
     assert secret.encode() not in b"".join(sent)
 
 

@@ -44,12 +44,12 @@ def test_heavy_visitors_of_a_secondary_get_half_of_the_primary_at_most(
         one.waits.clear()
     run(clock, 2.0, callers)
 
-    assert 0.2 < sum(len(one.waits) for one in attackers) * DEAR / 2.0 <= 0.5
-    assert all(one.waits for one in attackers)
+    assert 0.2 < sum(len(attacker.waits) for attacker in attackers) * DEAR / 2.0 <= 0.5
+    assert all(attacker.waits for attacker in attackers)
     assert median(reader.waits) < DEAR / 2
     assert max(writer.waits) < 4 * DEAR
     is_heavy = nodes.node.node.pipeline.scheduler.is_heavy
-    assert all(is_heavy(one.page.protocol.session.identity.account) for one in attackers)
+    assert all(is_heavy(attacker.page.protocol.session.identity.account) for attacker in attackers)
     assert not is_heavy(writer.page.protocol.session.identity.account)
 
 
@@ -62,7 +62,7 @@ def test_a_heavy_visitor_of_a_secondary_sees_its_vote_counted_before_the_respons
     nodes.node.node.pipeline.scheduler.charge(page.protocol.session.identity.account, 1.0)
     send(page, "set", key="votes/1/signed:ann", value=True)
     nodes.wait(3.0)
-    change, answer = page.messages()
+    change, response = page.messages()
     assert change["params"]["changes"][0]["value"]["votes"] == 1
     assert "position" in change["params"]
-    assert "result" in answer
+    assert "result" in response

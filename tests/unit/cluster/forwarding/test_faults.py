@@ -61,10 +61,10 @@ def test_a_new_primary_runs_the_rest_of_its_own_forwarded_writes() -> None:
     nodes.run(0.3)
     for me, page in pages.items():
         calls = [{"id": n, "method": "increment", "params": {"key": f"n{me}"}} for n in range(100)]
-        page.deliver(b"".join(client_frame(json.dumps(one).encode()) for one in calls))
+        page.deliver(b"".join(client_frame(json.dumps(call).encode()) for call in calls))
     nodes.run(3.0)
     for page in pages.values():
-        assert [one["result"]["value"] for one in page.messages()] == list(range(1, 101))
+        assert [message["result"]["value"] for message in page.messages()] == list(range(1, 101))
 
 
 @pytest.mark.parametrize("after", one_measured(sample(range(40), 12)))
@@ -72,7 +72,7 @@ def test_each_increment_counts_once_whenever_the_primary_dies(after: int) -> Non
     killed = Killed(after)
     nodes = killed.nodes
     clients = {me: at(nodes, me) for me in (2, 3)}
-    heard = dict.fromkeys(clients, "")
+    received = dict.fromkeys(clients, "")
     for _ in range(4):
         for client in clients.values():
             client.send("increment n\nincrement n\nget n")
@@ -80,9 +80,9 @@ def test_each_increment_counts_once_whenever_the_primary_dies(after: int) -> Non
     nodes.run(8.0)
     assert killed.left < 0
     for me, client in clients.items():
-        heard[me] += client.received() + rest(nodes, client)
-        assert heard[me].count("error") == 0
-        assert heard[me].count("ok \n") == 12
+        received[me] += client.received() + rest(nodes, client)
+        assert received[me].count("error") == 0
+        assert received[me].count("ok \n") == 12
     for me in (2, 3):
         assert at(nodes, me).ask("get n") == "value 16\nok \n"
     assert state(nodes.nodes[2]) == state(nodes.nodes[3])
@@ -308,22 +308,22 @@ class Faulty:
 
     def __init__(self, seed: int, majority: bool) -> None:
         self.nodes = formed(MemorySet(seed=seed, concern=Concern(majority, 1000)))
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.dead: int | None = None
         self.clients = [Counting(self.nodes, me, f"n{me}") for me in self.nodes.ids]
 
     def step(self) -> None:
         """Inject or repair one random fault, send increments, and advance the clock."""
-        nodes, chance, ids = self.nodes, self.chance, self.nodes.ids
-        what = chance.choice(["cut", "one way", "heal", "heal", "slow", "fast", "kill", "start"])
+        nodes, rng, ids = self.nodes, self.rng, self.nodes.ids
+        what = rng.choice(["cut", "one way", "heal", "heal", "slow", "fast", "kill", "start"])
         if what == "cut":
-            nodes.isolate(chance.choice(ids))
+            nodes.isolate(rng.choice(ids))
         elif what == "one way":
-            nodes.cut.add((chance.choice(ids), chance.choice(ids)))
+            nodes.cut.add((rng.choice(ids), rng.choice(ids)))
         elif what in ("slow", "fast"):
             nodes.delay = 0.05 if what == "slow" else 0.001
         elif what == "kill" and self.dead is None:
-            self.dead = chance.choice(ids)
+            self.dead = rng.choice(ids)
             nodes.kill(self.dead)
             for client in self.clients:
                 if client.node == self.dead:
@@ -333,8 +333,8 @@ class Faulty:
         elif what == "heal" and self.dead is None:
             nodes.heal()
         for client in self.clients:
-            client.send(chance.randrange(1, 4))
-        nodes.run(chance.choice([0.003, 0.05, 0.4, 1.5]))
+            client.send(rng.randrange(1, 4))
+        nodes.run(rng.choice([0.003, 0.05, 0.4, 1.5]))
         for client in self.clients:
             client.look()
 

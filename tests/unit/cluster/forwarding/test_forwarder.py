@@ -14,10 +14,10 @@ from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import state
 from tests.support.memory_sets.forwarding_set import (
     NO_DATABASE,
-    answers,
     at,
     formed,
     forwarder,
+    responses,
     rest,
 )
 from tests.support.memory_sets.memory_set import MemorySet
@@ -54,7 +54,7 @@ def test_a_forwarded_write_is_acknowledged_only_when_it_is_visible_on_the_second
     for _ in range(40):
         three.run(three.delay / 4)
         seen.append((reader.ask("get k"), client.received()))
-    first = next(place for place, (_, answer) in enumerate(seen) if answer)
+    first = next(place for place, (_, response) in enumerate(seen) if response)
     assert seen[first] == ("value 1\nok \n", "ok \n")
     # Four network delays are needed: the request, the append, its acknowledgement, and the commit
     # notice.
@@ -134,7 +134,7 @@ def parted(text: str) -> tuple[list[str], list[str]]:
 
 @pytest.mark.parametrize("seed", seeds(8))
 def test_random_commands_get_the_same_output_on_a_secondary_as_on_a_node_alone(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     nodes, alone = formed(), MemoryNode()
     alone.admin("create-db d t")
     for node in (alone, *nodes.nodes.values()):
@@ -143,19 +143,19 @@ def test_random_commands_get_the_same_output_on_a_secondary_as_on_a_node_alone(s
         vars(node.node.login_throttle).update(vars(LoginThrottle(0, node.clock)))
     here, there = at(nodes, 2), alone.tcp()
     there.ask("use-db d t")
-    heard, expected = "", ""
+    received, expected = "", ""
     for _ in range(25):
-        words = chance.choices(WORDS, k=chance.randrange(1, 12))
-        text = "\n".join(word.format(n=chance.randrange(4)) for word in words)
+        words = rng.choices(WORDS, k=rng.randrange(1, 12))
+        text = "\n".join(word.format(n=rng.randrange(4)) for word in words)
         here.send(text)
         there.send(text)
-        nodes.run(chance.choice([0.0, 0.001, 0.005, 0.2]))
-        heard += here.received()
+        nodes.run(rng.choice([0.0, 0.001, 0.005, 0.2]))
+        received += here.received()
         expected += there.received()
-    heard += rest(nodes, here)
+    received += rest(nodes, here)
     # Compare events and responses separately: on a secondary, the events of a request precede the
     # responses to all of its writes.
-    assert parted(heard) == parted(expected)
+    assert parted(received) == parted(expected)
     assert state(nodes.nodes[2]) == state(nodes.nodes[3]) == state(nodes.nodes[1])
     mine = {name: keys for name, keys in state(nodes.nodes[2]).items() if name != b"$admin"}
     other = {name: keys for name, keys in state(alone).items() if name != b"$admin"}
@@ -173,16 +173,16 @@ def test_a_forwarded_write_is_authorized_by_the_current_permissions_on_the_prima
     admin.send("set-permissions ann rw a*")
     three.run(0.1)
     ann = at(three, 2, "use-db d ann pwd")
-    assert answers(three, ann, "set a1 x") == "ok \n"
+    assert responses(three, ann, "set a1 x") == "ok \n"
     denied = "permission denied\nerror permission denied\n \n"
-    assert answers(three, ann, "set b1 x") == denied
+    assert responses(three, ann, "set b1 x") == denied
     # The secondary receives the writes before it learns of these permission changes.
     admin.send("set-permissions ann rw a*,b*")
-    assert answers(three, ann, "set b1 x") == "ok \n"
+    assert responses(three, ann, "set b1 x") == "ok \n"
     admin.send("set-permissions ann r a*")
-    assert answers(three, ann, "set a2 x\nincrement a1") == denied * 2
+    assert responses(three, ann, "set a2 x\nincrement a1") == denied * 2
     three.run(0.1)
-    assert answers(three, ann, "set a2 x") == denied
+    assert responses(three, ann, "set a2 x") == denied
 
 
 def test_a_forwarded_write_to_a_dropped_database_does_not_reach_its_replacement(
@@ -190,7 +190,7 @@ def test_a_forwarded_write_to_a_dropped_database_does_not_reach_its_replacement(
 ) -> None:
     client, nobody = at(three, 2), three.nodes[2].tcp()
     three.nodes[1].admin("drop-db d", "create-db d other")
-    assert answers(three, client, "set k 1") == NO_DATABASE
+    assert responses(three, client, "set k 1") == NO_DATABASE
     three.run(0.1)
     assert client.ask("set k 1") == NO_DATABASE
     assert nobody.ask("set k 1") == NO_DATABASE
@@ -201,12 +201,12 @@ def test_the_errors_of_the_primary_are_returned_to_the_client_of_a_secondary(
     three: MemorySet,
 ) -> None:
     client = at(three, 2)
-    assert answers(three, client, "set k x\nincrement k\nset-safe k 0 y\nset-safe k 0 z") == (
+    assert responses(three, client, "set k x\nincrement k\nset-safe k 0 y\nset-safe k 0 z") == (
         "ok \nerror Key is not numeric \nok \nerror Invalid version! \n"
     )
     index = three.nodes[1].oplog.last.index
     # A refused write changes nothing, so it adds no log entry.
-    assert answers(three, client, "increment k") == "error Key is not numeric \n"
+    assert responses(three, client, "increment k") == "error Key is not numeric \n"
     assert three.nodes[1].oplog.last.index == index
 
 
@@ -218,18 +218,18 @@ def test_a_forwarded_write_gets_a_storage_error_if_the_disk_of_the_primary_is_fu
     client = three.nodes[2].admin("use-db d t")
     three.disks[1].room = 0
     # This write still fits into the space that the log has reserved.
-    assert answers(three, client, "set k 0") == "ok \n"
+    assert responses(three, client, "set k 0") == "ok \n"
     before = state(three.nodes[2])
     full = "error storage unavailable: No space left on device \n"
-    assert answers(three, client, "set k 1\nincrement k x\nremove k\nincrement n\nget n") == (
+    assert responses(three, client, "set k 1\nincrement k x\nremove k\nincrement n\nget n") == (
         f"{full}error invalid number: x \n{full}{full}value <Empty>\nok \n"
     )
     for command in ("create-user ann t", "create-db e t", "rp 1 set k 1"):
-        assert answers(three, client, command) == full
+        assert responses(three, client, command) == full
     assert state(three.nodes[2]) == state(three.nodes[1]) == before
     three.disks[1].room = None
     three.run(1.0)
-    assert answers(three, client, "increment n\ncreate-user ann t\nget n") == (
+    assert responses(three, client, "increment n\ncreate-user ann t\nget n") == (
         "ok \nok \nvalue 1\nok \n"
     )
     assert state(three.nodes[2]) == state(three.nodes[1])
@@ -262,12 +262,12 @@ def test_the_conflict_of_a_forwarded_write_reaches_an_arbiter_on_the_primary(
     client = at(three, 2, "use-db c t")
     arbiter = at(three, 1, "use-db c t")
     arbiter.ask("arbiter")
-    answer = answers(three, client, "set k 1\nset-safe k 0 2\nset-safe k 0 3")
-    assert answer.startswith("ok \nok \nerror $$conflitct unresolved $conflicts_k_")
+    response = responses(three, client, "set k 1\nset-safe k 0 2\nset-safe k 0 3")
+    assert response.startswith("ok \nok \nerror $$conflitct unresolved $conflicts_k_")
     resolve = arbiter.received().split("\n")[0].split(" ")
     assert resolve[0] == "resolve"
     words = [resolve[1], "c", "k", resolve[3], "settled"]
-    assert answers(three, client, f"resolve {' '.join(words)}\nget k") == (
+    assert responses(three, client, f"resolve {' '.join(words)}\nget k") == (
         "ok \nvalue settled\nok \n"
     )
 
@@ -292,13 +292,13 @@ def test_each_client_gets_its_own_responses_when_writes_are_forwarded_together(
         client.send(f"set n {number}\nincrement n\nincrement n x\nset m {number}\nget n")
     before = three.nodes[1].oplog.last.index
     three.run(0.1)
-    heard = [client.received() for client in clients]
+    received = [client.received() for client in clients]
     fine = "ok \nok \nerror invalid number: x \nok \nvalue {} \nok \n".replace("} ", "}")
     denied = "permission denied\nerror permission denied\n \n"
-    assert heard[0] == "ok \n"
-    assert heard[2] == fine.format(2)
-    assert heard[3].startswith(denied * 2)
-    assert heard[4] == fine.format(4)
+    assert received[0] == "ok \n"
+    assert received[2] == fine.format(2)
+    assert received[3].startswith(denied * 2)
+    assert received[4] == fine.format(4)
     assert before < three.nodes[1].oplog.last.index
     assert state(three.nodes[2]) == state(three.nodes[1])
 
@@ -311,13 +311,13 @@ def test_a_connection_is_paused_at_its_limit_of_pending_writes(three: MemorySet)
     client.send(text)
     assert forwarder(three, 2).pending == Limits().forwards
     assert client.transport.producerState == "paused"
-    heard = ""
+    received = ""
     for _ in range(8):
         three.run(1.0)
         assert forwarder(three, 2).pending <= Limits().forwards
-        heard += client.received()
-    heard += rest(three, client)
-    assert heard.count("\n") == 2_000
+        received += client.received()
+    received += rest(three, client)
+    assert received.count("\n") == 2_000
     assert client.transport.producerState == "producing"
 
 
@@ -358,8 +358,8 @@ def test_commands_that_hash_a_secret_do_not_delay_other_writes(three: MemorySet)
     for number, admin in enumerate(admins):
         admin.send(f"create-db e{number} t\nset k{number} 1")
     client = at(three, 2)
-    assert answers(three, client, "set k 1") == "ok \n"
-    assert len(threads._kept) == 6
+    assert responses(three, client, "set k 1") == "ok \n"
+    assert len(threads._saved) == 6
     while threads.busy:
         threads.run_one()
         three.run(0.05)
@@ -400,10 +400,10 @@ def test_all_commands_of_a_long_websocket_message_or_http_body_are_forwarded(
     head = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n" % len(commands)
     http.deliver(head + commands + head + commands)
     three.run(6.0)
-    answers = http.taken()
-    assert answers.count(b"empty") == 2 * (count + 1)
-    assert b"value 6000\n" in answers
-    assert answers.endswith(b"value 9000\n")
+    responses = http.taken()
+    assert responses.count(b"empty") == 2 * (count + 1)
+    assert b"value 6000\n" in responses
+    assert responses.endswith(b"value 9000\n")
 
 
 def test_an_http_request_gets_its_response_after_all_its_forwarded_writes(three: MemorySet) -> None:
@@ -412,8 +412,8 @@ def test_an_http_request_gets_its_response_after_all_its_forwarded_writes(three:
     http.deliver(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
     assert http.taken() == b""
     three.run(0.1)
-    answer = http.taken().partition(b"\r\n\r\n")[2]
-    assert answer == b"empty;empty;value 1\n;empty;empty;Invalid version!"
+    response = http.taken().partition(b"\r\n\r\n")[2]
+    assert response == b"empty;empty;value 1\n;empty;empty;Invalid version!"
 
 
 def test_a_conflicting_write_gets_the_same_response_on_every_node(three: MemorySet) -> None:
@@ -431,11 +431,11 @@ def test_a_conflicting_write_gets_the_same_response_on_every_node(three: MemoryS
             b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
         )
         three.run(0.5)
-        answer = http.taken().partition(b"\r\n\r\n")[2]
-        assert answer.startswith(b"empty;empty;$$conflitct unresolved $conflicts_k%d_" % me)
+        response = http.taken().partition(b"\r\n\r\n")[2]
+        assert response.startswith(b"empty;empty;$$conflitct unresolved $conflicts_k%d_" % me)
         # Watchers are notified only when the conflict is resolved.
         assert watcher.received() == ""
-        number = answer.rpartition(b"_")[2].decode()
+        number = response.rpartition(b"_")[2].decode()
         assert watcher.ask(f"resolve {number} c k{me} 0 b") == ""
         three.run(0.1)
         assert watcher.received() == f"changed k{me} b\nchanged-version k{me} 1 b\nok \n"

@@ -11,7 +11,7 @@ import pytest
 
 from nuntwist.base.limits import Limits, Quota
 from nuntwist.testing import PageConnection, client_frame
-from tests.support.memory_sets.forwarding_set import answers, at, formed, rest
+from tests.support.memory_sets.forwarding_set import at, formed, responses, rest
 from tests.support.memory_sets.memory_set import MemorySet
 
 BIG = 300_000
@@ -25,7 +25,7 @@ def attack(place: int, method: str, calls: int = 40) -> tuple[MemorySet, PageCon
     """Send one valid write and then many failing writes, whose errors each contain a large
     value."""
     nodes = formed()
-    assert answers(nodes, at(nodes, 1), f"set big {'x' * BIG}") == "ok \n"
+    assert responses(nodes, at(nodes, 1), f"set big {'x' * BIG}") == "ok \n"
     page = nodes.nodes[place].page("d", "t")
     messages = [{"id": 0, "method": "increment", "params": {"key": "n"}}]
     messages += [{"id": n, "method": method, "params": FAILING[method]} for n in range(1, calls)]
@@ -38,7 +38,7 @@ def attack(place: int, method: str, calls: int = 40) -> tuple[MemorySet, PageCon
 def test_large_refusals_are_not_logged_and_do_not_delay_others(place: int, method: str) -> None:
     nodes, page = attack(place, method)
     logged = nodes.nodes[1].oplog.size
-    assert answers(nodes, at(nodes, place), "set other 1", 0.02) == "ok \n"
+    assert responses(nodes, at(nodes, place), "set other 1", 0.02) == "ok \n"
     nodes.run(1.0)
     first, *refused = page.messages()
     assert first["result"]["value"] == 1
@@ -51,7 +51,7 @@ def test_a_writer_is_not_starved_by_many_sessions_whose_writes_keep_failing() ->
     # With this low output limit, one error fills a whole response, so the primary runs only the
     # first call of each forwarded request.
     nodes = formed(MemorySet(limits=Limits(output_high_water=1_000)))
-    assert answers(nodes, at(nodes, 1), f"set big {'x' * 2_000}") == "ok \n"
+    assert responses(nodes, at(nodes, 1), f"set big {'x' * 2_000}") == "ok \n"
     writer, pages = at(nodes, 2), [nodes.nodes[2].page("d", "t") for _ in range(50)]
     failing = json.dumps({"id": 1, "method": "transaction", "params": FAILING["transaction"]})
     for page in pages:
@@ -97,37 +97,37 @@ def test_a_busy_primary_runs_the_beginning_of_a_request_and_the_rest_follows_in_
     assert clients[0].ask("get-safe k0") == "value-version 100 99\nok \n"
 
 
-def hostile_line(chance: random.Random) -> bytes:
+def hostile_line(rng: random.Random) -> bytes:
     """Return a write command that is likely to be malformed, forbidden or over a limit."""
-    key = chance.choice(["k", "n", "other", "$x", "$$token", "k" * 50, "a*", "", "k1", "k2", "k3"])
-    value = chance.choice(["1", "x" * 300, "x" * 700, "{", '{"a":1}', "9" * 30, "[" * 100])
-    word = chance.choice(["set", "set-safe", "increment", "remove", "merge", "replicate d", "get"])
+    key = rng.choice(["k", "n", "other", "$x", "$$token", "k" * 50, "a*", "", "k1", "k2", "k3"])
+    value = rng.choice(["1", "x" * 300, "x" * 700, "{", '{"a":1}', "9" * 30, "[" * 100])
+    word = rng.choice(["set", "set-safe", "increment", "remove", "merge", "replicate d", "get"])
     line = f"{word} {key} {value}"
-    if chance.random() < 0.1:
-        return line.encode() + chance.randbytes(4).replace(b"\n", b"")
+    if rng.random() < 0.1:
+        return line.encode() + rng.randbytes(4).replace(b"\n", b"")
     return line.encode()
 
 
-def hostile_message(chance: random.Random) -> bytes:
-    method, _, rest = hostile_line(chance).partition(b" ")
+def hostile_message(rng: random.Random) -> bytes:
+    method, _, rest = hostile_line(rng).partition(b" ")
     key, _, value = rest.partition(b" ")
-    more = chance.choice([b"", b',"if_exists":false', b',"ttl_ms":-1', b',"ephemeral":true'])
+    more = rng.choice([b"", b',"if_exists":false', b',"ttl_ms":-1', b',"ephemeral":true'])
     value = b'"%b"' % value if value.startswith(b"x") else value
     return b'{"id":1,"method":"%b","params":{"key":"%b","value":%b%b}}' % (method, key, value, more)
 
 
 @pytest.mark.parametrize("is_json", [False, True], ids=["classic", "json"])
 def test_a_secondary_responds_to_hostile_writes_as_the_primary_does(is_json: bool) -> None:
-    heard = []
+    received = []
     for place in (1, 2):
         nodes = formed(MemorySet(limits=Limits(line=600, key=40, quota=Quota(5, 900))))
         nodes.nodes[1].admin("use-db d t", "set-permissions all rwix k*,n*")
         nodes.run(0.1)
-        chance, client = random.Random(1), nodes.nodes[place].tcp()
-        lines = [(hostile_message if is_json else hostile_line)(chance) for _ in range(600)]
+        rng, client = random.Random(1), nodes.nodes[place].tcp()
+        lines = [(hostile_message if is_json else hostile_line)(rng) for _ in range(600)]
         login = b'hello v1\n{"method":"login","params":{"database":"d","token":"t"}}'
         client.deliver(b"\n".join([login if is_json else b"use-db d t", *lines, b""]))
-        heard.append(re.sub(r'"version":"[^"]*"', "", rest(nodes, client)))
+        received.append(re.sub(r'"version":"[^"]*"', "", rest(nodes, client)))
         assert nodes.primary() == 1
-    assert heard[0] == heard[1]
-    assert all(word in heard[0] for word in ("too long", "quota", "permission denied"))
+    assert received[0] == received[1]
+    assert all(word in received[0] for word in ("too long", "quota", "permission denied"))

@@ -169,8 +169,8 @@ def test_a_listing_that_spans_a_full_sync_returns_the_keys_from_before_it() -> N
     pair.connect()
     pair.run(1.0)
     assert pair.placed == 1
-    answers = [line for line in reader.received().split("\n") if line.startswith("keys")]
-    before, after = (answer.removeprefix("keys ,").split(",") for answer in answers)
+    responses = [line for line in reader.received().split("\n") if line.startswith("keys")]
+    before, after = (response.removeprefix("keys ,").split(",") for response in responses)
     assert {"own0", "own1", "own2", "b"} <= set(before)
     assert set(before) - set(after) == {"own1", "b"}
     assert set(after) - set(before) == {"e"}
@@ -246,15 +246,15 @@ def test_commands_that_wait_for_a_flush_fail_when_a_full_sync_replaces_the_log()
     pair.run(1.0)
     assert pair.placed == 1
     assert reader.received().count("outcome unknown") == 2
-    told = watcher.received()
-    assert "never" not in told
-    assert {"changed a 2", "removed b"} <= set(told.split("\n"))
+    notifications = watcher.received()
+    assert "never" not in notifications
+    assert {"changed a 2", "removed b"} <= set(notifications.split("\n"))
     while pair.threads.busy:
         pair.threads.run_one()
         pair.run(0.1)
     pair.threads.hold = False
     pair.run(1.0)
-    assert pair.kept == 1
+    assert pair.saved == 1
     assert pair.same()
     pair.admin.send("set x now")
     pair.run(1.0)
@@ -363,7 +363,7 @@ def without_snapshots(pair: FullSyncPair) -> None:
     pair.schedule.stop()
     pair.connect()
     pair.run(1.0)
-    assert (pair.placed, pair.kept) == (1, 0)
+    assert (pair.placed, pair.saved) == (1, 0)
 
 
 def test_a_restart_loads_the_full_sync_file_and_replays_the_later_entries(
@@ -440,7 +440,7 @@ def test_the_removal_of_an_obsolete_snapshot_is_retried_after_a_failure(pair: Fu
     assert mine in pair.files.contents
     pair.files.failing.clear()
     pair.run(RETRY_SECONDS)
-    assert pair.kept
+    assert pair.saved
     assert mine not in pair.files.contents
 
 
@@ -450,14 +450,14 @@ def test_failed_snapshots_are_retried_while_the_secondary_keeps_replicating(
     pair.on_placed = lambda: pair.files.failing.update(rename=errno.ENOSPC)
     pair.connect()
     pair.run(1.0)
-    assert (pair.placed, pair.kept) == (1, 0)
+    assert (pair.placed, pair.saved) == (1, 0)
     pair.admin.send("use-db d t")
     pair.admin.send("set k1 later")
     pair.run(1.0)
     assert pair.same()
     pair.files.failing.clear()
     pair.run(RETRY_SECONDS)
-    assert pair.kept == 1
+    assert pair.saved == 1
     assert not restarted(pair, True)
     assert pair.same_after_a_restart()
 
@@ -467,7 +467,7 @@ def test_a_failed_upload_to_s3_does_not_delay_the_full_sync(pair: FullSyncPair) 
     pair.secondary.storage.finish_round = lambda: fail(unreachable)  # type: ignore[method-assign]
     pair.connect()
     pair.run(1.0)
-    assert (pair.placed, pair.kept) == (1, 1)
+    assert (pair.placed, pair.saved) == (1, 1)
 
 
 def test_a_database_that_is_dropped_during_the_snapshot_round_gets_no_snapshot(
@@ -478,7 +478,7 @@ def test_a_database_that_is_dropped_during_the_snapshot_round_gets_no_snapshot(
     pair.connect()
     held.hold = True
     pair.run(1.0)
-    assert (pair.placed, pair.kept) == (1, 0)
+    assert (pair.placed, pair.saved) == (1, 0)
     number = pair.primary.node.catalogue.by_name[b"e"].number
     pair.admin.send("drop-db e")
     pair.run(1.0)
@@ -487,7 +487,7 @@ def test_a_database_that_is_dropped_during_the_snapshot_round_gets_no_snapshot(
         held.run_one()
         pair.run(0.1)
     pair.run(1.0)
-    assert pair.kept == 1
+    assert pair.saved == 1
     assert number not in pair.secondary.storage.held
     assert pair.same()
     assert not restarted(pair, False)
@@ -524,7 +524,7 @@ def test_the_installation_waits_for_snapshots_in_progress(pair: FullSyncPair) ->
         held.run_one()
         pair.run(0.1)
     pair.run(1.0)
-    assert (pair.placed, pair.kept) == (1, 1)
+    assert (pair.placed, pair.saved) == (1, 1)
     assert pair.same()
 
 
@@ -536,7 +536,7 @@ def test_a_full_sync_cancels_snapshots_that_wait_for_a_commit(pair: FullSyncPair
     pair.connect()
     pair.run(1.0)
     assert len(done) == 1
-    assert (pair.placed, pair.kept) == (1, 1)
+    assert (pair.placed, pair.saved) == (1, 1)
     assert pair.same()
 
 

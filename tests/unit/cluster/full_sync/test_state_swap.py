@@ -9,7 +9,7 @@ from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.cluster.full_sync.state_swap import differ, is_same
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.storage.backups.backup import Backup
 from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.full_sync_pair import swap_of
@@ -20,7 +20,7 @@ def entry(value: bytes | None, version: int = 1) -> LogEntry:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "told"),
+    ("old", "new", "is_notified"),
     [
         (None, None, False),
         (None, entry(b"1"), True),
@@ -35,14 +35,14 @@ def entry(value: bytes | None, version: int = 1) -> LogEntry:
     ],
 )
 def test_two_entries_differ_for_a_watcher_only_in_their_value_or_version(
-    old: LogEntry | None, new: LogEntry | None, told: bool
+    old: LogEntry | None, new: LogEntry | None, is_notified: bool
 ) -> None:
-    assert differ(old, new) is told
+    assert differ(old, new) is is_notified
 
 
-def admin_with(name: bytes, stamp: int | None) -> Database:
+def admin_with(name: bytes, stamp: int | None) -> StoredDatabase:
     """Return an ``$admin`` database with an entry for ``name``, or without if ``stamp`` is None."""
-    admin = Database(ADMIN_ID, b"$admin", b"newer")
+    admin = StoredDatabase(ADMIN_ID, b"$admin", b"newer")
     if stamp is not None:
         admin.store((b"{}", 0, 3, stamp, SET, ADMIN_ID, name))
     return admin
@@ -64,13 +64,13 @@ def admin_with(name: bytes, stamp: int | None) -> Database:
 def test_two_databases_are_the_same_if_their_creation_timestamps_match(
     here: int | None, there: int | None, same: bool
 ) -> None:
-    old, new = Database(3, b"d", b"newer"), Database(3, b"d", b"newer")
+    old, new = StoredDatabase(3, b"d", b"newer"), StoredDatabase(3, b"d", b"newer")
     assert is_same(admin_with(b"d", here), admin_with(b"d", there), old, new) is same
 
 
 def test_a_missing_or_differently_named_database_is_not_the_same() -> None:
-    admin, old = admin_with(b"d", 70), Database(3, b"d", b"newer")
-    assert not is_same(admin, admin, old, Database(3, b"e", b"newer"))
+    admin, old = admin_with(b"d", 70), StoredDatabase(3, b"d", b"newer")
+    assert not is_same(admin, admin, old, StoredDatabase(3, b"e", b"newer"))
     assert not is_same(admin, admin, old, None)
 
 

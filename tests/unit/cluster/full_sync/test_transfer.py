@@ -64,7 +64,7 @@ def until(pair: FullSyncPair, true: Callable[[], bool]) -> None:
 def test_a_new_node_receives_the_whole_state_and_then_follows_the_log(pair: FullSyncPair) -> None:
     pair.connect()
     pair.run()
-    assert (pair.placed, pair.kept) == (1, 1)
+    assert (pair.placed, pair.saved) == (1, 1)
     assert len(pieces(pair)) > 20
     assert pair.same()
     assert pair.secondary.oplog.last == pair.primary.oplog.last
@@ -91,33 +91,33 @@ def test_a_node_with_a_divergent_log_gets_the_state_of_the_primary(pair: FullSyn
 def test_a_full_sync_converges_despite_random_writes_and_disconnections(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    chance = random.Random(seed)
-    small_pieces(monkeypatch, chance.choice([4 << 10, SMALL, 1 << 20]))
+    rng = random.Random(seed)
+    small_pieces(monkeypatch, rng.choice([4 << 10, SMALL, 1 << 20]))
     pair = FullSyncPair()
-    pair.fill(chance.choice([50, 300]), chance.choice([10, 300]))
+    pair.fill(rng.choice([50, 300]), rng.choice([10, 300]))
     if seed % 3 == 0:
         own_writes(pair)
     reader = pair.secondary.tcp()
     pair.connect()
     names = ["d", "e"]
     for step in range(120):
-        what = chance.choice(["set", "set", "set", "remove", "create", "drop", "run", "run", "cut"])
+        what = rng.choice(["set", "set", "set", "remove", "create", "drop", "run", "run", "cut"])
         if what in ("set", "remove") and names:
-            pair.admin.send(f"use-db {chance.choice(names)} t")
+            pair.admin.send(f"use-db {rng.choice(names)} t")
             value = f" v{step}" if what == "set" else ""
-            pair.admin.send(f"{what} k{chance.randrange(60)}{value}")
+            pair.admin.send(f"{what} k{rng.randrange(60)}{value}")
         elif what == "create":
             names.append(f"n{step}")
             pair.admin.send(f"create-db n{step} t")
         elif what == "drop" and len(names) > 1:
-            name = names.pop(chance.randrange(len(names)))
+            name = names.pop(rng.randrange(len(names)))
             pair.admin.send(f"drop-db {name}")
         elif what == "run":
-            pair.run(chance.choice([0.001, 0.003, 0.01]))
+            pair.run(rng.choice([0.001, 0.003, 0.01]))
         elif what == "cut" and pair.connected:
-            pair.cut_at = pair.messages + chance.randrange(1, 12)
+            pair.cut_at = pair.messages + rng.randrange(1, 12)
         if not pair.connected:
-            pair.run(chance.choice([0.0, 0.01]))
+            pair.run(rng.choice([0.0, 0.01]))
             pair.connect()
         reader.send("use-db d t")
     pair.cut_at = None
@@ -250,7 +250,7 @@ def test_a_damaged_state_is_not_installed(pair: FullSyncPair) -> None:
 
     def received(message: SyncNeeded | SyncBegin | SyncData) -> None:
         if isinstance(message, SyncData) and len(pieces(pair)) == 4:
-            message = SyncData(message.number, message.data[:-1] + b"?")
+            message = SyncData(message.epoch_number, message.data[:-1] + b"?")
         try:
             real(message)
         except CorruptData as error:

@@ -127,7 +127,7 @@ def events() -> Iterator[list[LogEvent]]:
     globalLogPublisher.removeObserver(observer)
 
 
-def told(events: list[LogEvent]) -> list[str]:
+def log_lines(events: list[LogEvent]) -> list[str]:
     return [f"{event['why']}{event['more']}" for event in events if "more" in event]
 
 
@@ -162,7 +162,7 @@ def test_a_node_is_accepted_however_its_bytes_are_split(port: Port, size: int) -
 
 
 @pytest.mark.parametrize(
-    ("sent", "answer"),
+    ("sent", "response"),
     [
         (b"ping\n", b"pong\nok \n"),
         (b"p\n", b"error unknown command: p \n"),
@@ -175,13 +175,13 @@ def test_a_node_is_accepted_however_its_bytes_are_split(port: Port, size: int) -
 )
 @pytest.mark.parametrize("size", [1, 3, 1 << 20])
 def test_a_client_whose_command_resembles_the_handshake_gets_an_immediate_response(
-    port: Port, sent: bytes, answer: bytes | None, size: int
+    port: Port, sent: bytes, response: bytes | None, size: int
 ) -> None:
     caller = port.connect()
     for at in range(0, len(sent), size):
         caller.deliver(sent[at : at + size])
-    told = caller.taken()
-    assert told == answer if answer is not None else told.startswith(b"error ")
+    log_lines = caller.taken()
+    assert log_lines == response if response is not None else log_lines.startswith(b"error ")
     assert port.connections == 1
     assert not caller.closed
 
@@ -236,7 +236,7 @@ def test_the_oldest_handshake_is_closed_when_too_many_are_pending(
     assert [caller.closed for caller in callers] == [True] * 3 + [False] * MAX_HANDSHAKES
     # A peer that has completed its handshake does not count, and stays connected.
     assert not connected.closed
-    assert told(events) == ["too many handshakes have begun"]
+    assert log_lines(events) == ["too many handshakes have begun"]
     another = port.connect()
     another.shake(number=3)
     assert port.connected_nodes == [2, 3]
@@ -268,7 +268,7 @@ def test_invalid_handshakes_are_logged_once_a_minute(port: Port, events: list[Lo
         for _ in range(10):
             port.connect().deliver(b"peer rubbish\n")
         port.node.clock.advance(LOG_SECONDS)
-    assert told(events) == [
+    assert log_lines(events) == [
         "that is no line of the handshake",
         *["that is no line of the handshake (9 more since the last such line)"] * 2,
     ]
@@ -281,7 +281,7 @@ def test_a_connection_from_the_node_itself_is_closed_without_a_log_message(
     caller.shake(number=1)
     port.node.settle()
     assert caller.closed
-    assert told(events) == []
+    assert log_lines(events) == []
 
 
 # -- shutdown --------------------------------------------------------------------------------------
@@ -305,7 +305,7 @@ def test_stopping_closes_peer_connections_and_handshakes_but_not_clients(
     assert client.taken() == b"error unknown command: peer \n"
     port.doors.stop().addCallback(done.append)
     assert done == [None, None]
-    assert told(events) == []
+    assert log_lines(events) == []
     client.close()
     assert port.node.timers() == []
 
@@ -344,7 +344,7 @@ def test_an_address_that_sends_wrong_proofs_is_throttled(
         assert caller.shake(key=key) == LATER
         assert caller.transport.disconnecting
     assert port.connected_nodes == []
-    assert len(told(events)) == 2
+    assert len(log_lines(events)) == 2
     # Clients from the same address are not throttled.
     assert port.node.admin().ask("ping") == "pong\nok \n"
     # After the pause, a correct proof is accepted again.

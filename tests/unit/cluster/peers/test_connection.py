@@ -58,11 +58,11 @@ class Wire:
 
     def __init__(self, key: bytes = KEY, greeting: bytes = b"") -> None:
         self.clock, self.cut = HeapClock(), False
-        chance = random.Random(1)
+        rng = random.Random(1)
         self.seen = Seen(), Seen()
         shakes = (
-            Handshake(Peer(1, "a:1"), KEY, chance, True),
-            Handshake(Peer(2, "b:2"), key, chance, False),
+            Handshake(Peer(1, "a:1"), KEY, rng, True),
+            Handshake(Peer(2, "b:2"), key, rng, False),
         )
         self.ends = [
             PeerProtocol(
@@ -178,8 +178,8 @@ def test_a_wrong_secret_is_reported_on_both_sides() -> None:
     wire.pump()
     wire.run(0.1)
     assert wire.lost == [True, True]
-    why = "the two nodes do not have the same secret"
-    assert [seen.why for seen in wire.seen] == [[f"the other node says: {why}"], [why]]
+    reason = "the two nodes do not have the same secret"
+    assert [seen.why for seen in wire.seen] == [[f"the other node says: {reason}"], [reason]]
     assert [(seen.peers, seen.gone) for seen in wire.seen] == [([], 0), ([], 0)]
     assert wire.clock.getDelayedCalls() == []
 

@@ -42,34 +42,34 @@ class There:
         self.world, self.node, self.key = world, node, KEY
         self.attempts: list[float] = []
         self.reason: Exception | None = None
-        self.answers, self.closes_at_once, self.says = True, False, b""
+        self.responds, self.closes_at_once, self.says = True, False, b""
         self.is_slow = False
         self.open: list[tuple[Any, MemoryTransport]] = []
         self.pending: list[Deferred[Any]] = []
         self.factories: list[Any] = []
-        self.told: list[bytes] = []
+        self.notifications: list[bytes] = []
 
     def connect(self, factory: Any) -> Deferred[Any]:
         self.attempts.append(self.world.clock.seconds())
-        made: Deferred[Any] = Deferred()
+        created: Deferred[Any] = Deferred()
         if self.reason is not None:
-            made.errback(Failure(self.reason))
-            return made
-        self.pending.append(made)
+            created.errback(Failure(self.reason))
+            return created
+        self.pending.append(created)
         self.factories.append(factory)
-        if self.answers:
-            self.answer()
-        return made
+        if self.responds:
+            self.response()
+        return created
 
-    def answer(self) -> None:
+    def response(self) -> None:
         """Accept the most recent connection attempt."""
-        made, factory = self.pending.pop(), self.factories.pop()
+        created, factory = self.pending.pop(), self.factories.pop()
         protocol, transport = factory.buildProtocol(None), MemoryTransport()
         end = protocol, transport
         self.open.append(end)
         transport.lose = lambda: self.world.clock.callLater(0, self.lose, end)
         protocol.makeConnection(transport)
-        made.callback(protocol)
+        created.callback(protocol)
         if not self.is_slow:
             self.shake(*end)
 
@@ -82,7 +82,7 @@ class There:
         while data := transport.value():
             transport.clear()
             for line in data.splitlines():
-                self.told.append(line)
+                self.notifications.append(line)
                 protocol.dataReceived(other.receive(line))
         if self.closes_at_once:
             transport.lose()
@@ -181,7 +181,7 @@ def events() -> Iterator[list[LogEvent]]:
     globalLogPublisher.removeObserver(observer)
 
 
-def told(events: list[LogEvent]) -> list[str]:
+def log_lines(events: list[LogEvent]) -> list[str]:
     """Return the reason and the advice of each log message whose level is not info."""
     return [
         f"{event['why']}{event.get('remedy', '')}"
@@ -211,8 +211,8 @@ def test_retries_back_off_with_jitter_up_to_the_maximum_delay(
     assert FIRST_DELAY / 2 <= between[0] <= FIRST_DELAY + LATER
     assert MAX_DELAY / 2 <= min(between[10:]) < max(between[10:]) <= MAX_DELAY + LATER
     assert len({round(gap, 1) for gap in between[10:]}) > 5
-    assert len(told(events)) == 1
-    assert told(events)[0].endswith("check that the node runs and listens there")
+    assert len(log_lines(events)) == 1
+    assert log_lines(events)[0].endswith("check that the node runs and listens there")
     there.reason = None
     world.run(MAX_DELAY + LATER)
     assert world.connections == {2}
@@ -221,7 +221,7 @@ def test_retries_back_off_with_jitter_up_to_the_maximum_delay(
 
 def test_an_attempt_that_timed_out_is_retried_without_a_long_back_off(world: World) -> None:
     """A firewall drops all packets. The node must reconnect soon after the firewall opens."""
-    there = world.to("a:1", answers=False)
+    there = world.to("a:1", responses=False)
     for _ in range(20):
         world.run(2.0)
         there.factories.clear()
@@ -231,7 +231,7 @@ def test_an_attempt_that_timed_out_is_retried_without_a_long_back_off(world: Wor
         assert len(there.attempts) == attempts + 1
     assert min(gaps(there)) >= 2.0 + FIRST_DELAY / 2
     world.run(2.0)
-    there.answers = True
+    there.responds = True
     there.pending.pop().errback(Failure(TimeoutError()))
     world.run(FIRST_DELAY + LATER)
     assert world.connections == {2}
@@ -246,17 +246,17 @@ def test_each_failure_reason_is_logged_once_up_to_a_limit(
     world.run(5.0)
     there.reason = ConnectionRefusedError()
     world.run(5.0)
-    assert len(told(events)) == 2
+    assert len(log_lines(events)) == 2
     for number in range(50):
         there.reason = OSError(f"reason {number}")
         world.run(2.0)
-    assert len(told(events)) == MAX_REASONS
+    assert len(log_lines(events)) == MAX_REASONS
     there.reason = None
     world.run(2.0)
     there.reason = TimeoutError()
     there.lose_all()
     world.run(5.0)
-    assert len(told(events)) == MAX_REASONS + 1
+    assert len(log_lines(events)) == MAX_REASONS + 1
 
 
 def test_a_long_lived_connection_is_reopened_at_once(world: World) -> None:
@@ -270,11 +270,11 @@ def test_a_long_lived_connection_is_reopened_at_once(world: World) -> None:
 def test_a_silent_connection_is_closed_and_reopened(world: World, events: list[LogEvent]) -> None:
     there = world.to("a:1")
     world.run(2.0)
-    there.answers = False
+    there.responds = False
     world.run(SILENCE + BEAT, talk=False)
     world.run(LATER)
     assert len(there.attempts) == 2
-    assert ["silent" in line for line in told(events)] == [True]
+    assert ["silent" in line for line in log_lines(events)] == [True]
 
 
 def test_connections_that_close_at_once_are_retried_with_back_off(world: World) -> None:
@@ -299,7 +299,7 @@ def test_no_attempts_are_made_while_the_peer_has_its_own_connection_open(
     world.run(LATER)
     assert len(there.attempts) == 2
     assert world.connections == {2}
-    assert told(events) == []
+    assert log_lines(events) == []
 
 
 def test_an_address_is_not_dialed_while_a_connected_peer_announces_it(world: World) -> None:
@@ -327,7 +327,7 @@ def test_an_incoming_connection_from_an_unreachable_peer_is_logged_as_recovery(
     assert said(events, "is reachable again") == 1
     world.theirs.clear()
     world.run(5.0)
-    assert len(told(events)) == 2
+    assert len(log_lines(events)) == 2
 
 
 def test_another_node_at_the_same_address_is_found(world: World) -> None:
@@ -345,7 +345,7 @@ def test_the_own_address_of_a_node_is_dialed_rarely_and_logged_once(
     there = world.to("a:1", says=b"refused %b\n" % ITSELF.encode())
     world.run(120.0)
     assert min(gaps(there)[15:]) >= MAX_REFUSED / 2
-    assert told(events) == []
+    assert log_lines(events) == []
     assert said(events, "own address") == 1
     assert world.peering.is_listed("a:1")
 
@@ -364,8 +364,8 @@ def test_a_refusal_is_logged_once_with_advice_and_retried_rarely(
 ) -> None:
     there = world.to("a:1", says=says)
     world.run(120.0)
-    assert len(told(events)) == 1
-    assert remedy in told(events)[0]
+    assert len(log_lines(events)) == 1
+    assert remedy in log_lines(events)[0]
     assert MAX_REFUSED / 2 <= min(gaps(there)[15:]) <= MAX_REFUSED + LATER
     # Once the peer has accepted a connection, later failures get the normal back-off.
     there.says = b""
@@ -384,7 +384,7 @@ def test_an_invalid_address_is_logged_once_and_does_not_affect_the_others(
         world.peering.set_addresses(["-", "a:1"])
         world.run(1.0)
     assert world.connections == {2}
-    assert told(events) == ["that is no address"]
+    assert log_lines(events) == ["that is no address"]
     assert len(world.there["a:1"].attempts) == 1
 
 
@@ -401,7 +401,7 @@ def test_the_connection_to_a_removed_address_is_closed_and_not_reopened(world: W
     "how",
     [
         {},
-        {"answers": False},
+        {"responds": False},
         {"reason": ConnectionRefusedError()},
         {"says": b"peer 1 "},
         {"closes_at_once": True},
@@ -417,7 +417,7 @@ def test_stopping_in_any_state_leaves_no_connection_and_no_timer(
     if "closes_at_once" in how:
         world.theirs.add(2)
         world.run(2.0)
-    before = len(told(events))
+    before = len(log_lines(events))
     if is_removed:
         world.peering.set_addresses([])
     done: list[None] = []
@@ -427,7 +427,7 @@ def test_stopping_in_any_state_leaves_no_connection_and_no_timer(
     assert done == [None]
     assert there.open == []
     assert world.clock.getDelayedCalls() == []
-    assert len(told(events)) == before
+    assert len(log_lines(events)) == before
     world.peering.set_addresses(["a:1"])
     world.run(5.0)
     assert world.clock.getDelayedCalls() == []
@@ -455,18 +455,18 @@ def test_a_slow_attempt_is_dropped_if_the_peer_has_connected_meanwhile(
 ) -> None:
     there = world.to("a:1")
     world.run(2.0)
-    there.answers, there.is_slow = False, True
+    there.responds, there.is_slow = False, True
     there.lose_all()
     world.run(0.5)
     # The peer connects to this node while the attempt is pending.
     world.theirs.add(2)
-    there.answer()
+    there.response()
     world.run(0.02)
     assert there.open == []
     assert world.connections == set()
     world.run(20.0)
     assert len(there.attempts) == 2
-    assert told(events) == []
+    assert log_lines(events) == []
 
 
 def test_a_failed_attempt_is_not_logged_if_the_peer_has_connected_meanwhile(
@@ -474,11 +474,11 @@ def test_a_failed_attempt_is_not_logged_if_the_peer_has_connected_meanwhile(
 ) -> None:
     there = world.to("a:1")
     world.run(2.0)
-    there.answers = False
+    there.responds = False
     there.lose_all()
     world.run(0.5)
     world.theirs.add(2)
     there.pending.pop().errback(Failure(TimeoutError()))
     world.run(5.0)
-    assert told(events) == []
+    assert log_lines(events) == []
     assert len(there.attempts) == 2

@@ -51,15 +51,15 @@ def test_of_two_live_processes_with_one_node_id_the_older_keeps_its_connection()
     clock = HeapClock()
     connections: Any = ConnectionTable(1, clock)
     connections[2] = OneLink(True, run=5)
-    told: list[object] = []
+    notifications: list[object] = []
     connections._logger = type(
-        "Log", (), {"error": lambda self, line, **fields: told.append(fields)}
+        "Log", (), {"error": lambda self, line, **fields: notifications.append(fields)}
     )()
     assert not connections.stays(2, OneLink(True, run=4))
     assert connections.stays(2, OneLink(True, run=6, address="c:1"))
     # No duplicate node id is reported yet, because the second process may be the same node after a
     # restart.
-    assert told == []
+    assert notifications == []
     clock.advance(COPY_SECONDS)
     # The second process replaces the first if the first has gone silent, but not if it is still
     # sending.
@@ -67,7 +67,7 @@ def test_of_two_live_processes_with_one_node_id_the_older_keeps_its_connection()
     connections[2].heard = clock.seconds()
     for _ in range(2):
         assert connections.stays(2, OneLink(True, run=6, address="c:1"))
-    assert told == [{"node": 2, "first": "b:1", "second": "c:1"}]
+    assert notifications == [{"node": 2, "first": "b:1", "second": "c:1"}]
 
 
 def test_a_node_is_found_by_its_connection_and_by_its_address() -> None:

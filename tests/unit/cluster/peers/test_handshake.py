@@ -24,29 +24,29 @@ A, B = Peer(0xA, "a:3014"), Peer(0xB, "b:3014")
 def pair(
     key: bytes = KEY, other_key: bytes = KEY, a: Peer = A, b: Peer = B, seed: int = 1
 ) -> tuple[Handshake, Handshake]:
-    chance = random.Random(seed)
-    return Handshake(a, key, chance, True), Handshake(b, other_key, chance, False)
+    rng = random.Random(seed)
+    return Handshake(a, key, rng, True), Handshake(b, other_key, rng, False)
 
 
 def talk(connecting: Handshake, accepting: Handshake) -> list[bytes]:
     """Run the handshake to its end, and return the lines of both sides in order."""
-    said, line = [], connecting.opening
+    output, line = [], connecting.opening
     sides = [accepting, connecting]
     while line:
         assert line.endswith(b"\n")
         assert line.count(b"\n") == 1
-        said.append(line)
-        to = sides[(len(said) + 1) % 2]
+        output.append(line)
+        to = sides[(len(output) + 1) % 2]
         if to.stage in (Stage.WELCOME, Stage.REFUSED):
             break
         line = to.receive(line[:-1])
-    return said
+    return output
 
 
 def test_two_nodes_with_the_same_secret_complete_the_handshake() -> None:
     connecting, accepting = pair()
-    said = talk(connecting, accepting)
-    words = [line.split()[0] for line in said]
+    output = talk(connecting, accepting)
+    words = [line.split()[0] for line in output]
     assert words == [b"peer", b"peer", b"prove", b"proof", b"welcome"]
     assert (connecting.stage, connecting.peer) == (Stage.WELCOME, Peer(0xB, "b:3014"))
     assert (accepting.stage, accepting.peer) == (Stage.WELCOME, Peer(0xA, "a:3014"))
@@ -55,22 +55,22 @@ def test_two_nodes_with_the_same_secret_complete_the_handshake() -> None:
 
 def test_a_node_with_another_secret_is_refused_and_receives_no_proof() -> None:
     connecting, accepting = pair(other_key=OTHER_KEY)
-    said = talk(connecting, accepting)
-    assert said[-1] == b"refused the two nodes do not have the same secret\n"
+    output = talk(connecting, accepting)
+    assert output[-1] == b"refused the two nodes do not have the same secret\n"
     assert accepting.refusal == "the two nodes do not have the same secret"
     assert connecting.refusal == "the other node says: the two nodes do not have the same secret"
     # The refused node learns no address, and receives no proof from which it could guess the secret
     # offline.
-    assert [line.split()[0] for line in said] == [b"peer", b"peer", b"prove", b"refused"]
-    assert not any(b"3014" in line for line in said)
+    assert [line.split()[0] for line in output] == [b"peer", b"peer", b"prove", b"refused"]
+    assert not any(b"3014" in line for line in output)
 
 
 @pytest.mark.parametrize("last", [False, True])
 def test_a_guessed_proof_is_refused(last: bool) -> None:
     """The connecting side sends two proofs, in ``prove`` and ``welcome``. Both are checked."""
-    said = talk(*pair())
+    output = talk(*pair())
     _, accepting = pair()
-    for line in (said[0], said[2])[: 1 + last]:
+    for line in (output[0], output[2])[: 1 + last]:
         accepting.receive(line[:-1])
     guess = b"welcome %b x:1" % (b"0" * 64) if last else b"prove " + b"0" * 64
     assert accepting.receive(guess) == b"refused the two nodes do not have the same secret\n"
@@ -111,47 +111,47 @@ def test_another_protocol_version_is_refused_with_the_supported_version(rest: by
 @pytest.mark.parametrize("more", [b" ", b" x", b"0", b" %064x" % 0])
 def test_a_first_line_with_trailing_data_is_refused(more: bytes) -> None:
     connecting, accepting = pair()
-    answer = accepting.receive(connecting.opening[:-1] + more)
-    assert answer == b"refused that is no line of the handshake\n"
+    response = accepting.receive(connecting.opening[:-1] + more)
+    assert response == b"refused that is no line of the handshake\n"
 
 
 def test_a_replay_of_a_recorded_handshake_is_refused() -> None:
-    said = talk(*pair(seed=1))
+    output = talk(*pair(seed=1))
     _, accepting = pair(seed=2)
-    accepting.receive(said[0][:-1])
-    assert accepting.receive(said[2][:-1]).startswith(b"refused")
+    accepting.receive(output[0][:-1])
+    assert accepting.receive(output[2][:-1]).startswith(b"refused")
     connecting, _ = pair(seed=3)
-    connecting.receive(said[1][:-1])
-    assert connecting.receive(said[3][:-1]).startswith(b"refused")
+    connecting.receive(output[1][:-1])
+    assert connecting.receive(output[3][:-1]).startswith(b"refused")
 
 
 def test_a_reflection_attack_with_two_connections_is_refused() -> None:
     """An attacker without the secret relays lines between two connections of the same node."""
     connecting, accepting = pair(b=Peer(0xA, "a:3014"))
     greeting = connecting.opening[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
-    answer = accepting.receive(greeting)[:-1]
-    assert connecting.receive(answer) == b"refused that is the node itself\n"
+    response = accepting.receive(greeting)[:-1]
+    assert connecting.receive(response) == b"refused that is the node itself\n"
     # If the attacker also changes the id in the reply, the proof fails, because it covers both
     # first lines.
     connecting, accepting = pair(b=Peer(0xA, "a:3014"))
     greeting = connecting.opening[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
-    answer = accepting.receive(greeting)[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
-    prove = connecting.receive(answer)
+    response = accepting.receive(greeting)[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
+    prove = connecting.receive(response)
     assert prove.startswith(b"prove")
     assert accepting.receive(prove[:-1]).startswith(b"refused")
 
 
 def test_a_proof_that_is_echoed_to_its_sender_is_refused() -> None:
     """An attacker between the two nodes replies with the proof that it has just received."""
-    said = talk(*pair())
+    output = talk(*pair())
     connecting, accepting = pair()
-    for line in (said[0], said[2]):
+    for line in (output[0], output[2]):
         proof = accepting.receive(line[:-1])
     assert proof.startswith(b"proof ")
-    answer = accepting.receive(proof[:-1].replace(b"proof", b"welcome", 1))
-    assert answer == b"refused the two nodes do not have the same secret\n"
+    response = accepting.receive(proof[:-1].replace(b"proof", b"welcome", 1))
+    assert response == b"refused the two nodes do not have the same secret\n"
     assert accepting.peer is None
-    prove = connecting.receive(said[1][:-1])
+    prove = connecting.receive(output[1][:-1])
     back = b"proof" + prove[:-1].removeprefix(b"prove") + b" b:3014"
     assert connecting.receive(back) == b"refused the two nodes do not have the same secret\n"
 
@@ -159,24 +159,24 @@ def test_a_proof_that_is_echoed_to_its_sender_is_refused() -> None:
 def test_each_step_accepts_only_its_own_keyword() -> None:
     """A valid proof is refused if the line starts with the keyword of another step."""
     for place, word in ((2, b"proof"), (3, b"welcome"), (4, b"proof")):
-        said = talk(*pair())
+        output = talk(*pair())
         connecting, accepting = pair()
-        for number, line in enumerate(said[:place]):
+        for number, line in enumerate(output[:place]):
             (connecting if number % 2 else accepting).receive(line[:-1])
         to: Handshake = connecting if place % 2 else accepting
-        line = said[place][:-1].replace(said[place].split()[0], word, 1)
+        line = output[place][:-1].replace(output[place].split()[0], word, 1)
         assert to.receive(line) == b"refused that is no line of the handshake\n"
 
 
 def test_the_handshake_matches_the_documented_format_byte_for_byte() -> None:
     """The docstring of ``handshake.py`` specifies this format, and older nodes depend on it."""
     said = talk(*pair())
-    chance = random.Random(1)
-    one = b"peer 5 000000000000000a 0000000000000000 " + chance.randbytes(16).hex().encode()
-    other = b"peer 5 000000000000000b 0000000000000000 " + chance.randbytes(16).hex().encode()
+    rng = random.Random(1)
+    one = b"peer 5 000000000000000a 0000000000000000 " + rng.randbytes(16).hex().encode()
+    other = b"peer 5 000000000000000b 0000000000000000 " + rng.randbytes(16).hex().encode()
 
-    def proof(word: bytes, told: bytes) -> bytes:
-        text = word + b"\n" + one + b"\n" + other + b"\n" + told
+    def proof(word: bytes, announced: bytes) -> bytes:
+        text = word + b"\n" + one + b"\n" + other + b"\n" + announced
         return hmac.new(KEY, text, "sha256").hexdigest().encode()
 
     ours, theirs = b"a:3014", b"b:3014"
@@ -192,14 +192,14 @@ def test_the_handshake_matches_the_documented_format_byte_for_byte() -> None:
 def test_an_address_that_was_changed_in_transit_fails_the_proof() -> None:
     for place, changed in ((4, b"a:3015"), (3, b"b:3015")):
         connecting, accepting = pair()
-        said = talk(connecting, accepting)
+        output = talk(connecting, accepting)
         connecting, accepting = pair()
-        for number, line in enumerate(said[: place + 1]):
+        for number, line in enumerate(output[: place + 1]):
             to: Handshake = connecting if number % 2 else accepting
             if number == place:
                 line = line.replace(b"a:3014", changed).replace(b"b:3014", changed)
-            answer = to.receive(line[:-1])
-        assert answer == b"refused the two nodes do not have the same secret\n"
+            response = to.receive(line[:-1])
+        assert response == b"refused the two nodes do not have the same secret\n"
 
 
 def test_a_line_after_the_end_of_the_handshake_raises_an_error() -> None:
@@ -212,9 +212,9 @@ def test_a_line_after_the_end_of_the_handshake_raises_an_error() -> None:
 
 @given(st.integers(0, 4), st.data())
 def test_any_change_to_any_line_fails_the_handshake(place: int, data: st.DataObject) -> None:
-    said = talk(*pair())
+    output = talk(*pair())
     connecting, accepting = pair()
-    line = said[place][:-1]
+    line = output[place][:-1]
     spoiled = bytearray(line)
     how = data.draw(st.sampled_from(["cut", "flip", "more"]))
     at = data.draw(st.integers(0, len(line) - 1))
@@ -225,18 +225,18 @@ def test_any_change_to_any_line_fails_the_handshake(place: int, data: st.DataObj
     else:
         spoiled += data.draw(st.binary(min_size=1, max_size=LONGEST))
     sides = [accepting, connecting]
-    for number, one in enumerate(said[:place]):
+    for number, one in enumerate(output[:place]):
         sides[number % 2].receive(one[:-1])
     to = sides[place % 2]
-    answer = to.receive(bytes(spoiled))
+    response = to.receive(bytes(spoiled))
     if place == 0 and to.stage is Stage.GREETED:
         # A changed node id or nonce is detected only when the first proof is checked.
-        answer = accepting.receive(connecting.receive(answer[:-1])[:-1])
+        response = accepting.receive(connecting.receive(response[:-1])[:-1])
     elif place == 1 and to.stage is Stage.GREETED:
-        answer = accepting.receive(answer[:-1])
+        response = accepting.receive(response[:-1])
         to = accepting
     assert to.stage is Stage.REFUSED
-    assert answer == b"" or answer.startswith(b"refused ")
+    assert response == b"" or response.startswith(b"refused ")
     assert to.peer is None
 
 
@@ -244,10 +244,10 @@ def test_any_change_to_any_line_fails_the_handshake(place: int, data: st.DataObj
 def test_random_bytes_are_refused(line: bytes) -> None:
     connecting, accepting = pair()
     for side in (connecting, accepting):
-        answer = side.receive(line)
+        response = side.receive(line)
         assert side.stage is Stage.REFUSED
-        assert answer == b"" or answer.endswith(b"\n")
-        assert len(answer) < LONGEST
+        assert response == b"" or response.endswith(b"\n")
+        assert len(response) < LONGEST
 
 
 @pytest.mark.parametrize(

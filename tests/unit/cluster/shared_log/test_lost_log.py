@@ -41,7 +41,7 @@ def test_backup_and_snapshot_commands_respond_within_three_election_timeouts(
     assert journal.committed < journal.index
     request = Request(nodes.network, address_of(1), [login, command])
     nodes.run(3.0)
-    assert [answer[: len(expected)] for answer in request.answers[2:]] == [expected]
+    assert [response[: len(expected)] for response in request.responses[2:]] == [expected]
 
 
 def test_the_loss_of_the_log_is_logged_once_even_after_an_outage_of_the_engine() -> None:

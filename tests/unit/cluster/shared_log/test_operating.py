@@ -29,7 +29,7 @@ def test_the_status_shows_lag_only_for_a_node_that_is_behind() -> None:
     nodes.engine.cut.add(3)
     for _ in range(12):
         nodes.ask(1, "use-db d t", "increment n")
-        lags = [one.lag for one in nodes.nodes[1].node.replica_set.view().replicas]
+        lags = [replica.lag for replica in nodes.nodes[1].node.replica_set.view().replicas]
         assert (lags[1] or 0) <= 1
     assert (lags[2] or 0) > 1
 
@@ -102,7 +102,7 @@ def test_readers_stay_ready_and_their_writes_wait_through_a_failover_of_the_engi
         assert [one.node.replica_set.not_serving() for one in nodes.running()] == [None] * 3
     nodes.engine.is_away = False
     nodes.run(3.0)
-    assert [one.answers[-1] for one in writes] == [OK] * 8
+    assert [write.responses[-1] for write in writes] == [OK] * 8
 
 
 def test_a_reader_without_the_engine_is_not_ready_when_it_lacks_a_write() -> None:

@@ -94,7 +94,7 @@ def test_the_workers_of_a_primary_do_not_count_for_its_side() -> None:
     nodes.form()
     nodes.run(12.0)
     replicas = nodes.nodes[1].node.replica_set.view().replicas
-    assert sum("/worker-" in one.address for one in replicas) == 3
+    assert sum("/worker-" in replica.address for replica in replicas) == 3
     cut(nodes, 1, 4, 5, 6)
     nodes.until(lambda: serving(nodes) == [2, 3], 15.0)
 

@@ -67,7 +67,7 @@ def test_a_write_on_any_node_reaches_all_nodes() -> None:
     for place in nodes.places:
         write(nodes, place, "k", f"from {place}")
         assert values(nodes, "k") == {b"from %d" % place}
-    roles = [one.role for one in nodes.nodes[1].node.replica_set.view().replicas]
+    roles = [replica.role for replica in nodes.nodes[1].node.replica_set.view().replicas]
     assert roles == ["Primary", "Secoundary", "Reader"]
 
 
@@ -76,9 +76,9 @@ def test_a_write_is_acknowledged_only_when_the_engine_has_stored_it() -> None:
     nodes.engine.is_away = True
     request = begin(nodes, 1, "set k v")
     nodes.run(5.0)
-    assert len(request.answers) == 3
+    assert len(request.responses) == 3
     nodes.engine.is_away = False
-    nodes.until(lambda: request.answers[3:] == [OK])
+    nodes.until(lambda: request.responses[3:] == [OK])
     nodes.run(5.0)
     # The outage of the engine has not caused a change of primary.
     assert [node.shared.peers.number for node in nodes.running()] == [1, 1]
@@ -96,7 +96,7 @@ def test_lost_engine_requests_and_responses_duplicate_no_write() -> None:
     nodes = formed()
     nodes.engine.loss = 0.1
     request = begin(nodes, 1, *["increment n"] * 30)
-    nodes.until(lambda: len(request.answers) == 33, 120)
+    nodes.until(lambda: len(request.responses) == 33, 120)
     nodes.engine.loss = 0.0
     nodes.until(nodes.is_formed)
     assert nodes.nodes[1].node.counters.engine_failures
@@ -119,8 +119,8 @@ def test_a_deposed_primary_confirms_no_linearizable_read() -> None:
     write(nodes, 2, "k", "new")
     assert 1 in nodes.primaries()
     request = begin(nodes, 1, "read-concern linearizable", "get k")
-    nodes.until(lambda: len(request.answers) == 5)
-    assert request.answers[-1].startswith("error")
+    nodes.until(lambda: len(request.responses) == 5)
+    assert request.responses[-1].startswith("error")
 
 
 # -- failover --------------------------------------------------------------------------------------
@@ -176,7 +176,7 @@ def test_a_deposed_primary_loses_only_unacknowledged_writes() -> None:
     nodes.engine.cut.add(1)
     request = begin(nodes, 1, "set k lost")
     nodes.until(lambda: nodes.primaries() == [2])
-    assert "outcome unknown" in request.answers[-1]
+    assert "outcome unknown" in request.responses[-1]
     write(nodes, 2, "other", "kept")
     nodes.engine.cut.clear()
     nodes.until(nodes.is_formed)
@@ -205,8 +205,8 @@ def test_an_orderly_stop_hands_over_at_once_and_needs_no_full_sync() -> None:
     request = begin(nodes, 2, *["increment n"] * 200)
     nodes.nodes[1].terminate(lambda: ended.append(True))
     assert nodes.until(lambda: nodes.primaries() == [2]) < 0.3
-    nodes.until(lambda: ended and len(request.answers) == 203)
-    assert set(request.answers[3:]) == {OK}
+    nodes.until(lambda: ended and len(request.responses) == 203)
+    assert set(request.responses[3:]) == {OK}
     nodes.start(1)
     nodes.until(nodes.is_formed)
     assert values(nodes, "n") == {b"200"}
@@ -231,7 +231,7 @@ def test_writes_time_out_during_an_engine_outage_and_succeed_after_it() -> None:
     nodes.engine.is_away = True
     requests = [begin(nodes, place, f"set w{place} v") for place in nodes.places]
     nodes.run(WRITE_SECONDS + 1.0)
-    assert [one.answers[-1][:5] for one in requests] == ["error"] * 3
+    assert [request.responses[-1][:5] for request in requests] == ["error"] * 3
     for place in nodes.places:
         assert "old" in nodes.ask(place, "use-db d t", "get k")[-1]
         assert "engine is not available" in str(nodes.nodes[place].node.replica_set.not_serving())
@@ -249,9 +249,9 @@ def test_writes_are_refused_while_too_much_waits_for_the_engine(
     first = begin(nodes, 1, "set k " + "x" * 2000)
     second = begin(nodes, 1, "set other v")
     nodes.engine.is_away = False
-    nodes.until(lambda: len(first.answers) == len(second.answers) == 4)
-    assert first.answers[-1] == OK
-    assert "wait for the engine" in second.answers[-1]
+    nodes.until(lambda: len(first.responses) == len(second.responses) == 4)
+    assert first.responses[-1] == OK
+    assert "wait for the engine" in second.responses[-1]
     write(nodes, 1, "other", "v")
 
 

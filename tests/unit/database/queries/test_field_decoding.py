@@ -22,19 +22,19 @@ ODD += [b'"\t"', b'"\\u12"', b"[" * 64 + b"]" * 64, b"[" * 5_000 + b"]" * 5_000,
 PADDING = b'"padding":"%b"' % (b"x" * 130)
 
 
-def some_object(chance: random.Random, depth: int = 0) -> bytes:
-    fields = [PADDING] * (chance.random() < 0.8)
-    for _ in range(chance.randrange(4)):
-        value = chance.choice(ODD if chance.random() < 0.15 else GOOD)
-        if depth < 2 and chance.random() < 0.3:
-            value = some_object(chance, depth + 1)
-        fields.append(chance.choice(SPELLED) + b":" + value)
-    return b"{%b}" % b",".join(chance.sample(fields, len(fields)))
+def some_object(rng: random.Random, depth: int = 0) -> bytes:
+    fields = [PADDING] * (rng.random() < 0.8)
+    for _ in range(rng.randrange(4)):
+        value = rng.choice(ODD if rng.random() < 0.15 else GOOD)
+        if depth < 2 and rng.random() < 0.3:
+            value = some_object(rng, depth + 1)
+        fields.append(rng.choice(SPELLED) + b":" + value)
+    return b"{%b}" % b",".join(rng.sample(fields, len(fields)))
 
 
 def test_the_fast_decoder_agrees_with_the_definition_of_json() -> None:
-    chance = random.Random(1)
-    texts = [some_object(chance) for _ in range(3_000)] + GOOD + ODD
+    rng = random.Random(1)
+    texts = [some_object(rng) for _ in range(3_000)] + GOOD + ODD
     texts += [b'{"a":1,%b,"z":%b}' % (PADDING, value) for value in GOOD + ODD]
     texts += [form % PADDING for form in (b' {"a":1,%b}', b'{"a":1,%b} ', b"[{%b}]")]
     for text in texts:
@@ -43,8 +43,8 @@ def test_the_fast_decoder_agrees_with_the_definition_of_json() -> None:
 
 
 def test_skipping_the_other_fields_gives_the_same_sort_keys() -> None:
-    chance, plain = random.Random(2), b'{"a":1,"z":2}'
-    texts = [some_object(chance).replace(PADDING, b'"z":0') for _ in range(1_500)] + GOOD + ODD
+    rng, plain = random.Random(2), b'{"a":1,"z":2}'
+    texts = [some_object(rng).replace(PADDING, b'"z":0') for _ in range(1_500)] + GOOD + ODD
     texts += [b'{"a":1,"z":%b}' % value for value in GOOD + ODD]
     texts += [b" " + plain, plain + b"\t", plain + b"\0" + plain, b"[%b]" % plain]
     names = ["a", "", "é", 'q"', "\\", "__class__"]

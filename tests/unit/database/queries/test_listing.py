@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from nuntwist.access.permissions import matches
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
-from nuntwist.database.database import Database
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.queries import listing
 from nuntwist.database.queries.listing import Listing
 from nuntwist.testing import Connection, FrameConnection, LineConnection, MemoryNode
@@ -35,7 +35,7 @@ class Model:
     """A database whose keys are set and removed in the same way as by the write pipeline."""
 
     def __init__(self, keys: Sequence[bytes]) -> None:
-        self.database = Database(1, b"d", b"none")
+        self.database = StoredDatabase(1, b"d", b"none")
         self.index = 0
         for key in keys:
             self.set(key)
@@ -188,8 +188,8 @@ def test_a_listing_returns_the_matching_keys_over_tcp_websocket_and_http(
     framed = node.ws()
     framed.ask("use-db d t")
     assert framed.ask(command) == [listed, "ok \n"]
-    answer = node.post(f"use-db d t; {command}; ping")
-    assert answer == f"empty;{listed};pong\n"
+    response = node.post(f"use-db d t; {command}; ping")
+    assert response == f"empty;{listed};pong\n"
     assert not node.node.catalogue.by_name[b"d"].key_index.followers
 
 

@@ -28,8 +28,8 @@ def test_a_post_without_a_login_is_cut_short(node: MemoryNode, first: str) -> No
 
 
 def test_a_post_at_the_limit_needs_no_login(node: MemoryNode) -> None:
-    answer = node.post("ping;" * MAX_WITHOUT_LOGIN + " ;" * AT_ONCE)
-    assert answer.split(";") == ["pong\n"] * MAX_WITHOUT_LOGIN
+    response = node.post("ping;" * MAX_WITHOUT_LOGIN + " ;" * AT_ONCE)
+    assert response.split(";") == ["pong\n"] * MAX_WITHOUT_LOGIN
 
 
 @pytest.mark.parametrize("login", ["use-db d t", f"auth {USER} {PASSWORD}"])
@@ -63,6 +63,6 @@ def test_responses_that_are_released_together_are_built_in_several_turns(
     node.settle()
     node.clock.advance(1.0)
     node.settle()
-    answers = [b"empty"] * 2 + [b"value %b\n" % (b"x" * AT_ONCE)] * 5
-    assert client.taken().endswith(b"\r\n\r\n" + b";".join(answers))
+    responses = [b"empty"] * 2 + [b"value %b\n" % (b"x" * AT_ONCE)] * 5
+    assert client.taken().endswith(b"\r\n\r\n" + b";".join(responses))
     assert len(set(deadlines)) >= 5

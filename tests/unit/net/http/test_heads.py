@@ -118,8 +118,8 @@ def test_an_open_connection_does_not_keep_its_head(short: bytes, long: bytes) ->
     node = make_node()
     if b"wrong" in short:
         delay_logins(node)
-    usual = memory_of_each(lambda: send(node, short))
-    assert memory_of_each(lambda: send(node, long)) < usual + 5_000
+    original = memory_of_each(lambda: send(node, short))
+    assert memory_of_each(lambda: send(node, long)) < original + 5_000
 
 
 @pytest.mark.parametrize(

@@ -45,19 +45,23 @@ def ask(
     connection.deliver(f"{method} {path} HTTP/{version}\r\n{lines}\r\n".encode())
     head, _, body = connection.taken().decode().partition("\r\n\r\n")
     connection.close()
-    status, *told = head.split("\r\n")
-    return int(status.split()[1]), dict(one.lower().split(": ", 1) for one in told), body
+    status, *reported = head.split("\r\n")
+    return (
+        int(status.split()[1]),
+        dict(notification.lower().split(": ", 1) for notification in reported),
+        body,
+    )
 
 
 @pytest.mark.parametrize("peer", [HERE, THERE])
 def test_health_and_readiness_checks_are_open_to_any_address(peer: object) -> None:
     node = MemoryNode()
-    for path, answer in (("/healthz", "ok\n"), ("/readyz", "ready\n")):
+    for path, response in (("/healthz", "ok\n"), ("/readyz", "ready\n")):
         status, headers, body = ask(node, path, peer)
-        assert (status, body) == (200, answer)
+        assert (status, body) == (200, response)
         assert headers["cache-control"] == "no-store"
         status, headers, body = ask(node, path, peer, "HEAD")
-        assert (status, headers["content-length"], body) == (200, str(len(answer)), "")
+        assert (status, headers["content-length"], body) == (200, str(len(response)), "")
 
 
 def test_metrics_have_the_type_that_prometheus_reads() -> None:
@@ -134,10 +138,10 @@ def test_a_dedicated_metrics_port_serves_any_address_and_runs_no_commands() -> N
 def test_monitoring_paths_run_no_commands(path: str) -> None:
     """This makes it safe for a proxy to expose these paths."""
     node = MemoryNode()
-    head, answer = node.request(b"POST", "auth nun nun-pwd; create-db d t", path=path.encode())
+    head, response = node.request(b"POST", "auth nun nun-pwd; create-db d t", path=path.encode())
     assert head.startswith(b"HTTP/1.1 405 ")
     assert b"\r\nallow: get, head\r\n" in head.lower()
-    assert b"POST commands to /" in answer
+    assert b"POST commands to /" in response
     assert b"d" not in node.node.catalogue.by_name
 
 
@@ -213,9 +217,9 @@ def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
     disk.room = 0
     set_.ask(primary, "use-db d t", "set k 1")
     set_.run(0.3)
-    told = not_ready(set_.nodes[secondary])
-    assert told is not None
-    assert "not in sync" in told
+    reported = not_ready(set_.nodes[secondary])
+    assert reported is not None
+    assert "not in sync" in reported
     disk.room = None
     set_.run(3.0)
     assert not_ready(set_.nodes[secondary]) is None

@@ -18,13 +18,13 @@ LARGE = DATA * 1000
 NAVIGATION = "Accept: text/html,application/xhtml+xml,*/*;q=0.8"
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
 
 
-Get = Callable[..., Answer]
+Get = Callable[..., Response]
 
 
 @pytest.fixture
@@ -58,14 +58,14 @@ def node(public: Path) -> Iterator[MemoryNode]:
 
 @pytest.fixture
 def get(node: MemoryNode) -> Get:
-    def get(path: str, *headers: str, method: bytes = b"GET") -> Answer:
-        given = [one.encode("latin-1") for one in headers]
+    def get(path: str, *headers: str, method: bytes = b"GET") -> Response:
+        given = [header.encode("latin-1") for header in headers]
         head, body = node.request(method, b"", path.encode(), *given)
         first, *lines = head.decode().split("\r\n")
-        found = {name.lower(): value for name, value in (one.split(": ", 1) for one in lines)}
+        found = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
         if method == b"GET":
             assert int(found.get("content-length", 0)) == len(body)
-        return Answer(int(first.split()[1]), found, body)
+        return Response(int(first.split()[1]), found, body)
 
     return get
 
@@ -84,8 +84,8 @@ def get(node: MemoryNode) -> Get:
     ],
 )
 def test_a_file_is_served(get: Get, path: str, name: str) -> None:
-    answer = get(path)
-    assert (answer.status, answer.body) == (200, name.encode())
+    response = get(path)
+    assert (response.status, response.body) == (200, name.encode())
 
 
 @pytest.mark.parametrize(
@@ -149,14 +149,18 @@ def test_a_fifo_is_not_opened(get: Get, public: Path) -> None:
 def test_a_directory_without_a_trailing_slash_is_redirected(
     get: Get, path: str, location: str
 ) -> None:
-    answer = get(path)
-    assert (answer.status, answer.headers["location"]) == (301, location)
+    response = get(path)
+    assert (response.status, response.headers["location"]) == (301, location)
 
 
 @pytest.mark.parametrize("path", ["/board/42", "/board/", "/users/ann.lee", "/assets"])
 def test_a_navigation_to_an_unknown_path_gets_index_html(get: Get, public: Path, path: str) -> None:
-    answer = get(path, NAVIGATION)
-    assert (answer.status, answer.body, answer.headers["vary"]) == (200, b"index.html", "accept")
+    response = get(path, NAVIGATION)
+    assert (response.status, response.body, response.headers["vary"]) == (
+        200,
+        b"index.html",
+        "accept",
+    )
     assert get(path, "Accept: */*").status == 404
     (public / "index.html").unlink()
     assert get(path, NAVIGATION).status == 404
@@ -220,26 +224,30 @@ def test_a_replaced_file_is_sent_again_whatever_its_date(get: Get, public: Path,
 def test_a_single_range_is_served_and_clamped_to_the_file(
     get: Get, asked: str, first: int, last: int
 ) -> None:
-    answer = get("/data", f"Range: bytes={asked}")
-    assert (answer.status, answer.body) == (206, DATA[first : last + 1])
-    assert answer.headers["content-range"] == f"bytes {first}-{last}/1000"
+    response = get("/data", f"Range: bytes={asked}")
+    assert (response.status, response.body) == (206, DATA[first : last + 1])
+    assert response.headers["content-range"] == f"bytes {first}-{last}/1000"
 
 
 @pytest.mark.parametrize("asked", ["0-1,5-6", "\xff-", "-", "", "9-1", "0-" + "9" * 5000])
 def test_multiple_or_invalid_ranges_get_the_whole_file(get: Get, asked: str) -> None:
-    answer = get("/data", f"Range: bytes={asked}")
-    assert (answer.status, answer.body) == (200, DATA)
+    response = get("/data", f"Range: bytes={asked}")
+    assert (response.status, response.body) == (200, DATA)
 
 
 @pytest.mark.parametrize("asked", ["1000-", "1000-2000", "-0"])
 def test_a_range_beyond_the_end_is_refused(get: Get, asked: str) -> None:
-    answer = get("/data", f"Range: bytes={asked}")
-    assert (answer.status, answer.headers["content-range"]) == (416, "bytes */1000")
+    response = get("/data", f"Range: bytes={asked}")
+    assert (response.status, response.headers["content-range"]) == (416, "bytes */1000")
 
 
 def test_head_returns_the_length_without_a_body(get: Get) -> None:
-    answer = get("/data", method=b"HEAD")
-    assert (answer.status, answer.headers["content-length"], answer.body) == (200, "1000", b"")
+    response = get("/data", method=b"HEAD")
+    assert (response.status, response.headers["content-length"], response.body) == (
+        200,
+        "1000",
+        b"",
+    )
 
 
 # -- large files --
@@ -316,8 +324,8 @@ def test_a_file_that_cannot_be_opened_gets_an_error(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "open", refuse)
-        answer = get("/data")
-    assert (answer.status, answer.headers.get("etag")) == (503, None)
+        response = get("/data")
+    assert (response.status, response.headers.get("etag")) == (503, None)
 
 
 def test_downloads_behind_a_proxy_count_for_their_client(

@@ -36,11 +36,11 @@ class Api:
         self.head = ""
 
     def __call__(self, method: str, path: str, body: str = "", *headers: str) -> tuple[int, Any]:
-        given = [one.encode() for one in headers] or [BEARER]
+        given = [header.encode() for header in headers] or [BEARER]
         target = f"/v1/db/board/{path}".encode()
-        head, answer = self.node.request(method.encode(), body, target, *given)
+        head, response = self.node.request(method.encode(), body, target, *given)
         self.head = head.decode().lower()
-        return int(head.split()[1]), json.loads(answer) if b"json" in head and answer else None
+        return int(head.split()[1]), json.loads(response) if b"json" in head and response else None
 
     def header(self, name: str) -> str:
         (value,) = [
@@ -96,7 +96,7 @@ def test_keys_are_listed_with_limit_and_cursor_until_they_expire(api: Api) -> No
     for number in range(5):
         api("PUT", f"keys/k{number}?ttl_ms=60000", str(number))
     entries = api("GET", "keys?pattern=k*&limit=2&after=k1")[1]["entries"]
-    assert [one["key"] for one in entries] == ["k2", "k3"]
+    assert [entry["key"] for entry in entries] == ["k2", "k3"]
     assert api("GET", "keys?limit=x")[0] == 400
     api.node.clock.advance(61.0)
     assert api("GET", "keys?pattern=k*&reverse")[1]["entries"] == []
@@ -372,7 +372,10 @@ def test_a_stream_that_falls_behind_is_closed(api: Api, monkeypatch: pytest.Monk
 
 def test_requests_and_streams_leave_no_reference_cycle(api: Api) -> None:
     def count() -> int:
-        return sum(isinstance(one, HttpExchange | Session | Request) for one in gc.get_objects())
+        return sum(
+            isinstance(get_object, HttpExchange | Session | Request)
+            for get_object in gc.get_objects()
+        )
 
     def close(stream: Connection) -> None:
         stream.close()

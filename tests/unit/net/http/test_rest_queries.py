@@ -18,10 +18,10 @@ VALUES = {"q/a": {"n": 5}, "q/b": {"n": 9}, "q/c": {"n": "5"}, "q/d/1": {"n": "t
 
 def ask(node: MemoryNode, verb: str, path: str, body: Any = None, *more: bytes) -> tuple[int, Any]:
     text, target = "" if body is None else json.dumps(body), f"/v1/db/board/{path}".encode()
-    head, answer = node.request(
+    head, response = node.request(
         verb.encode(), text, target, BEARER, b"Content-Type: application/json", *more
     )
-    return int(head.split()[1]), json.loads(answer)
+    return int(head.split()[1]), json.loads(response)
 
 
 def keys(node: MemoryNode, query: str = "") -> list[str]:
@@ -172,8 +172,8 @@ def test_a_stream_follows_a_window(node: MemoryNode) -> None:
     assert moved["windows"] == [{"id": window, "left": ["q/b"], "placed": [[0, "q/a"]]}]
     assert [one["value"] for one in moved["changes"]] == [{"n": 6}]
     stream.close()
-    (_, _, again), (_, _, answer) = events(stream_of(node, query, position))
-    assert (again["windows"][0]["keys"], answer["reset"]) == (["q/a"], True)
+    (_, _, again), (_, _, response) = events(stream_of(node, query, position))
+    assert (again["windows"][0]["keys"], response["reset"]) == (["q/a"], True)
 
 
 def test_a_stream_follows_a_count_beyond_its_keep_alive(node: MemoryNode) -> None:

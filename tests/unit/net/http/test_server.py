@@ -44,7 +44,7 @@ def chunked(*chunks: bytes) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("body", "answer"),
+    ("body", "response"),
     [
         ("auth nun nun-pwd", "valid auth\n"),
         ("auth nun wrong", "invalid auth\n"),
@@ -76,12 +76,14 @@ def chunked(*chunks: bytes) -> bytes:
         ("  \n ", ""),
     ],
 )  # fmt: skip
-def test_a_post_returns_one_part_for_each_command(node: MemoryNode, body: str, answer: str) -> None:
+def test_a_post_returns_one_part_for_each_command(
+    node: MemoryNode, body: str, response: str
+) -> None:
     head, text = node.request(b"POST", body)
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
     assert b"\r\ncontent-type: text/plain" in head.lower()
     assert b"\r\ncontent-length: %d" % len(text) in head.lower()
-    assert text.decode() == answer
+    assert text.decode() == response
 
 
 def test_a_conflicting_write_returns_its_error_and_not_the_arbiter_message(
@@ -89,8 +91,8 @@ def test_a_conflicting_write_returns_its_error_and_not_the_arbiter_message(
 ) -> None:
     node.admin("create-db c t arbiter").close()
     body = "use-db c t; set k a; arbiter; set-safe k -5 x; get k"
-    answer = re.sub(r"\d{12,}", "ID", node.post(body))
-    assert answer == "empty;empty;empty;$$conflitct unresolved $conflicts_k_ID;value a\n"
+    response = re.sub(r"\d{12,}", "ID", node.post(body))
+    assert response == "empty;empty;empty;$$conflitct unresolved $conflicts_k_ID;value a\n"
     # The conflict stays open, and is the first message that the next arbiter receives.
     assert re.sub(r"\d{12,}", "ID", node.post("use-db c t; arbiter")) == (
         "empty;resolve ID c 0 k a x"
@@ -170,9 +172,9 @@ def test_invalid_utf_8_is_refused_by_the_command(node: MemoryNode) -> None:
 # -- limits --
 
 
-def assert_guarded(answer: bytes) -> None:
+def assert_guarded(response: bytes) -> None:
     """Assert that a response has the security headers and does not reveal Twisted."""
-    head = answer.partition(b"\r\n\r\n")[0].lower() + b"\r\n"
+    head = response.partition(b"\r\n\r\n")[0].lower() + b"\r\n"
     for name, value in (*PLAIN_TEXT, (b"server", b"nuntwist")):
         assert b"\r\n%b: %b\r\n" % (name, value) in head
     assert b"twisted/" not in head
@@ -194,10 +196,10 @@ def test_every_response_has_the_security_headers(node: MemoryNode) -> None:
 
 def refused(connection: Connection) -> None:
     """Assert that the connection got one 413 response with a reason, and is closed."""
-    answer = connection.taken()
-    assert answer.startswith(b"HTTP/1.1 413 ")
-    assert answer.count(b"HTTP/1.1") == 1
-    assert answer.endswith(b"a body may have at most %d bytes\n" % LIMIT)
+    response = connection.taken()
+    assert response.startswith(b"HTTP/1.1 413 ")
+    assert response.count(b"HTTP/1.1") == 1
+    assert response.endswith(b"a body may have at most %d bytes\n" % LIMIT)
     assert connection.closed
 
 
@@ -239,8 +241,8 @@ def test_a_body_at_the_limit_is_accepted(node: MemoryNode) -> None:
 
 
 def test_a_command_over_the_limit_is_refused_in_its_place(node: MemoryNode) -> None:
-    answer = node.post("ping; set k " + "x" * 1_000 + "; ping")
-    assert answer == "pong\n;command too long: the limit is 1000 bytes;pong\n"
+    response = node.post("ping; set k " + "x" * 1_000 + "; ping")
+    assert response == "pong\n;command too long: the limit is 1000 bytes;pong\n"
 
 
 def test_a_response_over_the_output_limit_is_refused_and_ends_the_request() -> None:
@@ -390,6 +392,6 @@ def test_a_length_of_too_many_digits_is_a_bad_request(digits: int, status: bytes
     node = MemoryNode()
     connection = Connection(node, node.site)
     connection.deliver(b"POST / HTTP/1.1\r\nContent-Length: " + b"9" * digits + b"\r\n\r\nping")
-    assert_guarded(answer := connection.taken())
-    assert answer.startswith(b"HTTP/1.1 " + status)
+    assert_guarded(response := connection.taken())
+    assert response.startswith(b"HTTP/1.1 " + status)
     assert connection.closed

@@ -75,7 +75,7 @@ def test_invalid_or_obsolete_cluster_commands_write_nothing(three: MemorySet, me
     # log positions.
     ask(three, client, "replicate no k 1 v")
     before = [three.nodes[node].oplog.last for node in three.ids]
-    for command, answer in {
+    for command, response in {
         "replicate no k 1 v": "error Not a valid database name \n",
         "replicate d k x v": "error invalid number: x \n",
         "replicate d $connections 1 x": "error $connections cannot be changed \n",
@@ -91,7 +91,7 @@ def test_invalid_or_obsolete_cluster_commands_write_nothing(three: MemorySet, me
         "election alive n": OK,
         "election perhaps": "error unknown election command: perhaps \n",
     }.items():
-        assert ask(three, client, command) == answer, command
+        assert ask(three, client, command) == response, command
     assert [three.nodes[node].oplog.last for node in three.ids] == before
     assert three.primary() == 1
 
@@ -101,7 +101,7 @@ def test_no_write_can_change_the_membership_key(three: MemorySet, me: int) -> No
     client = three.nodes[me].admin("use-db $admin nun-pwd")
     three.run(0.1)
     client.received()
-    kept = "error the server alone writes keys that begin with $$members \n"
+    reserved_error = "error the server alone writes keys that begin with $$members \n"
     for command in (
         "set $$members x",
         "set-safe $$members 9 x",
@@ -110,7 +110,7 @@ def test_no_write_can_change_the_membership_key(three: MemorySet, me: int) -> No
         "replicate $admin $$members -1 x",
         "replicate-remove $admin $$members",
     ):
-        assert ask(three, client, command) == kept
+        assert ask(three, client, command) == reserved_error
     assert "$$members" not in ask(three, client, "keys")
     assert all(members_of(three, node) == [1, 2, 3] for node in three.ids)
 
@@ -256,8 +256,8 @@ def test_cluster_state_json_has_epochs_positions_lags_and_heartbeats(three: Memo
     client.send("set k v")
     three.run(0.01)
     client.received()
-    told = ask(three, client, "cluster-state json", 0.0)
-    state = json.loads(told.removeprefix("cluster-state-json ").removesuffix("ok \n"))
+    output = ask(three, client, "cluster-state json", 0.0)
+    state = json.loads(output.removeprefix("cluster-state-json ").removesuffix("ok \n"))
     last = three.nodes[1].oplog.last
     assert (state["epoch"], state["primary"]) == (last.epoch.number, "node-1:3014")
     assert (state["formed"], state["last"]) == (True, last.index)
@@ -278,15 +278,15 @@ def test_pending_ops_lists_unacknowledged_writes_without_their_values(three: Mem
     client.send("create-user ann hush")
     three.run(0.02)
     client.received()
-    told = ask(three, client, "debug pending-ops", 0.0)
-    lines = told.removeprefix("pending-ops \n").removesuffix("ok \n").splitlines()
+    output = ask(three, client, "debug pending-ops", 0.0)
+    lines = output.removeprefix("pending-ops \n").removesuffix("ok \n").splitlines()
     assert re.fullmatch(
         r"set d k, id: \d+, index: \d+, acknowledged: 0 of 2, node-2:3014 pending,"
         r" node-3:3014 pending",
         lines[0],
     )
     assert lines[1].startswith("set d $$user_ann, id: ")
-    assert "hush" not in told
+    assert "hush" not in output
     state = ask(three, client, "metrics-state", 0.0)
     assert state.startswith("metrics-state pending_ops: 2, ")
     three.run(1.0)
@@ -300,11 +300,11 @@ def test_pending_ops_lists_unacknowledged_writes_without_their_values(three: Mem
 def test_internal_log_entries_do_not_count_in_op_log_count() -> None:
     nodes = MemorySet()
     nodes.run(2.0)
-    for made in (0, 2):
+    for created in (0, 2):
         for me in nodes.ids:
             state = nodes.nodes[me].admin().ask("metrics-state")
-            assert f", op_log_count: {made}," in state
-        if not made:
+            assert f", op_log_count: {created}," in state
+        if not created:
             nodes.nodes[nodes.primary()].admin("create-db d t", "use-db d t", "set k v")
             nodes.run(0.1)
     # The log entry that starts a new epoch is internal, so a failover leaves op_log_count at 2.
@@ -315,10 +315,10 @@ def test_internal_log_entries_do_not_count_in_op_log_count() -> None:
 
 def test_elections_are_shown_on_each_node(three: MemorySet) -> None:
     for me in three.ids:
-        told = ask(three, hand(three, me), "debug elections")
-        assert told.startswith("elections \n")
-        assert told.endswith("ok \n")
-        assert (" -> PRIMARY, as " if me == 1 else " -> FOLLOWING, as there is a primary") in told
+        output = ask(three, hand(three, me), "debug elections")
+        assert output.startswith("elections \n")
+        assert output.endswith("ok \n")
+        assert (" -> PRIMARY, as " if me == 1 else " -> FOLLOWING, as there is a primary") in output
 
 
 def test_a_member_that_has_left_is_not_shown_as_a_secondary(three: MemorySet) -> None:

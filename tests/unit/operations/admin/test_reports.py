@@ -11,7 +11,7 @@ from nuntwist.operations.admin import figures, refusals
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.rules import QA, Site
-from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.forwarding_set import at, formed, responses
 
 
 @pytest.fixture
@@ -168,17 +168,17 @@ def test_refusals_are_bounded_and_repeats_share_one_entry(site: Site) -> None:
     for key in ("a", "b", "a", "k" * 500):
         ann.call("get", key=key)
     assert refused(site, "key", "count") == [("b", 1), ("a", 2), ("k" * 200 + "...", 1)]
-    for number in range(refusals.KEPT):
+    for number in range(refusals.SAVED):
         ann.call("get", key=str(number))
-    assert refused(site, "key") == [(str(number),) for number in range(refusals.KEPT)]
+    assert refused(site, "key") == [(str(number),) for number in range(refusals.SAVED)]
 
 
 def test_a_secondary_lists_the_refusal_of_a_write_that_it_has_forwarded() -> None:
     nodes = formed()
     me = nodes.secondaries()[0]
     admin = at(nodes, nodes.primary())
-    answers(nodes, admin, f"auth {USER} {PASSWORD}\nset-permissions all r *")
-    assert "permission denied" in answers(nodes, at(nodes, me), "set x 1")
+    responses(nodes, admin, f"auth {USER} {PASSWORD}\nset-permissions all r *")
+    assert "permission denied" in responses(nodes, at(nodes, me), "set x 1")
     for place, expected in ((me, [("set", "x")]), (nodes.primary(), [])):
         listed = nodes.nodes[place].page("d", PASSWORD, user=USER).call("refusals")["refusals"]
         assert [(one["request"], one["key"]) for one in listed] == expected
@@ -215,7 +215,7 @@ def test_figures_show_the_latency_of_each_sample_and_forget_old_ones() -> None:
     admin = node.page("$admin", PASSWORD, user=USER)
     (first,) = admin.call("figures")["samples"]
     assert (first["latency_ms"], first["latency_p99_ms"]) == (4.9, 50.0)
-    for _ in range(figures.KEPT):
+    for _ in range(figures.SAVED):
         sample(node)
-    kept = admin.call("figures")["samples"]
-    assert (len(kept), first in kept) == (figures.KEPT, False)
+    series = admin.call("figures")["samples"]
+    assert (len(series), first in series) == (figures.SAVED, False)

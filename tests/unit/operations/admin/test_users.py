@@ -11,7 +11,7 @@ from nuntwist.access.permissions import Permissions, matches
 from nuntwist.base.limits import Limits
 from nuntwist.sessions.input import Reason
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode, client_frame
-from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.forwarding_set import at, formed, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
 DENIED = "permission denied\nerror permission denied\n \n"
@@ -36,10 +36,10 @@ def with_users(node: MemoryNode) -> MemoryNode:
 def change(node: MemoryNode, *commands: str) -> str:
     """Run commands as the admin, and return the last response."""
     admin = node.admin("use-db d t")
-    answer = [str(admin.ask(command)) for command in commands][-1]
+    response = [str(admin.ask(command)) for command in commands][-1]
     admin.close()
     node.settle()
-    return answer
+    return response
 
 
 def using(node: MemoryNode, who: str = "ana secret") -> LineConnection:
@@ -265,12 +265,12 @@ def test_set_token_keeps_or_closes_existing_sessions_as_requested(
 def using_admin(node: MemoryNode, who: str, command: str) -> str:
     """Run a command as an admin who selected the database with its current token."""
     admin = node.admin(f"use-db d {'t' if who else 'second'}")
-    answer = str(admin.ask(command))
+    response = str(admin.ask(command))
     node.settle()
     # The admin stays connected, even if the token that it used has been replaced.
     assert admin.ask("ping") == "pong\nok \n"
     admin.close()
-    return answer
+    return response
 
 
 def test_set_token_is_refused_for_the_admin_database(node: MemoryNode) -> None:
@@ -393,9 +393,9 @@ def three() -> MemorySet:
 def admin(nodes: MemorySet, *commands: str, me: int = 2) -> str:
     """Run commands as the admin of node ``me``, and return the last response."""
     client = nodes.nodes[me].admin("use-db d t")
-    answer = [answers(nodes, client, command) for command in commands][-1]
+    response = [responses(nodes, client, command) for command in commands][-1]
     client.close()
-    return answer
+    return response
 
 
 def test_changes_of_permissions_and_tokens_apply_on_every_node(three: MemorySet) -> None:

@@ -42,9 +42,12 @@ class Rig:
         self.pool = pool
         self.drivers: list[LocalDriver] = []
 
-    def database(self, payer: str = "") -> Database:
+    def database(self, charged_address: str = "") -> Database:
         driver = LocalDriver(
-            requests=self.node.node.local_requests, name=b"d", clock=self.node.clock, payer=payer
+            requests=self.node.node.local_requests,
+            name=b"d",
+            clock=self.node.clock,
+            charged_address=charged_address,
         )
         self.drivers.append(driver)
         return Database(driver, self.actions.put, job_id="id", attempt=1)
@@ -119,7 +122,7 @@ def test_closing_releases_threads_without_the_reactor(rig: Rig) -> None:
 def test_writes_count_towards_the_growth_limit_of_the_paying_address(rig: Rig) -> None:
     rig.node.admin("use-db d tok", f"set-signing-keys keep {SECRET}")
     rig.node.page("d", PASSWORD, user=USER).call("set_rules", text=RULES)
-    db = rig.database(payer="10.0.0.1")
+    db = rig.database(charged_address="10.0.0.1")
     rig.run(db.set, "open/1", LARGE, ttl_ms=1_000)
     with pytest.raises(client.RateLimited, match="visitor whose call scheduled it"):
         rig.run(db.set, "open/2", LARGE)
@@ -128,7 +131,7 @@ def test_writes_count_towards_the_growth_limit_of_the_paying_address(rig: Rig) -
     page = page_at(rig.node, "10.0.0.1")
     page.call("login", database="d", token=token_of("ann"))
     assert page.call("set", key="open/2", value=LARGE)["data"]["kind"] == "rate_limited"
-    rig.run(rig.database(payer="10.0.0.2").set, "open/3", LARGE)
+    rig.run(rig.database(charged_address="10.0.0.2").set, "open/3", LARGE)
     rig.run(rig.database().set, "open/4", LARGE * 2)
     rig.node.clock.advance(2)
     rig.run(db.set, "open/2", LARGE)
@@ -140,5 +143,5 @@ def test_writes_with_a_payer_cannot_use_the_memory_reserved_from_visitors(rig: R
     memory = rig.node.node.catalogue.memory
     memory.reserved = memory.room
     with pytest.raises(client.TooLarge, match="memory"):
-        rig.run(rig.database(payer="10.0.0.1").set, "k", 1)
+        rig.run(rig.database(charged_address="10.0.0.1").set, "k", 1)
     rig.run(rig.database().set, "k", 1)

@@ -13,9 +13,9 @@ from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.memory_set import MemorySet
 
 
-def removing(node: Any, clock: Any, kept: float = 600.0) -> DecidedConflicts:
-    """Start the service that removes a node's resolved conflicts after ``kept`` seconds."""
-    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock, kept)
+def removing(node: Any, clock: Any, retained: float = 600.0) -> DecidedConflicts:
+    """Start the service that removes a node's resolved conflicts after ``retained`` seconds."""
+    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock, retained)
     decided.start()
     return decided
 
@@ -79,7 +79,7 @@ def test_the_check_stops_at_the_first_recent_conflict(monkeypatch: pytest.Monkey
     database.sort_by_age()
     look_up = Mock(wraps=conflicts._milliseconds)
     monkeypatch.setattr(conflicts, "_milliseconds", look_up)
-    removing(node.node, node.clock, kept=450.0)
+    removing(node.node, node.clock, retained=450.0)
     node.clock.advance(1.0)
     assert list(database.resolved) == recent
     assert look_up.call_count == 2

@@ -76,8 +76,11 @@ def test_a_renewal_overwrites_nothing(node: MemoryNode) -> None:
     page.call("set", key="own", value="kept", ephemeral=True)
     node.page("board", session="other").call("set", key="taken", value="kept", ephemeral=True)
     for key, value in (("own", "kept"), ("taken", "kept"), ("gone", "old")):
-        answer = page.call("set", key=key, value="old", ephemeral=True, renew=True)
-        assert ("version" in answer, page.call("get", key=key)["value"]) == (key != "taken", value)
+        response = page.call("set", key=key, value="old", ephemeral=True, renew=True)
+        assert ("version" in response, page.call("get", key=key)["value"]) == (
+            key != "taken",
+            value,
+        )
 
 
 def test_a_key_rewritten_while_its_session_is_being_ended_is_kept() -> None:

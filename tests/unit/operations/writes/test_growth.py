@@ -46,8 +46,8 @@ class Visitor:
         return self.nodes.call(self.page, method, **params)
 
     def set(self, key: str, value: str = LARGE, **options: Any) -> str:
-        answer = self.call("set", key=key, value=value, **options)
-        return "ok" if "version" in answer else str(answer["data"]["kind"])
+        response = self.call("set", key=key, value=value, **options)
+        return "ok" if "version" in response else str(response["data"]["kind"])
 
 
 @pytest.fixture
@@ -75,8 +75,10 @@ def test_the_users_of_an_address_share_the_limit(nodes: Deployment) -> None:
 
 def test_rest_is_limited_but_a_back_end_is_not(nodes: Deployment) -> None:
     tokens = [token_of("ann"), token_of("ben"), "t"]
-    answers = [nodes.http("PUT", f"keys/open/{n}", token, LARGE) for n, token in enumerate(tokens)]
-    assert [answer.split()[1] for answer in answers] == [b"200", b"429", b"200"]
+    responses = [
+        nodes.http("PUT", f"keys/open/{n}", token, LARGE) for n, token in enumerate(tokens)
+    ]
+    assert [response.split()[1] for response in responses] == [b"200", b"429", b"200"]
 
 
 def test_the_overhead_of_keys_counts(nodes: Deployment) -> None:
@@ -195,8 +197,8 @@ def test_removed_counters_of_a_linked_database_stay_charged(is_set_first: bool) 
         key = f"open/{number}"
         if is_set_first:
             page.call("set", key=key, value=0)
-        answer = page.call("increment", key=key)
+        response = page.call("increment", key=key)
         page.call("remove", key=key)
     assert 5_000 < memory.used - before < 10_000
-    assert answer["data"]["kind"] == "rate_limited"
+    assert response["data"]["kind"] == "rate_limited"
     assert [page.call("increment", key="open/kept")["value"] for _ in range(3)] == [2, 3, 4]

@@ -62,15 +62,15 @@ def test_a_long_value_is_not_decoded_and_uses_up_the_upload(
         assert b" 413 " in deployment.http(method, "keys/small/1", token_of("ann"), PATCH)
     elif method == "transaction":
         operations = [{"key": "small/2", "value": 1}, {"op": "merge", **write}]
-        answer = deployment.call(ann, method, operations=operations)
-        assert (kind(answer), answer["data"]["index"]) == ("too_large", 1)
+        response = deployment.call(ann, method, operations=operations)
+        assert (kind(response), response["data"]["index"]) == ("too_large", 1)
     else:
         assert kind(deployment.call(ann, method, **write)) == "too_large"
     for next_method in ("set", "publish"):
-        answer = deployment.call(ann, next_method, key="large/1", value={"a": "a" * 5_000})
-        assert kind(answer) == "rate_limited"
+        response = deployment.call(ann, next_method, key="large/1", value={"a": "a" * 5_000})
+        assert kind(response) == "rate_limited"
     assert decoded == []
-    deployment.wait(answer["data"]["retry_after_ms"] / 1000)
+    deployment.wait(response["data"]["retry_after_ms"] / 1000)
     assert "version" in deployment.call(ann, "set", key="large/1", value={"a": "a" * 5_000})
     assert decoded == [b"large/1"]
 
@@ -120,12 +120,12 @@ def test_a_long_transaction_beyond_the_rate_is_not_even_authorised(
 ) -> None:
     monkeypatch.delattr(Writer, "authorise")
     operations = [{"key": f"small/{number}", "value": 1} for number in range(1_000)]
-    answer = deployment.call(ann, "transaction", operations=operations)
-    assert refused(answer) == ("too_large", "small/{id}", "write")
+    response = deployment.call(ann, "transaction", operations=operations)
+    assert refused(response) == ("too_large", "small/{id}", "write")
 
 
 def test_a_huge_key_is_refused_before_its_characters_are_checked(
     deployment: Deployment, ann: PageConnection
 ) -> None:
-    answer = deployment.call(ann, "set", key="small/" + "a" * 5_000 + " ", value=1)
-    assert refused(answer) == ("forbidden", None, "write")
+    response = deployment.call(ann, "set", key="small/" + "a" * 5_000 + " ", value=1)
+    assert refused(response) == ("forbidden", None, "write")

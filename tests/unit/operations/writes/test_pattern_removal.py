@@ -53,9 +53,9 @@ def fill(deployment: Deployment, keys: list[str]) -> PageConnection:
     return back_end
 
 
-def outcome(answer: Any) -> tuple[int, bool]:
-    assert "removed" in answer, answer
-    return answer["removed"], answer["more"]
+def outcome(response: Any) -> tuple[int, bool]:
+    assert "removed" in response, response
+    return response["removed"], response["more"]
 
 
 def test_keys_without_a_template_stay_and_counts_follow(deployment: Deployment) -> None:
@@ -64,8 +64,8 @@ def test_keys_without_a_template_stay_and_counts_follow(deployment: Deployment) 
     ann, call = deployment.page(token_of("ann")), deployment.call
     assert outcome(call(ann, "remove", pattern=f"{ROOM}/*")) == (2, False)
     assert call(back_end, "get", key=ROOM)["value"]["size"] == 1
-    answer = deployment.http("DELETE", f"keys?pattern={ROOM}/*", token_of("ann"))
-    assert b'{"version":null,"removed":0,"more":false}' in answer
+    response = deployment.http("DELETE", f"keys?pattern={ROOM}/*", token_of("ann"))
+    assert b'{"version":null,"removed":0,"more":false}' in response
 
 
 @pytest.mark.parametrize(
@@ -185,7 +185,11 @@ def test_repeated_refused_removals_of_many_keys_are_rate_limited() -> None:
     site = Site(REQUIRING.replace("3/hour", "50/second") % "id != 'z'")
     site.set({f"a/{n}": 1 for n in range(999)} | {"a/z": 1})
     ann = site.visitor("ann")
-    answers = [ann.call("remove", pattern="a/*") for _ in "123"]
-    assert [refused(one)[0] for one in answers] == ["forbidden", "forbidden", "rate_limited"]
-    assert answers[2]["data"]["retry_after_ms"] == 30_000
+    responses = [ann.call("remove", pattern="a/*") for _ in "123"]
+    assert [refused(response)[0] for response in responses] == [
+        "forbidden",
+        "forbidden",
+        "rate_limited",
+    ]
+    assert responses[2]["data"]["retry_after_ms"] == 30_000
     assert refused(site.visitor("bob").call("remove", pattern="a/*"))[0] == "forbidden"

@@ -81,7 +81,7 @@ def test_reserved_keys_unknown_databases_and_non_admins_are_refused(primary: Pri
     assert primary.replay("none", 1, 1, "$$token", "x") == (
         "error keys that begin with $ are not replayed \n"
     )
-    answer = primary.admin.ask("replay 999 1 1 eA== eA==")
-    assert answer.startswith("error their database does not exist on this node: create it first")
+    response = primary.admin.ask("replay 999 1 1 eA== eA==")
+    assert response.startswith("error their database does not exist on this node: create it first")
     assert primary.admin.ask("replay 1 1 1 eA") == "error not base64: eA \n"
     assert primary.node.tcp().ask("replay 1 1 1 eA== eA==") == "error Not auth \n"

@@ -35,9 +35,9 @@ def site_with(text: str, on: str = "", more: str = "", node: MemoryNode | None =
     return Site(rules + f'[keys."{HIDDEN}"]\nwrite = "anyone"\n{require}', node)
 
 
-def is_done(answer: Any) -> bool:
-    assert "data" not in answer or answer["data"]["kind"] == "forbidden", answer
-    return "data" not in answer
+def is_done(response: Any) -> bool:
+    assert "data" not in response or response["data"]["kind"] == "forbidden", response
+    return "data" not in response
 
 
 def transact(page: PageConnection, values: dict[str, Any]) -> Any:
@@ -58,9 +58,9 @@ def test_a_failed_requirement_refuses_the_whole_transaction_with_its_message() -
     ann = site.visitor("ann")
     assert is_done(ann.call("set", key="a/1", value={"turn": "signed:ann"}))
     assert is_done(ann.call("set", key="a/1", value={"turn": "signed:bob"}))
-    answer = transact(ann, {"b/1": 1, "a/1": 2})
-    assert (refused(answer), answer["message"]) == (("forbidden", A, "update"), "No.")
-    assert answer["data"]["index"] == 1
+    response = transact(ann, {"b/1": 1, "a/1": 2})
+    assert (refused(response), response["message"]) == (("forbidden", A, "update"), "No.")
+    assert response["data"]["index"] == 1
     assert (site.value("b/1"), site.value("a/1")) == (None, {"turn": "signed:bob"})
 
 
@@ -91,11 +91,11 @@ def test_with_an_unreadable_key_a_failed_requirement_looks_like_any_refusal() ->
     site = site_with("new == 7")
     site.set({"hidden/1": 1})
     ann = site.visitor("ann")
-    usual = ann.call("set", key="hidden/1", value=7, if_exists=False)
-    assert refused(usual) == ("forbidden", HIDDEN, "write")
-    assert ann.call("set", key="hidden/1", value=0) == usual
-    assert ann.call("set", key="hidden/2", value=0) == usual
-    assert transact(ann, {"a/1": 0, "hidden/1": 7}) == usual
+    original = ann.call("set", key="hidden/1", value=7, if_exists=False)
+    assert refused(original) == ("forbidden", HIDDEN, "write")
+    assert ann.call("set", key="hidden/1", value=0) == original
+    assert ann.call("set", key="hidden/2", value=0) == original
+    assert transact(ann, {"a/1": 0, "hidden/1": 7}) == original
     assert 'the requirement "new == 7" for create does not hold' in last_reason(site)
 
 
@@ -245,8 +245,8 @@ def test_requirements_apply_to_a_plugin_command_unless_it_is_trusted(trusted: bo
         context.set(key, value)
 
     node = MemoryNode(plugins=[Commands(Command("put", put, "w", "", trusted))])
-    answer = site_with("false", node=node).visitor("ann").call("put", key="a/1", value=1)
-    assert is_done(answer) == trusted
+    response = site_with("false", node=node).visitor("ann").call("put", key="a/1", value=1)
+    assert is_done(response) == trusted
 
 
 def test_requirements_apply_to_superusers_and_over_rest() -> None:
@@ -277,17 +277,17 @@ def test_requirements_see_the_listed_claims_of_the_latest_token() -> None:
 @pytest.mark.parametrize("name", ["a" * 2_048, float("nan"), "\ud800"], ids=["long", "nan", "half"])
 def test_a_login_is_refused_rather_than_losing_a_listed_claim(name: Any) -> None:
     node = site_with("true").node
-    answer = node.page().call("login", database="d", token=token(name=name))
-    assert answer["data"]["kind"] == "unauthorized"
-    assert "that the rules list" in answer["message"]
+    response = node.page().call("login", database="d", token=token(name=name))
+    assert response["data"]["kind"] == "unauthorized"
+    assert "that the rules list" in response["message"]
     assert "user" in node.page().call("login", database="d", token=token(unlisted=name))
 
 
 def test_the_rules_must_list_the_claims_that_they_use_and_few() -> None:
     admin = site_with("true").admin
     for use in ("claims.muted", "claims['muted']"):
-        answer = admin.call("set_rules", text=f'[keys.a]\nrequire = ["{use} != true"]')
-        assert 'claims does not list "muted"' in answer["message"]
+        response = admin.call("set_rules", text=f'[keys.a]\nrequire = ["{use} != true"]')
+        assert 'claims does not list "muted"' in response["message"]
     text = f"auth.claims = {[str(at) for at in range(17)]}"
     assert "16 at most" in admin.call("set_rules", text=text)["message"]
 
@@ -303,10 +303,10 @@ def test_claims_reach_the_primary_and_the_cause_reaches_only_the_secondary() -> 
     for value in ("Ann", "Bob"):
         assert page.call("set", key="a/1", value=value) is None
         nodes.run(0.5)
-        (answer,) = page.messages()
-        assert ("result" in answer) == (value == "Ann")
-    assert answer["error"]["message"] == "No."
-    assert "claims" not in str(answer)
+        (response,) = page.messages()
+        assert ("result" in response) == (value == "Ann")
+    assert response["error"]["message"] == "No."
+    assert "claims" not in str(response)
     (refusal,) = secondary.page("d", PASSWORD, user=USER).call("refusals")["refusals"]
     assert '"new == claims.name" for update does not hold' in refusal["reason"]
 
@@ -361,5 +361,5 @@ def test_only_a_role_that_grants_a_right_lifts_the_rate(role: str, is_limited: b
     """)
     ann = site.visitor("ann", role)
     assert is_done(ann.call("set", key="a/1", value=1))
-    answer = ann.call("set", key="a/2", value=1)
-    assert refused(answer)[0] == "rate_limited" if is_limited else is_done(answer)
+    response = ann.call("set", key="a/2", value=1)
+    assert refused(response)[0] == "rate_limited" if is_limited else is_done(response)

@@ -65,8 +65,8 @@ def test_what_no_rule_allows_is_forbidden(
     site: Site, method: str, params: dict, expected: Any
 ) -> None:
     index = site.node.node.journal.index
-    answer = site.visitor("bob", session="s").call(method, **params)
-    assert (refused(answer), site.node.node.journal.index) == (("forbidden", *expected), index)
+    response = site.visitor("bob", session="s").call(method, **params)
+    assert (refused(response), site.node.node.journal.index) == (("forbidden", *expected), index)
     labels = f'action="{expected[1]}",database="d",kind="forbidden",template="{expected[0] or ""}"'
     assert f"nuntwist_rule_refusals_total{{{labels}}} 1.0" in site.node.monitoring.text().decode()
 
@@ -119,8 +119,8 @@ def test_rights_are_checked_before_conditions_and_conditions_before_the_schema(s
     write = {"key": "questions/1", "value": 1, "if_version": "0-0"}
     assert kind(site.visitor("bob").call("set", **write)) == "forbidden"
     assert kind(site.visitor("ann").call("set", **write)) == "conflict"
-    answer = site.visitor("bob").call("set", key="questions/1", value=1, if_exists=False)
-    assert kind(answer) == "conflict"
+    response = site.visitor("bob").call("set", key="questions/1", value=1, if_exists=False)
+    assert kind(response) == "conflict"
     operations = [{"key": "questions/2", "value": 1}, {"op": "remove", "key": "questions/1"}]
     data = site.visitor("bob").call("transaction", operations=operations)["data"]
     assert (data["kind"], data["index"]) == ("forbidden", 1)
@@ -169,12 +169,12 @@ def test_an_owner_can_give_its_new_key_a_lifetime_and_update_an_ephemeral_one(si
     ],
 )
 def test_no_response_reveals_whether_an_unreadable_key_exists(operations: list[dict]) -> None:
-    answers = []
+    responses = []
     for exists in (False, True):
         site = Site(DROP_BOX)
         site.set({"box/other": "x", **({"box/K": "x", "mine/signed:ann": 1} if exists else {})})
-        answers.append(site.visitor("ann").call("transaction", operations=operations))
-    assert answers[0] == answers[1]
+        responses.append(site.visitor("ann").call("transaction", operations=operations))
+    assert responses[0] == responses[1]
 
 
 def test_a_key_that_cannot_be_read_is_created_once() -> None:
@@ -182,8 +182,8 @@ def test_a_key_that_cannot_be_read_is_created_once() -> None:
     page = site.visitor("ann")
     assert "version" in page.call("set", key="box/1", value="first")
     for more in ({}, {"if_exists": False}):
-        answer = page.call("set", key="box/1", value="second", **more)
-        assert (refused(answer), site.value("box/1")) == (
+        response = page.call("set", key="box/1", value="second", **more)
+        assert (refused(response), site.value("box/1")) == (
             ("forbidden", "box/{id}", "write"),
             "first",
         )
@@ -209,7 +209,7 @@ def test_a_count_changes_with_its_keys_whatever_the_cause(site: Site) -> None:
     site.admin.call("remove", pattern="votes/*")
     watcher.messages()
     votes, seen = set(), []
-    for message in watcher.told:
+    for message in watcher.notifications:
         changes = {one["key"]: one for one in message["params"]["changes"]}
         votes ^= {key for key in changes if key.startswith("votes/")}
         assert changes["questions/1"]["value"]["votes"] == len(votes)
@@ -223,8 +223,8 @@ def test_a_removed_key_cannot_be_created_again_with_its_votes(site: Site) -> Non
     ann = site.visitor("ann")
     ann.call("set", key="votes/1/signed:ann", value=True)
     ann.call("remove", key="questions/1")
-    answer = site.visitor("bob").call("set", key="questions/1", value={"text": "mine"})
-    assert refused(answer) == ("forbidden", QUESTION, "create")
+    response = site.visitor("bob").call("set", key="questions/1", value={"text": "mine"})
+    assert refused(response) == ("forbidden", QUESTION, "create")
     site.set({"questions/1": {"text": "back"}})
     assert site.value("questions/1")["votes"] == 1
 
@@ -371,10 +371,10 @@ def test_earlier_refusals_add_little_to_the_log_entry_of_the_next_write(site: Si
     for once in range(1, 64):
         page.call("set", key="questions/9", value={"text": "a", "\1" * 300: 1}, once=once)
     write = {"key": "questions/9", "value": {"text": "a"}, "once": 64}
-    answer = page.call("set", **write)
+    response = page.call("set", **write)
     assert site.node.node.catalogue.by_name[b"d"].session_bytes < 9_000
-    assert page.call("set", **write, again=True) == answer
-    assert "version" in answer
+    assert page.call("set", **write, again=True) == response
+    assert "version" in response
 
 
 def test_a_schema_compares_very_large_integers_as_doubles() -> None:
@@ -427,7 +427,7 @@ def test_refusals_forwarded_with_a_write_add_little_to_the_log() -> None:
     page.deliver(b"".join(client_frame(json.dumps(call).encode()) for call in calls))
     nodes.run(1)
     *refusals, last = page.messages()
-    assert [refused(one["error"]) for one in refusals] == [
+    assert [refused(refusal["error"]) for refusal in refusals] == [
         ("invalid", "questions/{id}", "write")
     ] * 20
     assert "result" in last

@@ -11,7 +11,7 @@ from nuntwist.operations.writes.write_kinds import KINDS, WriteKind, given_text
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.classic.commands import BY_WORD, write
 from nuntwist.testing import Connection
-from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.forwarding_set import at, formed, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
 
@@ -44,12 +44,12 @@ def test_two_table_entries_add_a_kind_of_write_to_every_dialect(
     def call(method: str, **params: object) -> int:
         page.send(json.dumps({"id": 1, "method": method, "params": params}))
         nodes.run(0.1)
-        (answer,) = page.messages()
-        return int(answer["error"]["code"]) if "error" in answer else 200
+        (response,) = page.messages()
+        return int(response["error"]["code"]) if "error" in response else 200
 
     denied = "permission denied\nerror permission denied\n \n"
     for key, text, status in (("open", "ok \n", 200), ("closed", denied, 403)):
-        assert answers(nodes, line, f"append {key} a") == text
+        assert responses(nodes, line, f"append {key} a") == text
         assert call("append", key=key, value="b") == status
         operations = [{"op": "append", "key": key, "value": "c"}]
         assert call("transaction", operations=operations) == status

@@ -78,10 +78,10 @@ def test_help_prints_one_line_per_command() -> None:
 
 def test_list_commands_lists_every_word() -> None:
     node = MemoryNode()
-    answer = node.admin().ask("list-commands")
-    assert answer.startswith("commands-list ,")
-    assert answer.endswith("\nok \n")
-    listed = answer.splitlines()[0].removeprefix("commands-list ,").split(",")
+    response = node.admin().ask("list-commands")
+    assert response.startswith("commands-list ,")
+    assert response.endswith("\nok \n")
+    listed = response.splitlines()[0].removeprefix("commands-list ,").split(",")
     assert listed == [word.decode() for word in BY_WORD]
 
 
@@ -90,14 +90,14 @@ def test_a_command_is_refused_without_the_login_that_it_needs(command: Command) 
     """An unauthenticated connection gets the error that matches what the command requires."""
     arguments = ["1"] * len(command.arguments)
     node = MemoryNode()
-    answer = node.tcp().ask(" ".join([command.word, *arguments]))
+    response = node.tcp().ask(" ".join([command.word, *arguments]))
     needs = node.node.registry.operations[command.operation].needs
     if needs & Needs.ADMIN and needs & Needs.DATABASE:
-        assert answer == "error To read security keys you must auth as an admin! \n"
+        assert response == "error To read security keys you must auth as an admin! \n"
     elif needs & Needs.ADMIN:
-        assert answer == "error Not auth \n"
+        assert response == "error Not auth \n"
     elif needs:
-        assert answer == "error no-db-selected\nerror error no-db-selected\n \n"
+        assert response == "error no-db-selected\nerror error no-db-selected\n \n"
     else:
-        assert "Not auth" not in answer
-        assert "no-db-selected" not in answer
+        assert "Not auth" not in response
+        assert "no-db-selected" not in response

@@ -21,16 +21,16 @@ MASKS = (
 )
 
 
-def mask(answers: object) -> str:
+def mask(responses: object) -> str:
     """Return the responses as text, with ids, sizes, times and ports masked."""
-    text = json.dumps(answers)
+    text = json.dumps(responses)
     for pattern, name in MASKS:
         text = re.sub(pattern, name, text)
     return text
 
 
 def collect(connections: dict[str, Connection]) -> dict[str, list[str]]:
-    got = {}
+    received = {}
     for name, connection in connections.items():
         if isinstance(connection, LineConnection):
             texts = connection.received().splitlines(keepends=True)
@@ -38,8 +38,8 @@ def collect(connections: dict[str, Connection]) -> dict[str, list[str]]:
             assert isinstance(connection, FrameConnection)
             texts = connection.received()
         if texts:
-            got[name] = texts
-    return got
+            received[name] = texts
+    return received
 
 
 @pytest.mark.parametrize("name", sorted(path.name for path in GOLDEN.glob("*.jsonl")))
@@ -52,15 +52,15 @@ def test_a_recorded_conversation_gets_the_recorded_responses(name: str) -> None:
         who, how, text = step["conn"], step["by"], step["send"]
         if how == "close":
             connections.pop(who).close()
-            got = collect(connections)
+            received = collect(connections)
         elif how == "http":
-            answer = node.post(text)
-            got = {**collect(connections), who: [answer]}
+            response = node.post(text)
+            received = {**collect(connections), who: [response]}
         else:
             if who not in connections:
                 connections[who] = node.tcp() if how == "tcp" else node.ws()
             connection = connections[who]
             assert isinstance(connection, (LineConnection, FrameConnection))
             connection.send(text)
-            got = collect(connections)
-        assert mask(got) == mask(step["got"]), f"{who} by {how}: {text!r}"
+            received = collect(connections)
+        assert mask(received) == mask(step["got"]), f"{who} by {how}: {text!r}"

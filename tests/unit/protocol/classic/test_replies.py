@@ -18,25 +18,25 @@ SHOWN = Call("get", encode=lambda messages: messages)
 
 
 def test_tcp_responses_and_events_are_encoded_as_lines() -> None:
-    assert LINES.answer(PLAIN, None) == LINES.ok == b"ok \n"
-    assert LINES.answer(SHOWN, [b"value v\n"]) == b"value v\nok \n"
-    assert LINES.answer(PLAIN, NOT_ADMIN) == b"error Not auth \n"
-    assert LINES.answer(PLAIN, NO_DATABASE) == (
+    assert LINES.response(PLAIN, None) == LINES.ok == b"ok \n"
+    assert LINES.response(SHOWN, [b"value v\n"]) == b"value v\nok \n"
+    assert LINES.response(PLAIN, NOT_ADMIN) == b"error Not auth \n"
+    assert LINES.response(PLAIN, NO_DATABASE) == (
         b"error no-db-selected\nerror error no-db-selected\n \n"
     )
     secure = b"error To read security keys you must auth as an admin! \n"
-    assert LINES.answer(SHOWN, SECURE_KEY) == secure
-    assert LINES.answer(PLAIN, DENIED) == b"permission denied\nerror permission denied\n \n"
+    assert LINES.response(SHOWN, SECURE_KEY) == secure
+    assert LINES.response(PLAIN, DENIED) == b"permission denied\nerror permission denied\n \n"
     assert LINES.changed(b"k", b"v", 7) == b"changed k v\nchanged-version k 7 v\n"
     assert LINES.removed(b"k") == b"removed k\n"
     assert LINES.message_head(10) == b""
 
 
 def test_websocket_responses_and_events_are_encoded_as_frames() -> None:
-    assert FRAMES.answer(PLAIN, None) == FRAMES.ok == b"\x81\x04ok \n"
-    assert FRAMES.answer(SHOWN, [b"value v\n"]) == b"\x81\x08value v\n\x81\x04ok \n"
-    assert FRAMES.answer(PLAIN, NOT_ADMIN) == b"\x81\x10error Not auth \n"
-    assert FRAMES.answer(PLAIN, NO_DATABASE) == (
+    assert FRAMES.response(PLAIN, None) == FRAMES.ok == b"\x81\x04ok \n"
+    assert FRAMES.response(SHOWN, [b"value v\n"]) == b"\x81\x08value v\n\x81\x04ok \n"
+    assert FRAMES.response(PLAIN, NOT_ADMIN) == b"\x81\x10error Not auth \n"
+    assert FRAMES.response(PLAIN, NO_DATABASE) == (
         b"\x81\x15error no-db-selected\n\x81\x1derror error no-db-selected\n \n"
     )
     assert FRAMES.changed(b"k", b"v", 7) == (
@@ -65,7 +65,7 @@ def test_a_frame_header_uses_the_shortest_length_encoding(length: int, head: byt
 def test_head_plus_message_plus_ok_equals_the_whole_response(
     encoding: Encoding, message: bytes
 ) -> None:
-    whole = encoding.answer(SHOWN, [message])
+    whole = encoding.response(SHOWN, [message])
     assert encoding.message_head(len(message)) + message + encoding.ok == whole
 
 
@@ -94,7 +94,7 @@ def test_http_shows_the_first_message_of_each_command(
             expected.append(b"permission denied\n" if result is DENIED else result.message)
         else:
             expected.append(result[0] if result else b"empty")
-    written = b"".join(MARKED.answer(SHOWN, result) for result in results)
+    written = b"".join(MARKED.response(SHOWN, result) for result in results)
     assert first_messages(written, [b"get k"] * len(results), piece) == b";".join(expected)
 
 
@@ -108,7 +108,7 @@ def test_http_shows_no_event_in_place_of_a_response() -> None:
     events = MARKED.changed(b"k", b"v", 1) + MARKED.notice(ConflictOpened(b"resolve 1 d 0 k a b"))
     assert first_messages(events + MARKED.ok, [b"set other v"]) == b"empty"
     assert first_messages(events + MARKED.ok, [b"use-db"]) == b"empty"
-    failed = MARKED.answer(PLAIN, Error(ErrorKind.INVALID, b"no"))
+    failed = MARKED.response(PLAIN, Error(ErrorKind.INVALID, b"no"))
     assert first_messages(events + failed, [b"set k v"]) == b"no"
-    found = MARKED.answer(SHOWN, [b"value v\n"])
+    found = MARKED.response(SHOWN, [b"value v\n"])
     assert first_messages(events + found, [b"get k"]) == b"value v\n"

@@ -64,7 +64,7 @@ def test_a_key_of_a_classic_client_can_be_read_and_removed(node: MemoryNode, key
     assert line.ask(f"use-db d tok\nset cards/zebra 0\nset {key} 1") == "ok \n" * 3
     assert page.call("get", key=key)["value"] == 1
     page.call("watch", patterns=[key])
-    assert key in [one["key"] for one in page.changes()]
+    assert key in [change["key"] for change in page.changes()]
     assert "code" in page.call("set", key=key, value=2)
     assert page.call("remove", key=key)["version"]
     assert page.changes() == [{"key": key, "removed": True, "reason": "removed"}]

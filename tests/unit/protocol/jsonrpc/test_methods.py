@@ -42,8 +42,8 @@ def test_a_pattern_watch_gets_the_state_and_then_matching_changes(node: MemoryNo
     writer, watcher = node.page("board"), node.page("board")
     writer.call("set", key="cards/1", value=1)
     writer.call("set", key="other", value=1)
-    answer = watcher.call("watch", patterns=["cards/*"])
-    assert answer["reset"] is True
+    response = watcher.call("watch", patterns=["cards/*"])
+    assert response["reset"] is True
     (first,) = watcher.changes()
     assert (first["key"], first["value"]) == ("cards/1", 1)
     version = writer.call("set", key="cards/2", value="new")["version"]
@@ -101,8 +101,8 @@ def test_a_transaction_applies_all_its_writes_or_none(node: MemoryNode) -> None:
         {"op": "set", "key": "b", "value": "x"},
         {"op": "check", "key": "c", "if_exists": False},
     ]
-    answer = page.call("transaction", operations=operations)
-    assert answer["values"] == [5]
+    response = page.call("transaction", operations=operations)
+    assert response["values"] == [5]
     watcher.changes()
     twice = [*operations[:2], {"op": "remove", "key": "a"}]
     refused = page.call("transaction", operations=twice)
@@ -125,8 +125,8 @@ def test_a_message_reaches_other_watchers_but_not_its_sender(node: MemoryNode) -
     assert one.call("publish", key="cursors/one", value=[1, 2]) == {}
     two.messages()
     message = {"key": "cursors/one", "value": [1, 2], "from": sha256(b"one").hexdigest()[:32]}
-    assert [each["params"] for each in two.told] == [message]
-    assert one.told == []
+    assert [each["params"] for each in two.notifications] == [message]
+    assert one.notifications == []
 
 
 def test_a_slow_reader_gets_the_last_value(node: MemoryNode) -> None:
@@ -157,7 +157,7 @@ def test_permissions_restrict_reads_writes_and_watches(node: MemoryNode) -> None
     ann.changes()
     for key in ("cards/1", "other/1", "shown"):
         page.call("set", key=key, value=1)
-    assert [one["key"] for one in ann.changes()] == ["cards/1", "shown"]
+    assert [change["key"] for change in ann.changes()] == ["cards/1", "shown"]
     assert kind(ann.call("set", key="shown", value=1)) == "forbidden"
     assert kind(ann.call("get", key="other/1")) == "forbidden"
     assert [one["key"] for one in ann.call("get", pattern="*")["entries"]] == ["cards/1", "shown"]
@@ -170,7 +170,7 @@ def test_get_with_a_pattern_supports_limit_after_and_reverse(node: MemoryNode) -
 
     def keys(**params: Any) -> str:
         entries = page.call("get", pattern="k*", **params)["entries"]
-        return "".join(one["key"][1:] for one in entries)
+        return "".join(entry["key"][1:] for entry in entries)
 
     assert keys() == "0123456789"
     assert keys(limit=3) == "012"
@@ -205,8 +205,8 @@ def test_bad_input_is_an_error_and_nothing_else(node: MemoryNode, text: str, cod
     page = node.page("board")
     before = node.node.oplog.last
     page.send(text)
-    (answer,) = page.messages()
-    assert answer["error"]["code"] == code
+    (response,) = page.messages()
+    assert response["error"]["code"] == code
     assert node.node.oplog.last == before
     assert page.call("get", key="k") == {}
 
@@ -249,9 +249,9 @@ def test_hello_switches_a_tcp_connection_to_the_json_dialect(node: MemoryNode, s
     for at in range(0, len(data), size):
         line.deliver(data[at : at + size])
     node.admin("use-db board tok", "set k 1", "drop-db board")
-    *answers, changed, ended = map(json.loads, line.received().splitlines())
-    assert [one["id"] for one in answers if "result" in one] == [1, 5]
-    assert (len(answers), changed["method"], ended["method"]) == (5, "changes", "ended")
+    *responses, changed, ended = map(json.loads, line.received().splitlines())
+    assert [response["id"] for response in responses if "result" in response] == [1, 5]
+    assert (len(responses), changed["method"], ended["method"]) == (5, "changes", "ended")
 
 
 def test_sessions_and_lifetimes_use_no_quota() -> None:

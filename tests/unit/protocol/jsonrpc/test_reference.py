@@ -31,10 +31,10 @@ def test_the_documented_conversations_match_the_node() -> None:
         line = node.tcp()
         line.send("hello v1")
         for exchange in text.split("→ ")[1:]:
-            request, _, answers = exchange.partition("\n")
+            request, _, responses = exchange.partition("\n")
             for real, name in opaque.items():
                 request = request.replace(f'"{name}"', f'"{real}"')
-            got = re.sub(r'"(version|position)":"(.*?)"', short, line.ask(request))
-            got = re.sub(r'"query [0-9a-f]+"', '"W1"', got)
-            assert got.replace('{"jsonrpc":"2.0",', "← {") == answers
+            received = re.sub(r'"(version|position)":"(.*?)"', short, line.ask(request))
+            received = re.sub(r'"query [0-9a-f]+"', '"W1"', received)
+            assert received.replace('{"jsonrpc":"2.0",', "← {") == responses
         line.close()

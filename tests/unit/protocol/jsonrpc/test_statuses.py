@@ -40,7 +40,7 @@ def test_a_token_with_invalid_claims_is_unauthorized(claims: dict[str, Any]) -> 
 def test_malformed_json_is_a_parse_error_however_it_begins(text: str) -> None:
     page = MemoryNode().page()
     page.send(text)
-    assert [one["error"]["code"] for one in page.messages()] == [-32700]
+    assert [message["error"]["code"] for message in page.messages()] == [-32700]
 
 
 @pytest.mark.parametrize(

@@ -64,9 +64,9 @@ def test_a_value_comes_back_and_is_one_line_for_classic_clients(values: list[Any
 def test_a_classic_text_is_a_string_or_the_value_that_it_spells(text: str) -> None:
     node = board()
     node.admin("use-db board tok", f"set k {text}")
-    (answer,) = node.page("board").ask('{"id":1,"method":"get","params":{"key":"k"}}')
-    value = json.loads(answer)["result"]["value"]
-    assert "\r" not in answer
+    (response,) = node.page("board").ask('{"id":1,"method":"get","params":{"key":"k"}}')
+    value = json.loads(response)["result"]["value"]
+    assert "\r" not in response
     assert value == text or (text == text.strip() and value == json.loads(text))
 
 
@@ -90,8 +90,8 @@ def test_invalid_json_is_refused_as_a_value_and_read_as_a_string(text: str) -> N
     node.admin("use-db board tok", f"set k {text}")
     page = node.page("board")
     for method in ("set", "merge", "publish"):
-        answer = json.loads(page.ask(SET.replace("set", method) % text)[0])
-        assert (answer["id"], answer["error"]["data"]["kind"]) == (1, "invalid")
+        response = json.loads(page.ask(SET.replace("set", method) % text)[0])
+        assert (response["id"], response["error"]["data"]["kind"]) == (1, "invalid")
     assert page.call("get", key="k")["value"] == text
 
 
@@ -156,7 +156,7 @@ def test_the_fast_path_matches_the_general_path(writes: list[Any]) -> None:
         for one in requests:
             if one["method"] == "remove":
                 del one["params"]["value"]
-        frames = [client_frame(json.dumps(one).encode()) for one in requests]
+        frames = [client_frame(json.dumps(request).encode()) for request in requests]
         for data in (b"".join(frames), *frames):
             page.deliver(data)
         assert bool(node.node.counters.sets) == is_fast
@@ -174,13 +174,15 @@ def test_the_fast_path_matches_the_general_path_for_a_key_with_a_lifetime(
         page = node.page("board", session="secret")
         for key in ("replaced", "kept"):
             page.call("set", key=key, value=1, **lifetime)
-        answers = [page.call("set", key=key, value=2) for key in ("plain", "replaced", "replaced")]
+        responses = [
+            page.call("set", key=key, value=2) for key in ("plain", "replaced", "replaced")
+        ]
         page.close()
         node.clock.advance(60.0)
         left = node.page("board").call("get", pattern="*")["entries"]
         assert [entry["key"] for entry in left] == ["plain", "replaced"]
         assert bool(node.node.counters.sets) == is_fast
-        return answers, list(node.oplog.read(0))
+        return responses, list(node.oplog.read(0))
 
     assert_both_paths_agree(run)
 
@@ -197,12 +199,12 @@ def test_the_fast_path_matches_for_numbered_writes_with_a_watch_and_permissions(
         node.admin("use-db board tok", "set-permissions all rw a*|rw b*")
         page = node.page("board", session="secret")
         page.call("watch", patterns=["a*"])
-        answers = [
+        responses = [
             page.call("set", key=key, value=at, once=once, answered=answered, again=False)
             for at, (key, once, answered) in enumerate([("a", 1, 0), ("a", 2, 0), *writes])
         ]
         assert bool(node.node.counters.sets) == is_fast
-        return answers, page.told, list(node.oplog.read(0))
+        return responses, page.notifications, list(node.oplog.read(0))
 
     assert_both_paths_agree(run)
 
@@ -216,12 +218,12 @@ def test_numbered_writes_that_come_together_store_their_session_once() -> None:
     text = b'{"id":%d,"method":"set","params":{"key":"k","value":%d,"once":%d}}'
     frames = b"".join(client_frame(text % (at, at, at)) for at in (2, 3, 4, 3))
     page.deliver(frames)
-    changed, *answers = page.messages()
-    assert changed["params"]["changes"] == [{"key": "k", "value": 4, **answers[2]["result"]}]
-    assert answers[1] == answers[3]
+    changed, *responses = page.messages()
+    assert changed["params"]["changes"] == [{"key": "k", "value": 4, **responses[2]["result"]}]
+    assert responses[1] == responses[3]
     again = node.page("board", session="secret")
     again.deliver(frames)
-    assert again.messages() == answers
+    assert again.messages() == responses
     assert [len(record) for record in node.oplog.read(before)] == [4]
 
 
@@ -252,13 +254,13 @@ def test_bad_parameters_are_an_error_and_nothing_else(method: str) -> None:
     page, refused = node.page("board", session="s"), 0
     for name in (*fields, "unknown"):
         for value in bad:
-            params = {one: good[one] for one in fields if one in good} | {name: value}
+            params = {field: good[field] for field in fields if field in good} | {name: value}
             before = node.oplog.last
             page.send(json.dumps({"id": 1, "method": method, "params": params}))
-            (answer,) = [one for one in page.messages() if "id" in one]
-            if "error" in answer:
+            (response,) = [message for message in page.messages() if "id" in message]
+            if "error" in response:
                 refused += 1
-                assert answer["error"]["code"] in (-32700, -32602, 400, 401, 403, 404, 409, 413)
+                assert response["error"]["code"] in (-32700, -32602, 400, 401, 403, 404, 409, 413)
                 assert node.oplog.last == before
     # The unknown parameter accounts for len(bad) refusals. If the method has parameters, at least
     # one bad value for them must be refused too.

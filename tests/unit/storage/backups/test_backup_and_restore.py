@@ -234,8 +234,8 @@ def test_only_the_named_databases_are_restored(node: MemoryNode) -> None:
     assert admin.ask(f"restore-commit {number}") == "restored 2 3\nok \n"
     assert list(contents(backup(fresh))) == [b"$admin", b"e"]
     number = admin.ask("restore-begin new nope").split()[1]
-    answer = admin.ask(f"restore-write {number} {base64.b64encode(archive).decode()}")
-    assert answer == "error the backup has no database nope \n"
+    response = admin.ask(f"restore-write {number} {base64.b64encode(archive).decode()}")
+    assert response == "error the backup has no database nope \n"
 
 
 def test_an_uncommitted_restore_is_invisible_and_is_discarded_at_a_restart(
@@ -273,8 +273,8 @@ def test_a_damaged_archive_is_refused_and_changes_nothing(node: MemoryNode) -> N
     archive = bytearray(backup(node, "d"))
     archive[len(archive) // 2] ^= 1
     fresh = MemoryNode()
-    (answer,) = restore(fresh.admin(), bytes(archive))
-    assert answer.startswith("error the backup is damaged at byte ")
+    (response,) = restore(fresh.admin(), bytes(archive))
+    assert response.startswith("error the backup is damaged at byte ")
     assert fresh.node.catalogue.staged() == []
     assert fresh.admin().ask("restore-write 1 AAAA") == "error no such restore \n"
 
@@ -293,7 +293,7 @@ def test_an_idle_restore_is_aborted(node: MemoryNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("archive", "answer"),
+    ("archive", "response"),
     [
         (archive_of("d", [("k", "v", 0)]), "error no token for the database d "),
         (
@@ -332,10 +332,10 @@ def test_an_idle_restore_is_aborted(node: MemoryNode) -> None:
     ],
 )
 def test_an_archive_with_an_invalid_database_or_entry_is_refused(
-    archive: bytes, answer: str
+    archive: bytes, response: str
 ) -> None:
     node = MemoryNode()
-    assert restore(node.admin(), archive) == [answer]
+    assert restore(node.admin(), archive) == [response]
     assert list(node.node.catalogue.by_id) == [0]
 
 
@@ -394,25 +394,25 @@ def test_a_restore_into_another_replica_set_keeps_its_member_list() -> None:
     one.run(1.0)
     archive = backup(one.nodes[2])
     assert set(contents(archive)[b"$admin"]) == {b"a"}
-    kept = other.nodes[1].node.catalogue.admin.value(MEMBERS_KEY)
+    saved = other.nodes[1].node.catalogue.admin.value(MEMBERS_KEY)
     assert restore(other.nodes[1].admin(), archive)[-1] == "ok "
     other.run(1.0)
     for me in other.ids:
         catalogue = other.nodes[me].node.catalogue
         assert catalogue.by_name[b"d"].value(b"k") == b"v"
         assert catalogue.admin.value(b"a") == b"1"
-        assert catalogue.admin.value(MEMBERS_KEY) == kept
+        assert catalogue.admin.value(MEMBERS_KEY) == saved
     assert other.primary() == 1
 
 
 def test_a_member_list_in_an_older_backup_is_ignored() -> None:
     nodes = MemorySet(3)
     nodes.run(3.0)
-    kept = nodes.nodes[1].node.catalogue.admin.value(MEMBERS_KEY)
+    saved = nodes.nodes[1].node.catalogue.admin.value(MEMBERS_KEY)
     archive = archive_of("$admin", [("$$members", "x", 9), ("a", "1", 0)], "newer")
     assert restore(nodes.nodes[1].admin(), archive, "force")[-1] == "ok "
     nodes.run(1.0)
-    assert nodes.nodes[1].node.catalogue.admin.value(MEMBERS_KEY) == kept
+    assert nodes.nodes[1].node.catalogue.admin.value(MEMBERS_KEY) == saved
     assert nodes.nodes[3].node.catalogue.admin.value(b"a") == b"1"
 
 

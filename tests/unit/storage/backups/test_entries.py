@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, SET, LogEntry
-from nuntwist.database.database import CONNECTIONS_KEY, MEMBERS_KEY, TOKEN_KEY, Database
+from nuntwist.database.database import CONNECTIONS_KEY, MEMBERS_KEY, TOKEN_KEY, StoredDatabase
 from nuntwist.errors import CommandError
 from nuntwist.storage.backups.entries import (
     HIGHEST_VERSION,
@@ -75,9 +75,9 @@ def test_a_permission_list_that_cannot_be_set_is_refused() -> None:
 
 
 def test_arbitrary_bytes_are_quoted_as_one_short_printable_line() -> None:
-    told = printable(b"a\n\x00\xff" + b"x" * 10_000)
-    assert told.decode().isprintable()
-    assert len(told) < 1_000
+    description = printable(b"a\n\x00\xff" + b"x" * 10_000)
+    assert description.decode().isprintable()
+    assert len(description) < 1_000
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_the_token_the_connection_count_and_the_member_list_are_local_keys(
 
 
 def test_the_entry_that_lists_a_database_is_distinguished_from_ordinary_keys() -> None:
-    by_id = {7: Database(7, b"d", b"none")}
+    by_id = {7: StoredDatabase(7, b"d", b"none")}
     created: LogEntry = (b"", 0, 7, 1, CREATE_DATABASE, 0, b"d")
     assert is_listing(created, by_id)
     assert not is_listing((b"", 0, 7, 1, SET, 0, b"other"), by_id)

@@ -25,10 +25,12 @@ def convert(
 ) -> tuple[dict[str, str], Conversion]:
     """Return the JSON text of each key, and the conversion."""
     checks = None if rules is None else parser.parse(rules)
-    conversion = Conversion([Template(one) for one in templates], checks, max_value)
+    conversion = Conversion([Template(template) for template in templates], checks, max_value)
     export = read_export(io.BytesIO(text.encode() if isinstance(text, str) else text))
     entries = conversion.entries(export)
-    return {one[KEY].decode(): to_json(one[VALUE] or b"").decode() for one in entries}, conversion
+    return {
+        entry[KEY].decode(): to_json(entry[VALUE] or b"").decode() for entry in entries
+    }, conversion
 
 
 @pytest.mark.parametrize(

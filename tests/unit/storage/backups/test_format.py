@@ -183,10 +183,10 @@ def test_random_entries_survive_a_round_trip_through_an_archive(
     databases: list[list[LogEntry]], size: int
 ) -> None:
     members = [DatabaseHead(b"d%d" % number, b"none") for number in range(len(databases))]
-    made = b"".join(archive_of(list(zip(members, databases, strict=True)), MADE, "test"))
+    created = b"".join(archive_of(list(zip(members, databases, strict=True)), MADE, "test"))
     found: dict[bytes, list[LogEntry]] = {}
     current: list[LogEntry] = []
-    for piece in read(made, size):
+    for piece in read(created, size):
         if isinstance(piece, DatabaseHead):
             current = found[piece.name] = []
         elif isinstance(piece, list):
@@ -244,7 +244,7 @@ def hashed(secret: bytes) -> bytes:
 STORED = b"$scrypt$ln=14,r=8,p=1$c2FsdA$aGFzaA"
 
 
-def kept(entries: list[tuple[bytes, bytes]], token: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+def saved(entries: list[tuple[bytes, bytes]], token: bytes | None) -> Iterator[tuple[bytes, bytes]]:
     ops = [entry(key, value, 4) for key, value in entries]
     for op in secured(ops, token, hashed):
         yield op[KEY], op[VALUE] or b""
@@ -255,9 +255,9 @@ def test_plain_tokens_are_hashed_and_existing_hashes_are_kept() -> None:
     entries += [(b"$connections", b"3"), (b"$$user_c", b""), (b"$$permission_$a", b"r *")]
     users = [(b"$$user_a", b"hash of s"), (b"$$user_b", STORED)]
     rest = [*users, (b"k", b"v"), (b"$$permission_$a", b"r *")]
-    assert list(kept(entries, None)) == [(TOKEN_KEY, b"hash of t"), *rest]
-    assert list(kept(entries, b"new")) == [(TOKEN_KEY, b"hash of new"), *rest]
-    assert list(kept([(TOKEN_KEY, STORED)], None)) == [(TOKEN_KEY, STORED)]
+    assert list(saved(entries, None)) == [(TOKEN_KEY, b"hash of t"), *rest]
+    assert list(saved(entries, b"new")) == [(TOKEN_KEY, b"hash of new"), *rest]
+    assert list(saved([(TOKEN_KEY, STORED)], None)) == [(TOKEN_KEY, STORED)]
 
 
 def test_a_database_without_a_token_is_refused() -> None:

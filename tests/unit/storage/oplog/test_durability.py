@@ -104,16 +104,16 @@ def test_batches_that_arrive_during_a_flush_share_the_next_flush() -> None:
 
 def test_replicated_records_also_wait_for_a_running_flush() -> None:
     log = Log()
-    told: list[tuple[int, int]] = []
-    log.log.written = lambda first, last, data: told.append((first, last))
+    notifications: list[tuple[int, int]] = []
+    log.log.written = lambda first, last, data: notifications.append((first, last))
     log.append()
     log.log.append_records([received(2, 2), received(4, 1)])
     with pytest.raises(ValueError, match="index 4 was to be logged after 4"):
         log.log.append_records([received(4, 1)])
     # Records that wait for the flush are not written yet, and cannot be read.
-    assert (told, log.log.records(1, 1_000)) == ([(1, 1)], b"")
+    assert (notifications, log.log.records(1, 1_000)) == ([(1, 1)], b"")
     log.threads.run_all()
-    assert told == [(1, 1), (2, 4)]
+    assert notifications == [(1, 1), (2, 4)]
     assert all_of(log.restart(power_lost=True).log) == run(1, 4)
 
 
@@ -165,8 +165,8 @@ def test_the_log_can_be_truncated_during_a_flush(durability: str) -> None:
     synced: list[Any] = []
     log.log.sync().addBoth(synced.append)
     assert log.log.cut(4, "divergent") == 4
-    kept = split(bytes(log.files.contents["divergent"])[16:], "divergent")
-    assert [one for record in kept for one in record.entries] == run(5, 4)
+    saved = split(bytes(log.files.contents["divergent"])[16:], "divergent")
+    assert [entry for record in saved for entry in record.entries] == run(5, 4)
     log.threads.run_all()
     assert (synced, log.log.durable, log.failed) == ([None], 4, [])
     log.log.append(LATER, run(5, 2))

@@ -109,18 +109,23 @@ def test_the_reports_describe_each_segment_and_change_no_file() -> None:
 def test_an_incomplete_last_record_is_reported_as_torn_and_not_as_damage() -> None:
     whole = three()
     size = len(whole.contents[THREE])
-    kept = len(segment(run(8, 1)))
-    for cut in range(kept, size):
+    remaining = len(segment(run(8, 1)))
+    for cut in range(remaining, size):
         files = three()
         del files.contents[THREE][cut:]
         report = list(segment_reports(files))[-1]
-        assert (report.last, report.size, report.torn, report.damage) == (8, kept, cut - kept, None)
+        assert (report.last, report.size, report.torn, report.damage) == (
+            8,
+            remaining,
+            cut - remaining,
+            None,
+        )
         assert plan(files).cuts == ()
         given = list(read_entries(files))
-        if cut > kept:
+        if cut > remaining:
             torn = given.pop()
             assert isinstance(torn, Segment)
-            assert (torn.name, torn.torn) == (THREE, cut - kept)
+            assert (torn.name, torn.torn) == (THREE, cut - remaining)
         assert [one.entry for one in given if isinstance(one, Logged)] == run(1, 8)
 
 
@@ -248,12 +253,12 @@ def test_every_flipped_bit_is_detected_and_the_repair_keeps_the_records_before_i
                 assert damages(files) == []
                 log = opened(files)
                 assert all_of(log) == run(1, before), (name, at, bit)
-                assert kept_bytes(files) == b"".join(damaged.values())
+                assert saved_bytes(files) == b"".join(damaged.values())
                 log.append(LATER, run(before + 1, 1))
                 assert all_of(opened(files)) == run(1, before + 1)
 
 
-def kept_bytes(files: MemoryFiles) -> bytes:
+def saved_bytes(files: MemoryFiles) -> bytes:
     """Join the segments and the ``.cut-`` files in log order, to show that no byte was lost.
 
     Segment headers that the log has rewritten on opening are left out.
@@ -264,11 +269,11 @@ def kept_bytes(files: MemoryFiles) -> bytes:
         assert not cut or cut.startswith(".cut-")
         offset = int(cut.removeprefix(".cut-").partition(".")[0]) if cut else 0
         parts[(place, offset, bool(cut))] = bytes(data)
-    told = {(place, offset) for place, offset, cut in parts if cut}
+    reported = {(place, offset) for place, offset, cut in parts if cut}
     return b"".join(
         data
         for (place, offset, cut), data in sorted(parts.items())
-        if cut or (place, offset) not in told
+        if cut or (place, offset) not in reported
     )
 
 

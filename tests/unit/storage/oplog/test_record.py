@@ -197,7 +197,7 @@ def test_every_flipped_bit_is_detected() -> None:
 
 def test_split_accepts_only_whole_undamaged_consecutive_records() -> None:
     records = [received(1, 3), received(4, 1), received(5, 2, LATER)]
-    data = b"".join(one.data for one in records)
+    data = b"".join(record.data for record in records)
     assert split(data, "x") == records
     assert split(b"", "x") == []
     for end in range(1, len(data)):

@@ -38,13 +38,13 @@ def logs(files: MemoryFiles) -> list[str]:
 
 def written(files: MemoryFiles, commands: int, seed: int = 1) -> MemoryNode:
     """Return a node after random writes, with a snapshot taken whenever one was due."""
-    node, chance = start(files), random.Random(seed)
+    node, rng = start(files), random.Random(seed)
     node.admin("create-db d t", "create-db e t")
     clients = [using(node, "d"), using(node, "e")]
     for number in range(commands):
-        key = chance.randrange(50)
-        client = chance.choice(clients)
-        client.send(chance.choice([f"set k{key} {number}", f"remove k{key}", f"increment n{key}"]))
+        key = rng.randrange(50)
+        client = rng.choice(clients)
+        client.send(rng.choice([f"set k{key} {number}", f"remove k{key}", f"increment n{key}"]))
         if node.node.snapshots.is_due():
             snapshot(node)
     return node
@@ -65,11 +65,11 @@ def test_the_log_stays_within_its_limit_and_nothing_is_lost() -> None:
 @pytest.mark.many_cases
 def test_a_kill_after_any_write_loses_nothing_while_the_log_is_trimmed() -> None:
     files = MemoryFiles()
-    node, chance = start(files), random.Random(7)
+    node, rng = start(files), random.Random(7)
     node.admin("create-db d t")
     client = using(node)
     for number in range(150):
-        client.send(f"set k{chance.randrange(20)} {number}")
+        client.send(f"set k{rng.randrange(20)} {number}")
         if node.node.snapshots.is_due():
             snapshot(node)
         assert state(start(killed(files))) == state(node), number
@@ -83,12 +83,12 @@ def test_without_snapshots_the_log_is_not_trimmed_and_writes_are_refused(
     node = start(files)
     admin = node.admin("create-db d t")
     client = using(node)
-    answer = "ok \n"
+    response = "ok \n"
     number = 0
-    while answer == "ok \n":
-        answer = client.ask(f"set k{number} v")
+    while response == "ok \n":
+        response = client.ask(f"set k{number} v")
         number += 1
-    assert "the log has reached twice its limit" in answer
+    assert "the log has reached twice its limit" in response
     assert node.node.snapshots.log_is_full()
     (line,) = [text for text in map(formatEvent, events) if "writes are refused" in text]
     assert "NUN_MAX_OP_LOG_SIZE" in line
@@ -122,8 +122,8 @@ def test_oplog_state_describes_the_log_and_oplog_clean_trims_it() -> None:
     admin = node.admin()
     snapshot(node)
     last, epoch = node.oplog.last.index, node.oplog.last.epoch.number
-    said = admin.ask("oplog-state")
-    assert said == (
+    output = admin.ask("oplog-state")
+    assert output == (
         f"oplog-state pending_ops: 0, segments: {node.oplog.segments}, bytes: {node.oplog.size},"
         f" count: {last},"
         f" first: 1, last: {last}, epoch: {epoch}, covered: {last}, writes: taken\nok \n"

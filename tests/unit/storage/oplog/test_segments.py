@@ -90,8 +90,8 @@ def warnings() -> Iterator[list[LogEvent]]:
 
     @provider(ILogObserver)
     def observe(event: LogEvent) -> None:
-        told = event["log_level"].name in ("warn", "error", "critical")
-        if told and event["log_namespace"].startswith("nuntwist"):
+        is_warning = event["log_level"].name in ("warn", "error", "critical")
+        if is_warning and event["log_namespace"].startswith("nuntwist"):
             events.append(event)
 
     globalLogPublisher.addObserver(observe)
@@ -147,15 +147,17 @@ def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
     files: MemoryFiles, warnings: list[LogEvent]
 ) -> None:
     whole = fill(files, 3)
-    kept = len(fill(MemoryFiles(), 2))
-    for size in range(kept, len(whole)):
+    remaining = len(fill(MemoryFiles(), 2))
+    for size in range(remaining, len(whole)):
         files.contents[NAME][:] = whole[:size]
         warnings.clear()
         log = opened(files)
         assert all_of(log) == run(1, 4), size
-        assert (log.count, log.size, log.last) == (4, kept, Position(EPOCH, 4))
-        assert files.contents[NAME] == whole[:kept]
-        assert [event["lost"] for event in warnings] == ([size - kept] if size > kept else [])
+        assert (log.count, log.size, log.last) == (4, remaining, Position(EPOCH, 4))
+        assert files.contents[NAME] == whole[:remaining]
+        assert [event["lost"] for event in warnings] == (
+            [size - remaining] if size > remaining else []
+        )
         log.append(LATER, run(5, 1))
         assert all_of(opened(files)) == run(1, 5)
     files.contents[NAME][:] = whole
@@ -379,9 +381,9 @@ def test_all_segments_but_the_last_survive_a_power_loss(files: MemoryFiles) -> N
     log.append(EPOCH, run(91, 1))
     last = list(files.contents)[-1]
     files.restart(power_lost=True)
-    kept = small(files).last.index
-    assert kept + 1 == int(last.removeprefix("oplog-").removesuffix(".seg"))
-    assert log.last.index > kept
+    remaining = small(files).last.index
+    assert remaining + 1 == int(last.removeprefix("oplog-").removesuffix(".seg"))
+    assert log.last.index > remaining
 
 
 def test_a_crash_at_any_step_of_rotation_keeps_exactly_the_acknowledged_entries(
@@ -499,7 +501,7 @@ def test_a_segment_that_cannot_be_created_is_reported_once(
     monkeypatch.setattr(files, "append_to", refuse)
     for _ in range(20):
         log.append(EPOCH, run(log.count + 1, 3))
-    assert (log.segments, [one["error"] for one in warnings]) == (1, ["Permission denied"])
+    assert (log.segments, [warning["error"] for warning in warnings]) == (1, ["Permission denied"])
 
 
 def test_a_segment_that_cannot_be_removed_leaves_no_gap(

@@ -49,10 +49,10 @@ def test_the_log_can_be_truncated_at_every_record_and_appended_to_afterwards() -
         log = several(files)
         tail = b"".join(bytes(files.contents[name])[16:] for name in segments(files))
         assert log.cut(index, NAME) == ALL - index
-        kept = bytes(files.contents[NAME])
-        assert kept.startswith(SEGMENT_HEAD)
-        assert tail.endswith(kept[16:])
-        assert [one.entries[0][2] for one in split(kept[16:], NAME)] == [*range(index + 1, ALL, 2)]
+        saved = bytes(files.contents[NAME])
+        assert saved.startswith(SEGMENT_HEAD)
+        assert tail.endswith(saved[16:])
+        assert [one.entries[0][2] for one in split(saved[16:], NAME)] == [*range(index + 1, ALL, 2)]
         assert log.size == sum(len(files.contents[name]) for name in segments(files))
         ends.add(log.segments)
         for first in range(index + 1, index + 20, 2):
@@ -74,8 +74,10 @@ def interrupted(files: FaultyFiles, index: int, power_lost: bool) -> None:
     assert index <= last <= ALL
     assert all_of(log) == run(1, last)
     if last < ALL:
-        kept = split(bytes(files.contents[NAME])[16:], NAME)
-        assert [one for record in kept for one in record.entries] == run(index + 1, ALL - index)
+        saved = split(bytes(files.contents[NAME])[16:], NAME)
+        assert [entry for record in saved for entry in record.entries] == run(
+            index + 1, ALL - index
+        )
     assert log.cut(index, NAME) == last - index
     assert all_of(log) == run(1, index)
     log.append(Epoch(9, 9), run(index + 1, 2))
@@ -84,8 +86,8 @@ def interrupted(files: FaultyFiles, index: int, power_lost: bool) -> None:
     assert all_of(opened(files)) == run(1, index + 2)
     # The file of truncated entries must be complete, even if the interrupted attempt had already
     # removed them all from the log.
-    kept = split(bytes(files.contents[NAME])[16:], NAME)
-    assert [one for record in kept for one in record.entries] == run(index + 1, ALL - index)
+    saved = split(bytes(files.contents[NAME])[16:], NAME)
+    assert [entry for record in saved for entry in record.entries] == run(index + 1, ALL - index)
 
 
 @ENDS

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
-from nuntwist.database.database import SESSION_PREFIX, Database, SnapshotSize, local_entry
+from nuntwist.database.database import SESSION_PREFIX, SnapshotSize, StoredDatabase, local_entry
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.database.view import View
 from nuntwist.interfaces import SnapshotHeader
@@ -25,14 +25,14 @@ def numbered(count: int, value: bytes = b"v") -> list[LogEntry]:
     return [entry(b"k%d" % number, value) for number in range(count)]
 
 
-def holding(entries: Sequence[LogEntry]) -> Database:
-    database = Database(7, b"d", b"none")
-    for one in entries:
-        database.store(one)
+def holding(entries: Sequence[LogEntry]) -> StoredDatabase:
+    database = StoredDatabase(7, b"d", b"none")
+    for entry in entries:
+        database.store(entry)
     return database
 
 
-def remove(database: Database, key: bytes) -> None:
+def remove(database: StoredDatabase, key: bytes) -> None:
     tombstone = (None, -1, 2, 0, REMOVE, 7, key)
     database.store(tombstone)
     database.purge(tombstone)
@@ -52,7 +52,7 @@ class Writer:
         return [one for _, part in sorted(self.parts.items()) for one in part]
 
 
-def base_of(database: Database, partitions: int = 1) -> Any:
+def base_of(database: StoredDatabase, partitions: int = 1) -> Any:
     writer: Any = Writer()
     list(write_base(writer, View(database, 1), partitions, SnapshotSize()))
     return writer

@@ -67,7 +67,7 @@ def test_a_delta_has_the_writes_that_still_wait_for_the_majority() -> None:
     nodes.run(0.5)
     assert admin.received().count("ok \n") == 6
     header, entries = load(nodes.nodes[1].storage)[max(held(nodes, 1))]
-    assert sorted(one[KEY] for one in entries[header.base_entries :]) == [b"new", b"removed"]
+    assert sorted(entry[KEY] for entry in entries[header.base_entries :]) == [b"new", b"removed"]
 
 
 @pytest.mark.many_cases

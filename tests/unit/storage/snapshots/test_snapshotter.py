@@ -39,8 +39,8 @@ class Recording(DiskStorage):
         self.waiting: list[Deferred[None]] | None = None
 
     def begin(self, header: SnapshotHeader, changed: Collection[int] | None) -> ISnapshotWriter:
-        told = None if changed is None else sorted(changed)
-        self.begun.append((header.database_id, header.partitions, told))
+        reported = None if changed is None else sorted(changed)
+        self.begun.append((header.database_id, header.partitions, reported))
         writer: Any = super().begin(header, changed)
         storage, write, commit = self, writer.write, writer.commit
 
@@ -510,8 +510,8 @@ def test_snapshots_match_the_state_after_random_writes_failures_and_restarts(
             listed = node.node.catalogue.by_name[b"d"].key_index.scan(EVERYTHING, 100)
             assert [key for key in listed if key != b"$connections"] == sorted(before)
         elif step.startswith("snapshot"):
-            answer = admin.ask(step)
-            assert (answer == "ok \n") is not storage.failing
+            response = admin.ask(step)
+            assert (response == "ok \n") is not storage.failing
             if not storage.failing:
                 assert saved(storage) == contents(node)
         else:

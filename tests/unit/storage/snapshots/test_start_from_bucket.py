@@ -63,7 +63,7 @@ def test_a_bucket_always_holds_the_state_at_one_log_index(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nuntwist.testing.Node", partial(Node, is_new=True))
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     bucket = Bucket({})
     threads = Threads()
     node = start(bucket, threads)
@@ -72,15 +72,15 @@ def test_a_bucket_always_holds_the_state_at_one_log_index(
     model = {}
     threads.hold = True
     for step in range(120):
-        name = chance.choice("abcd")
+        name = rng.choice("abcd")
         if name.encode() not in node.node.catalogue.by_name:
             node.admin(f"create-db {name} tok")
-        elif chance.random() < 0.08:
+        elif rng.random() < 0.08:
             node.admin(f"drop-db {name}")
-        elif chance.random() < 0.1:
+        elif rng.random() < 0.1:
             assert restore(node.admin(), archives[name], "force")[-1] == "ok "
         else:
-            added, removed = chance.sample(range(6), 2)
+            added, removed = rng.sample(range(6), 2)
             operations = [
                 {"op": "set", "key": "balance", "value": step},
                 {"op": "set", "key": f"receipts/{added}", "value": step, "ttl_ms": 60_000},
@@ -90,8 +90,8 @@ def test_a_bucket_always_holds_the_state_at_one_log_index(
             assert "code" not in page.call("transaction", operations=operations, once=1)
         model[node.oplog.last.index] = named_state(node)
         if not threads.busy:
-            node.admin(f"snapshot {chance.choice(('true', 'false'))} {chance.choice('abcd')}")
-        for _ in range(chance.randrange(5)):
+            node.admin(f"snapshot {rng.choice(('true', 'false'))} {rng.choice('abcd')}")
+        for _ in range(rng.randrange(5)):
             if threads.busy:
                 threads.run_one()
                 node.settle()

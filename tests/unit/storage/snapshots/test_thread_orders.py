@@ -81,7 +81,9 @@ class World:
         self.do("kill")
         while self.threads.waiting:
             self.do(0)
-        named = [name for one in self.storage.snapshots.values() for name in one.files[1:]]
+        named = [
+            name for snapshot in self.storage.snapshots.values() for name in snapshot.files[1:]
+        ]
         parts = [name for name in self.files.names() if name.endswith(".part")]
         assert sorted(parts) == sorted(named)
 

@@ -62,10 +62,10 @@ def rank(of: int, at: Position = START, started: int = 2_000) -> Rank:
 
 
 def sent(effects: Iterable[Effect]) -> list[tuple[int, Message]]:
-    return [(one.to, one.message) for one in effects if isinstance(one, Send)]
+    return [(effect.to, effect.message) for effect in effects if isinstance(effect, Send)]
 
 
-def answer(bully: Bully, sender: int, message: Message, now: float) -> list[Message]:
+def response(bully: Bully, sender: int, message: Message, now: float) -> list[Message]:
     """Deliver a message to the node, and return the messages that it sends back."""
     bully.effects()
     bully.receive(sender, message, now)
@@ -75,7 +75,7 @@ def answer(bully: Bully, sender: int, message: Message, now: float) -> list[Mess
 def following(bully: Bully, primary: int = 2, number: int = 5, now: float = 1.0) -> Bully:
     bully.receive(primary, Victory(number, 0.0), now)
     bully.effects()
-    assert (bully.state, bully.primary, bully.number) == (State.FOLLOWING, primary, number)
+    assert (bully.state, bully.primary, bully.epoch_number) == (State.FOLLOWING, primary, number)
     return bully
 
 
@@ -83,7 +83,7 @@ def standing(bully: Bully, now: float = TIMEOUT) -> Bully:
     bully.tick(now)
     bully.receive(2, PreVoteReply(bully.promised + 1, True), now)
     bully.effects()
-    assert bully.state is State.STANDING
+    assert bully.state is State.CANDIDATE
     return bully
 
 
@@ -99,7 +99,7 @@ def elected(bully: Bully, now: float = TIMEOUT, connected: Collection[int] = (2,
 def serving(bully: Bully, now: float = TIMEOUT) -> Bully:
     elected(bully, now)
     for other in (2, 3):
-        bully.receive(other, HeartbeatReply(bully.number, now, START), now)
+        bully.receive(other, HeartbeatReply(bully.epoch_number, now, START), now)
     assert bully.state is State.PRIMARY
     bully.effects()
     return bully
@@ -130,10 +130,10 @@ def test_the_state_diagram_in_the_docs_matches_the_transition_table() -> None:
 
 def test_an_event_without_a_transition_changes_nothing() -> None:
     bully = following(node())
-    assert answer(bully, 2, Vote(9), 1.0) == []
-    assert answer(bully, 2, PreVoteReply(9, True), 1.0) == []
-    assert answer(bully, 2, Alive(9, rank(2)), 1.0) == []
-    assert answer(bully, 2, HeartbeatReply(9, 0.0, START), 1.0) == []
+    assert response(bully, 2, Vote(9), 1.0) == []
+    assert response(bully, 2, PreVoteReply(9, True), 1.0) == []
+    assert response(bully, 2, Alive(9, rank(2)), 1.0) == []
+    assert response(bully, 2, HeartbeatReply(9, 0.0, START), 1.0) == []
     assert bully.state is State.FOLLOWING
 
 
@@ -141,15 +141,15 @@ def test_replies_from_a_node_that_is_not_a_member_are_ignored() -> None:
     bully = node()
     bully.tick(TIMEOUT)
     bully.effects()
-    for said in (
+    for output in (
         PreVoteReply(1, True),
         Vote(1),
         Alive(1, rank(9)),
         StaleEpoch(9),
         HeartbeatReply(1, 0.0, START),
     ):
-        bully.receive(7, said, TIMEOUT)
-        assert (bully.state, bully.effects()) == (State.CHECKING, [])
+        bully.receive(7, output, TIMEOUT)
+        assert (bully.state, bully.effects()) == (State.PRE_CANDIDATE, [])
 
 
 # -- a whole election ------------------------------------------------------------------------------
@@ -161,9 +161,9 @@ def test_a_node_alone_becomes_primary_in_one_tick() -> None:
     assert bully.effects() == []
     bully.tick(TIMEOUT)
     effects = bully.effects()
-    assert [one.after for one in effects if isinstance(one, StateChanged)] == [
-        State.CHECKING,
-        State.STANDING,
+    assert [effect.after for effect in effects if isinstance(effect, StateChanged)] == [
+        State.PRE_CANDIDATE,
+        State.CANDIDATE,
         State.ELECTED,
         State.PRIMARY,
     ]
@@ -212,16 +212,16 @@ def test_a_vote_is_persisted_before_it_is_sent_and_is_cast_once_per_epoch() -> N
     assert (keep, vote) == (Persist(3, 2), Send(2, Vote(3)))
     assert isinstance(turned, StateChanged)
     assert turned.after is State.YIELDING
-    assert answer(bully, 3, RequestVote(3, rank(3, position(2, 9)), 0), QUIET) == [StaleEpoch(3)]
-    assert answer(bully, 2, RequestVote(3, rank(2), 0), QUIET) == [Vote(3)]
-    assert answer(bully, 3, RequestVote(4, rank(3), 0), QUIET) == [Vote(4)]
+    assert response(bully, 3, RequestVote(3, rank(3, position(2, 9)), 0), QUIET) == [StaleEpoch(3)]
+    assert response(bully, 2, RequestVote(3, rank(2), 0), QUIET) == [Vote(3)]
+    assert response(bully, 3, RequestVote(4, rank(3), 0), QUIET) == [Vote(4)]
 
 
 def test_a_vote_from_before_a_restart_still_binds_the_node() -> None:
     bully = node(promised=(3, 2))
-    assert answer(bully, 3, RequestVote(3, rank(3), 0), 9.0) == [StaleEpoch(3)]
-    assert answer(bully, 3, PreVote(3, rank(3), False, 0), 9.0) == [StaleEpoch(3)]
-    assert answer(bully, 2, RequestVote(3, rank(2), 0), 9.0) == [Vote(3)]
+    assert response(bully, 3, RequestVote(3, rank(3), 0), 9.0) == [StaleEpoch(3)]
+    assert response(bully, 3, PreVote(3, rank(3), False, 0), 9.0) == [StaleEpoch(3)]
+    assert response(bully, 2, RequestVote(3, rank(2), 0), 9.0) == [Vote(3)]
 
 
 @pytest.mark.parametrize("more", [position(2, 1), position(1, 8)])
@@ -230,23 +230,23 @@ def test_a_node_with_a_newer_log_refuses_to_vote_and_starts_its_own_election(
 ) -> None:
     bully = node(at=more)
     less = rank(2, position(1, 7))
-    alive, ask = answer(bully, 2, RequestVote(3, less, 0), QUIET)
+    alive, ask = response(bully, 2, RequestVote(3, less, 0), QUIET)
     assert alive == Alive(3, bully.rank)
     # The node becomes a candidate itself, for the epoch after the one in the request.
     assert ask == PreVote(4, bully.rank, False, 0)
-    assert bully.state is State.CHECKING
-    assert answer(bully, 2, PreVote(3, less, True, 0), QUIET) == [Alive(3, bully.rank)]
+    assert bully.state is State.PRE_CANDIDATE
+    assert response(bully, 2, PreVote(3, less, True, 0), QUIET) == [Alive(3, bully.rank)]
 
 
 def test_with_equal_logs_the_older_process_has_priority_unless_the_other_insists() -> None:
     bully = node(started=1_000)
-    assert answer(bully, 2, PreVote(1, rank(2), False, 0), QUIET)[0] == Alive(1, bully.rank)
-    assert answer(bully, 2, PreVote(1, rank(2), True, 0), QUIET) == [PreVoteReply(1, True)]
-    assert answer(bully, 2, PreVote(1, rank(2, started=900), False, 0), QUIET) == [
+    assert response(bully, 2, PreVote(1, rank(2), False, 0), QUIET)[0] == Alive(1, bully.rank)
+    assert response(bully, 2, PreVote(1, rank(2), True, 0), QUIET) == [PreVoteReply(1, True)]
+    assert response(bully, 2, PreVote(1, rank(2, started=900), False, 0), QUIET) == [
         PreVoteReply(1, True)
     ]
     # The start time matters only for pre-votes. A real vote depends only on the log.
-    assert answer(bully, 2, RequestVote(1, rank(2), 0), QUIET) == [Vote(1)]
+    assert response(bully, 2, RequestVote(1, rank(2), 0), QUIET) == [Vote(1)]
 
 
 def test_a_candidate_that_yielded_to_a_node_that_did_not_win_insists_next_time() -> None:
@@ -258,16 +258,16 @@ def test_a_candidate_that_yielded_to_a_node_that_did_not_win_insists_next_time()
     bully.tick(bully.due)
     assert sent(bully.effects())[0] == (2, PreVote(1, bully.rank, True, 0))
     bully.receive(2, Alive(1, rank(2)), bully.due)
-    assert bully.state is State.CHECKING
+    assert bully.state is State.PRE_CANDIDATE
     bully.receive(3, PreVoteReply(1, True), bully.due)
-    assert bully.state is State.STANDING
+    assert bully.state is State.CANDIDATE
 
 
 @pytest.mark.parametrize("refusal", [PreVoteReply(1, False), StaleEpoch(1)])
 def test_a_round_ends_early_when_a_majority_refuses(refusal: Message) -> None:
     bully = standing(node())
     bully.receive(2, refusal, TIMEOUT)
-    assert bully.state is State.STANDING
+    assert bully.state is State.CANDIDATE
     bully.receive(3, refusal, TIMEOUT)
     assert bully.state is State.STARTING
     assert bully.due < 1.5 * TIMEOUT
@@ -289,36 +289,36 @@ def test_a_node_that_has_just_heard_from_its_primary_refuses_to_vote() -> None:
         PreVote(6, rank(3, position(7, 7)), True, 0),
         RequestVote(6, rank(3, position(7, 7)), 0),
     ):
-        assert answer(bully, 3, message, 1.0 + QUIET - 0.001) == [PreVoteReply(6, False)]
+        assert response(bully, 3, message, 1.0 + QUIET - 0.001) == [PreVoteReply(6, False)]
     assert bully.state is State.FOLLOWING
-    assert answer(bully, 3, PreVote(6, rank(3, position(7, 7)), True, 0), 1.0 + QUIET) == [
+    assert response(bully, 3, PreVote(6, rank(3, position(7, 7)), True, 0), 1.0 + QUIET) == [
         PreVoteReply(6, True)
     ]
 
 
 def test_a_node_that_has_just_started_neither_votes_nor_starts_an_election() -> None:
     bully = node()
-    assert answer(bully, 2, RequestVote(1, rank(2), 0), QUIET - 0.001) == [PreVoteReply(1, False)]
+    assert response(bully, 2, RequestVote(1, rank(2), 0), QUIET - 0.001) == [PreVoteReply(1, False)]
     bully.force(QUIET - 0.001)
     assert bully.state is State.STARTING
     bully.force(QUIET)
-    assert bully.state is State.CHECKING
+    assert bully.state is State.PRE_CANDIDATE
 
 
 def test_a_secondary_votes_at_once_if_its_primary_has_released_the_epoch() -> None:
     bully = following(node())
-    assert answer(bully, 3, PreVote(6, rank(3, position(7, 7)), False, 4), 1.1) == [
+    assert response(bully, 3, PreVote(6, rank(3, position(7, 7)), False, 4), 1.1) == [
         PreVoteReply(6, False)
     ]
-    assert answer(bully, 3, PreVote(6, rank(3, position(7, 7)), False, 5), 1.1) == [
+    assert response(bully, 3, PreVote(6, rank(3, position(7, 7)), False, 5), 1.1) == [
         PreVoteReply(6, True)
     ]
-    assert answer(bully, 3, RequestVote(6, rank(3, position(7, 7)), 5), 1.1) == [Vote(6)]
+    assert response(bully, 3, RequestVote(6, rank(3, position(7, 7)), 5), 1.1) == [Vote(6)]
 
 
 def test_a_node_that_is_not_a_member_neither_votes_nor_starts_an_election() -> None:
     bully = node(members=[2, 3])
-    assert answer(bully, 2, RequestVote(1, rank(2), 0), 9.0) == [PreVoteReply(1, False)]
+    assert response(bully, 2, RequestVote(1, rank(2), 0), 9.0) == [PreVoteReply(1, False)]
     bully.tick(TIMEOUT)
     assert sent(bully.effects()) == []
     # The node still follows a primary.
@@ -333,18 +333,18 @@ def test_a_message_from_an_earlier_epoch_is_rejected_with_the_current_epoch(
     message: Message,
 ) -> None:
     bully = following(node(), number=5)
-    assert answer(bully, 3, message, 1.0) == [StaleEpoch(5)]
+    assert response(bully, 3, message, 1.0) == [StaleEpoch(5)]
     assert bully.primary == 2
 
 
 def test_a_later_epoch_is_persisted_before_its_primary_is_followed() -> None:
     bully = following(node(), number=5)
     bully.receive(3, Heartbeat(6, 7.5), 1.0)
-    keep, turned, obeyed = bully.effects()
+    keep, turned, reply = bully.effects()
     assert keep == Persist(6, 3)
     assert isinstance(turned, StateChanged)
     assert turned.primary == 3
-    assert obeyed == Send(3, HeartbeatReply(6, 7.5, START))
+    assert reply == Send(3, HeartbeatReply(6, 7.5, START))
 
 
 @pytest.mark.parametrize(
@@ -359,7 +359,7 @@ def test_a_primary_steps_down_for_a_later_epoch(message: Message) -> None:
 
 def test_a_primary_ignores_a_heartbeat_from_another_node_in_its_own_epoch() -> None:
     bully = serving(node())
-    assert answer(bully, 2, Heartbeat(1, 0.0), TIMEOUT) == []
+    assert response(bully, 2, Heartbeat(1, 0.0), TIMEOUT) == []
     assert bully.state is State.PRIMARY
 
 
@@ -418,7 +418,7 @@ def test_a_primary_whose_lease_has_lapsed_serves_again_when_a_majority_replies()
     now = TIMEOUT + 3.0
     bully.tick(now)
     assert bully.state is State.PRIMARY
-    assert answer(bully, 3, PreVote(2, rank(3, started=1), False, 0), now) == [
+    assert response(bully, 3, PreVote(2, rank(3, started=1), False, 0), now) == [
         PreVoteReply(2, False)
     ]
     # This heartbeat reply waited in a socket while the primary was paused. It is too old to renew
@@ -453,7 +453,7 @@ def test_a_secondary_refuses_pre_votes_while_it_waits_for_a_connected_primary() 
         (3, 0, 1.0 + TIMING.silence - QUIET, True),
     ):
         ask = PreVote(6, rank(sender, started=1), False, released)
-        assert answer(bully, sender, ask, now) == [PreVoteReply(6, agrees)]
+        assert response(bully, sender, ask, now) == [PreVoteReply(6, agrees)]
 
 
 def test_a_longer_election_timeout_replaces_the_silence_timeout() -> None:
@@ -463,8 +463,10 @@ def test_a_longer_election_timeout_replaces_the_silence_timeout() -> None:
 
 def test_a_primary_votes_for_another_node_only_after_its_lease_has_expired() -> None:
     bully = serving(node())
-    assert answer(bully, 2, RequestVote(2, rank(2), 0), TIMEOUT + 0.399) == [PreVoteReply(2, False)]
-    assert answer(bully, 2, RequestVote(2, rank(2), 0), TIMEOUT + 0.4) == [Vote(2)]
+    assert response(bully, 2, RequestVote(2, rank(2), 0), TIMEOUT + 0.399) == [
+        PreVoteReply(2, False)
+    ]
+    assert response(bully, 2, RequestVote(2, rank(2), 0), TIMEOUT + 0.4) == [Vote(2)]
     assert bully.state is State.YIELDING
 
 
@@ -497,8 +499,8 @@ def test_a_winner_steps_down_only_once_for_a_node_with_a_newer_log() -> None:
 
 def test_the_named_successor_starts_an_election_at_once() -> None:
     bully = following(node(at=position(4, 2)))
-    assert answer(bully, 2, StepDown(5, 1), 1.1) == [PreVote(6, bully.rank, True, 5)]
-    assert bully.state is State.CHECKING
+    assert response(bully, 2, StepDown(5, 1), 1.1) == [PreVote(6, bully.rank, True, 5)]
+    assert bully.state is State.PRE_CANDIDATE
 
 
 def test_the_other_secondaries_give_the_named_successor_time_to_win() -> None:

@@ -10,10 +10,10 @@ from nuntwist.cluster.bully.election.quorum import LogPositions, Tally
 
 def tally(agree: str, refuse: str) -> Tally:
     """Return the tally of node 1. Each digit of the arguments is the id of another node."""
-    told = Tally(1)
-    told.agreed.update(map(int, agree))
-    told.refused.update(map(int, refuse))
-    return told
+    votes = Tally(1)
+    votes.agreed.update(map(int, agree))
+    votes.refused.update(map(int, refuse))
+    return votes
 
 
 @pytest.mark.parametrize(
@@ -39,10 +39,10 @@ def tally(agree: str, refuse: str) -> Tally:
 def test_a_round_is_won_by_a_majority_of_complete_logs_or_by_all_members(
     members: str, agree: str, refuse: str, incomplete: str, won: bool, lost: bool
 ) -> None:
-    told, all_of_them = tally(agree, refuse), set(map(int, members))
+    votes, all_of_them = tally(agree, refuse), set(map(int, members))
     majority = len(members) // 2 + 1
-    assert told.is_won(all_of_them, majority, set(map(int, incomplete))) is won
-    assert told.is_lost(all_of_them, majority) is lost
+    assert votes.is_won(all_of_them, majority, set(map(int, incomplete))) is won
+    assert votes.is_lost(all_of_them, majority) is lost
 
 
 MINE = Position(Epoch(2, 1), 10)

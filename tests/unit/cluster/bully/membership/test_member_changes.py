@@ -24,7 +24,7 @@ class Epoch:
         self.ready: dict[int, str] = {}
         self.following = {1, 2, 3}
         self.logged: list[list[int]] = []
-        self.answers: list[object] = []
+        self.responses: list[object] = []
         known = {node: f"node-{node}" for node in range(1, members + 1)}
         self.changing = MemberChanges(Membership(7, known), BEGINS, self.configure)
 
@@ -41,15 +41,15 @@ class Epoch:
         self.next()
 
     def leave(self, node: int) -> None:
-        self.changing.leave(node).addBoth(self.answers.append)
+        self.changing.leave(node).addBoth(self.responses.append)
         self.next()
 
     def refusal(self) -> str:
         """Return the message of the only response, which must be an error."""
-        [answer] = self.answers
-        assert isinstance(answer, Failure)
-        assert isinstance(answer.value, CommandError)
-        return str(answer.value)
+        [response] = self.responses
+        assert isinstance(response, Failure)
+        assert isinstance(response.value, CommandError)
+        return str(response.value)
 
 
 def test_a_learner_becomes_a_member_once_an_entry_of_the_epoch_is_committed() -> None:
@@ -66,11 +66,11 @@ def test_the_next_change_waits_until_the_last_one_is_committed() -> None:
     epoch.commit()
     epoch.leave(3)
     epoch.leave(2)
-    assert (epoch.logged, epoch.answers) == ([[1, 2]], [])
+    assert (epoch.logged, epoch.responses) == ([[1, 2]], [])
     epoch.commit()
-    assert (epoch.logged, epoch.answers) == ([[1, 2], [1]], [None])
+    assert (epoch.logged, epoch.responses) == ([[1, 2], [1]], [None])
     epoch.commit()
-    assert epoch.answers == [None, None]
+    assert epoch.responses == [None, None]
 
 
 def test_removals_are_logged_before_additions() -> None:
@@ -104,7 +104,7 @@ def test_removing_a_node_that_is_not_a_member_succeeds_without_a_log_entry() -> 
     epoch = Epoch()
     epoch.commit()
     epoch.leave(9)
-    assert epoch.answers == [None]
+    assert epoch.responses == [None]
     assert epoch.logged == []
 
 

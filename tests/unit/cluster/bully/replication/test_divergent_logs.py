@@ -47,10 +47,10 @@ class Parted:
     def part(self, *commands: str) -> list[str]:
         """Isolate node 1, run the commands on it, and let the others elect a new primary."""
         self.set.isolate(1)
-        answers = [self.old.ask(command) for command in commands]
+        responses = [self.old.ask(command) for command in commands]
         self.set.run(3.0)
         assert self.set.primary() in (2, 3)
-        return answers
+        return responses
 
     def go_on(self, *commands: str) -> None:
         """Run the commands on the new primary."""
@@ -70,8 +70,8 @@ def test_the_divergent_writes_of_an_old_primary_are_saved_and_replaced() -> None
     with capturedLogs() as logged:
         parted.heal()
     file = f"divergent-1-{parted.common + 1}.op"
-    told = [formatEvent(event) for event in logged if file in formatEvent(event)]
-    assert told == [
+    log_lines = [formatEvent(event) for event in logged if file in formatEvent(event)]
+    assert log_lines == [
         f"the full sync replaces 6 entries after {parted.common} that other nodes may not have;"
         f" nun-db oplog dump {file}, in the data directory, shows them, and nun-db oplog replay"
         f" {file} writes them again",
@@ -123,23 +123,23 @@ def test_a_restarted_old_primary_drops_its_divergent_entries_without_a_full_sync
 
 def run_random(seed: int, durability: str, restarts: bool) -> None:
     """Isolate or kill nodes at random while writing, and check that all nodes converge."""
-    nodes, chance = MemorySet(3, seed, durability), random.Random(seed)
+    nodes, rng = MemorySet(3, seed, durability), random.Random(seed)
     nodes.run(2.0)
     nodes.nodes[nodes.primary()].admin("create-db d t newer", "create-db e t")
     nodes.run(0.5)
     written, dead = 0, set[int]()
     undone = 0
     for _ in range(40):
-        what = chance.choice(["cut", "heal", "heal", "slow", "kill", "start", *["write"] * 4])
+        what = rng.choice(["cut", "heal", "heal", "slow", "kill", "start", *["write"] * 4])
         if what == "cut" and not dead:
             leading = [me for me in nodes.ids if nodes.nodes[me].node.info.role == "Primary"]
-            nodes.isolate(chance.choice(leading or nodes.ids))
+            nodes.isolate(rng.choice(leading or nodes.ids))
         elif what == "heal" and not dead:
             nodes.heal()
         elif what == "slow":
-            nodes.delay = chance.choice([0.001, 0.02])
+            nodes.delay = rng.choice([0.001, 0.02])
         elif what == "kill" and restarts and not dead:
-            node = chance.choice(nodes.ids)
+            node = rng.choice(nodes.ids)
             undone += nodes.nodes[node].node.counters.entries_cut
             nodes.kill(node)
             dead.add(node)
@@ -149,16 +149,16 @@ def run_random(seed: int, durability: str, restarts: bool) -> None:
         for me in set(nodes.ids) - dead:
             if nodes.nodes[me].node.info.role != "Primary":
                 continue
-            client = nodes.nodes[me].admin(f"use-db {chance.choice('de')} t")
-            for _ in range(chance.randrange(6)):
+            client = nodes.nodes[me].admin(f"use-db {rng.choice('de')} t")
+            for _ in range(rng.randrange(6)):
                 written += 1
-                key = f"k{chance.randrange(6)}"
-                word = chance.choice(["set", "set", "set", "remove", "increment", "create-user"])
+                key = f"k{rng.randrange(6)}"
+                word = rng.choice(["set", "set", "set", "remove", "increment", "create-user"])
                 value = {"remove": "", "increment": "1"}.get(word, str(written))
                 key = "n" if word == "increment" else key
                 client.send(f"{word} {key} {value}".strip())
             client.close()
-        nodes.run(chance.choice([0.01, 0.3, 1.0]))
+        nodes.run(rng.choice([0.01, 0.3, 1.0]))
     nodes.cut.clear()
     nodes.delay = 0.001
     for me in tuple(dead):

@@ -198,7 +198,7 @@ def test_a_write_that_was_queued_behind_another_also_waits_for_a_majority() -> N
     assert bob.received() == UNKNOWN
 
 
-class Told:
+class Summary:
     """Records the values that a watcher receives. Each write of the test uses a higher value."""
 
     def __init__(self, client: LineConnection) -> None:
@@ -215,45 +215,43 @@ class Told:
 @pytest.mark.parametrize("seed", seeds(8))
 def test_no_acknowledged_or_observed_write_is_lost_under_random_faults(seed: int) -> None:
     nodes = MemorySet(3, seed, ("os", "disk")[seed % 2], concern=MAJORITY)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     nodes.run(2.0)
     nodes.nodes[nodes.primary()].admin("create-db d t")
     nodes.run(0.5)
-    watchers = [Told(user(nodes, me, "a", "b")) for me in nodes.ids]
+    watchers = [Summary(user(nodes, me, "a", "b")) for me in nodes.ids]
     asked: list[tuple[int, LineConnection]] = []
     written, dead = 0, 0
     for _ in range(60):
-        what = chance.choice(
-            ["cut the primary", "one way", "heal", "heal", "kill", "start", "", ""]
-        )
+        what = rng.choice(["cut the primary", "one way", "heal", "heal", "kill", "start", "", ""])
         leading = [
             me for me in nodes.ids if me != dead and nodes.nodes[me].node.info.role == "Primary"
         ]
         if what == "kill" and not dead and seed % 4 > 1:
-            dead = chance.choice(leading or nodes.ids)
+            dead = rng.choice(leading or nodes.ids)
             nodes.kill(dead)
         elif dead and what in ("start", "heal"):
             nodes.cut.clear()
             nodes.restart(dead)
             until_current(nodes, dead)
-            watchers.append(Told(user(nodes, dead, "a", "b")))
+            watchers.append(Summary(user(nodes, dead, "a", "b")))
             dead = 0
         elif what == "cut the primary" and leading:
-            nodes.isolate(chance.choice(leading))
+            nodes.isolate(rng.choice(leading))
         elif what == "one way":
-            nodes.cut.add((chance.choice(nodes.ids), chance.choice(nodes.ids)))
+            nodes.cut.add((rng.choice(nodes.ids), rng.choice(nodes.ids)))
         elif what == "heal":
             nodes.heal()
         for me in leading:
-            for _ in range(chance.randrange(4)):
+            for _ in range(rng.randrange(4)):
                 written += 1
                 client = user(nodes, me)
                 # Both writes share one log record, so they survive or are lost together. The unique
                 # key ``kept...`` later shows which happened, even if the first key has been
                 # overwritten.
-                client.send(f"set {chance.choice('ab')} {written}\nset kept{written} 1")
+                client.send(f"set {rng.choice('ab')} {written}\nset kept{written} 1")
                 asked.append((written, client))
-        nodes.run(chance.choice([0.002, 0.01, 0.3, 1.0]))
+        nodes.run(rng.choice([0.002, 0.01, 0.3, 1.0]))
         for watcher in watchers:
             watcher.note()
     if dead:
@@ -264,18 +262,20 @@ def test_no_acknowledged_or_observed_write_is_lost_under_random_faults(seed: int
         nodes.run(1.0)
     assert_all_alike(nodes)
     keys = user(nodes, 1).ask("keys kept*").split()[1]
-    kept = {int(key.removeprefix("kept")) for key in keys.split(",") if key}
-    answers = {number: client.received() for number, client in asked}
-    assert set(answers.values()) <= {"", "ok \n" * 2, UNKNOWN * 2, NO_MAJORITY * 2}
+    remaining = {int(key.removeprefix("kept")) for key in keys.split(",") if key}
+    responses = {number: client.received() for number, client in asked}
+    assert set(responses.values()) <= {"", "ok \n" * 2, UNKNOWN * 2, NO_MAJORITY * 2}
     # A response may be missing only in the runs that kill nodes.
-    assert "" not in answers.values() or seed % 4 > 1
-    assert {number for number, answer in answers.items() if answer.startswith("ok")} <= kept
+    assert "" not in responses.values() or seed % 4 > 1
+    assert {
+        number for number, response in responses.items() if response.startswith("ok")
+    } <= remaining
     for watcher in watchers:
         watcher.note()
         for values in watcher.values.values():
             # A watcher may receive the same value again after a full sync.
             assert values == sorted(values)
-            assert set(values) <= kept
+            assert set(values) <= remaining
 
 
 def test_pending_http_and_websocket_writes_fail_when_the_primary_steps_down(

@@ -83,7 +83,7 @@ def test_common_index_finds_the_last_shared_entry_of_random_logs(
     shared: list[tuple[int, int]],
     ours: list[tuple[int, int]],
     theirs: list[tuple[int, int]],
-    told: int,
+    reported: int,
 ) -> None:
     def rising(first: int, step: int, tail: list[tuple[int, int]]) -> list[tuple[int, int]]:
         # Epoch numbers increase, and the two logs share no epoch after they have diverged.
@@ -93,9 +93,9 @@ def test_common_index_finds_the_last_shared_entry_of_random_logs(
     begin = 2 * len(head) + 1
     one, other = log_of(*head, *rising(begin, 0, ours)), log_of(*head, *rising(begin, 1, theirs))
     common = sum(count for _, count in head)
-    found = common_index(one, have(other, told))
+    found = common_index(one, have(other, reported))
     if found is None:
-        assert told < len(head) + len(theirs)
+        assert reported < len(head) + len(theirs)
     else:
         assert found == common
 

@@ -82,11 +82,11 @@ def test_no_state_check_is_logged_while_nothing_changes() -> None:
 @pytest.mark.many_cases
 def test_all_states_are_equal_after_random_writes_and_restores() -> None:
     nodes, client = made()
-    chance = random.Random(7)
+    rng = random.Random(7)
     for number in range(300):
-        key = f"k{chance.randrange(5)}"
+        key = f"k{rng.randrange(5)}"
         client.send(
-            chance.choice(
+            rng.choice(
                 (f"set {key} {number}", f"remove {key}", "increment n", f"set-safe {key} 0 x")
             )
         )
@@ -161,9 +161,9 @@ def test_a_corrupt_state_is_reported_and_a_full_sync_repairs_it(value: bytes | N
         nodes.run(EVERY)
     assert alarms(nodes) == [1, 0, 0]
     assert agreed(nodes) == {2: before, 3: nodes.nodes[1].oplog.last.index}
-    (told,) = [formatEvent(event) for event in logged if event["log_level"] >= LogLevel.error]
-    assert "the state of the node at node-2:3014 differs from that of this primary" in told
-    assert "full-sync" in told
+    (log_line,) = [formatEvent(event) for event in logged if event["log_level"] >= LogLevel.error]
+    assert "the state of the node at node-2:3014 differs from that of this primary" in log_line
+    assert "full-sync" in log_line
     text = nodes.nodes[1].admin().ask("cluster-state json").split(" ", 1)[1].split("\n")[0]
     assert [one["differs"] for one in json.loads(text)["replicas"]] == [False, True, False]
     # The log message recommends a full sync. Check that this repairs the node.

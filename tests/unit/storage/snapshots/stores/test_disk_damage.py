@@ -126,7 +126,7 @@ def test_the_bytes_of_a_snapshot_match_the_documented_format(
     # Pin the version: the header names the release, and the last checksum covers the header.
     monkeypatch.setattr("nuntwist.storage.snapshots.stores.disk.__version__", "0.1.0")
     files = MemoryFiles()
-    storage = DiskStorage(files, maybeDeferred, chance=random.Random(1))
+    storage = DiskStorage(files, maybeDeferred, rng=random.Random(1))
     head = SnapshotHeader(7, b"shop", b"newer", 0x1122, Epoch(3, 0xABC), 1, 9, ((8, b"e"),))
     ops: list[LogEntry] = [
         (b"value", 3, 0x1121, 0x0102030405060708, SET, 7, b"key"),

@@ -52,8 +52,8 @@ def setup(**settings: str) -> StorageSetup:
 @pytest.mark.usefixtures("plugin")
 def test_a_storage_of_a_plugin_is_found_by_its_name() -> None:
     given = setup(STORAGE_STRATEGY="Forgetful")
-    made: Any = make_storage(given)
-    assert made.made_for == given
+    created: Any = make_storage(given)
+    assert created.made_for == given
     with pytest.raises(StartError, match="set only NUN_STORAGE_STRATEGY"):
         make_storage(setup(STORAGE_READ_STRATEGY="forgetful"))
 
@@ -76,13 +76,13 @@ S3 = {"S3_BUCKET": "bucket", "S3_PREFIX": "p", "S3_KEY_ID": "id", "S3_SECRET_KEY
 def test_the_settings_select_the_s3_prefixes_to_read_from_and_write_to(
     given: dict[str, str], source: str | None, target: str | None
 ) -> None:
-    made: Any = make_storage(setup(**S3, **given))
-    assert isinstance(made, DiskStorage)
+    created: Any = make_storage(setup(**S3, **given))
+    assert isinstance(created, DiskStorage)
     if source is target is None:
-        assert made._copy is None
+        assert created._copy is None
         return
-    prefixes = (made._copy.source, made._copy.target)
-    assert [one and one.uri() for one in prefixes] == [
+    prefixes = (created._copy.source, created._copy.target)
+    assert [prefixe and prefixe.uri() for prefixe in prefixes] == [
         one and f"s3://bucket/{one}" for one in (source, target)
     ]
     assert (prefixes[0] is prefixes[1]) == (source == target)

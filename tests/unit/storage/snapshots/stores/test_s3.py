@@ -62,10 +62,10 @@ def client() -> Iterator[Any]:
     server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
     server.start()
     host, port = server.get_host_and_port()
-    made = connect(f"http://{host}:{port}", "key-id", "secret", inflight=4, retries=1)
-    made.create_bucket(Bucket=BUCKET)
-    yield made
-    made.close()
+    created = connect(f"http://{host}:{port}", "key-id", "secret", inflight=4, retries=1)
+    created.create_bucket(Bucket=BUCKET)
+    yield created
+    created.close()
     server.stop()
 
 
