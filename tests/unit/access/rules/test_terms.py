@@ -254,3 +254,11 @@ def test_a_secondary_ends_watches_and_refuses_writes_when_access_is_lost(
     assert refused(nodes.call(bob, "set", key="messages/1/a", value=2))[0] == "forbidden"
     blocked = nodes.page(token_of("eve", "admin", "blocked"))
     assert refused(nodes.call(blocked, "remove", key="rooms/1"))[0] == "forbidden"
+
+
+def test_a_condition_never_finds_a_reserved_key() -> None:
+    site = Site('[keys."notes/{topic}"]\nread = "exists {topic}"')
+    site.set({"news": 1})
+    page = site.visitor("ann")
+    assert page.call("get", key="notes/news") == {}
+    assert refused(page.call("get", key="notes/$$token")) == ("forbidden", "notes/{topic}", "read")

@@ -153,6 +153,17 @@ def test_a_run_that_ignores_its_timeout_cannot_write(node: MemoryNode, mailer: M
     assert "over 60 s" in ask(node, "jobs")["jobs"][0]["error"]
 
 
+def test_a_run_cannot_write_to_a_database_that_has_replaced_its_own(
+    node: MemoryNode, mailer: Mailer
+) -> None:
+    order(node)
+    node.admin("drop-db shop", "create-db shop tok")
+    assert mailer.cancelled == 0, "the runner must not have noticed yet"
+    mailer.waits[0].callback(None)
+    node.clock.advance(2)
+    assert ask(node, "get", key="sent") == {}
+
+
 def test_a_job_can_use_the_calls_of_the_python_client(node: MemoryNode, mailer: Mailer) -> None:
     async def use(db: JobDatabase) -> None:
         await db.set_many({f"likes/{number}": {"n": number} for number in range(1_200)})

@@ -296,6 +296,23 @@ def test_timed_out_routes_cannot_write_or_pile_up_threads(
     assert ask(node, "get", key="done")["value"] == 1
 
 
+def test_an_address_is_served_again_when_its_late_routes_return(gate: threading.Event) -> None:
+    app = new_app()
+    app.route("/slow", timeout=1)(lambda db, request: Response(json=gate.wait(LIMIT)))
+    app.route("/quick")(lambda db, request: Response())
+    node = start(app)
+    for _ in range(runner.MAX_LATE_OF_ADDRESS):
+        Client(node, "GET /slow")
+    node.clock.advance(2)
+    assert Client(node, "GET /slow").status == 429
+    gate.set()
+    for thread in application_threads("route"):
+        thread.join(LIMIT)
+    # While it waits for this response, the node handles the ends of the late threads.
+    Client(node, "GET /quick", address=2).wait()
+    assert Client(node, "GET /slow").wait()[0] == 200
+
+
 def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: threading.Event) -> None:
     node = start(blocking_app(gate))
     slow = Client(node, "GET /slow")

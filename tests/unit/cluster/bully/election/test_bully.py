@@ -217,6 +217,22 @@ def test_a_vote_is_persisted_before_it_is_sent_and_is_cast_once_per_epoch() -> N
     assert response(bully, 3, RequestVote(4, rank(3), 0), QUIET) == [Vote(4)]
 
 
+@pytest.mark.parametrize("epoch_number", [3, 5])
+def test_a_candidate_ignores_the_replies_of_another_epoch(epoch_number: int) -> None:
+    bully = standing(node(promised=(3, 1)))
+    for reply in (
+        Vote(epoch_number),
+        PreVoteReply(epoch_number, False),
+        Alive(epoch_number, rank(2)),
+        StaleEpoch(3),
+    ):
+        bully.receive(2, reply, TIMEOUT)
+        bully.receive(3, reply, TIMEOUT)
+        assert bully.state is State.CANDIDATE
+    bully.receive(2, Vote(4), TIMEOUT)
+    assert bully.state is State.PRIMARY
+
+
 def test_a_vote_from_before_a_restart_still_binds_the_node() -> None:
     bully = node(promised=(3, 2))
     assert response(bully, 3, RequestVote(3, rank(3), 0), 9.0) == [StaleEpoch(3)]
@@ -376,6 +392,19 @@ def test_the_lease_starts_when_the_heartbeat_that_a_majority_acknowledged_was_se
     # A late reply to an older heartbeat does not shorten the lease.
     bully.receive(3, HeartbeatReply(1, TIMEOUT + 0.1, START), TIMEOUT + 0.39)
     assert bully.lease() == TIMEOUT + 0.2 + TIMING.lease
+
+
+@pytest.mark.parametrize(("epoch_number", "renews"), [(3, False), (4, True), (5, False)])
+@pytest.mark.parametrize("is_heartbeat", [False, True])
+def test_only_an_acknowledgement_of_this_epoch_renews_the_lease(
+    epoch_number: int, renews: bool, is_heartbeat: bool
+) -> None:
+    bully = serving(node(promised=(3, 1)))
+    if is_heartbeat:
+        bully.receive(2, HeartbeatReply(epoch_number, 3.0, START), 3.0)
+    else:
+        bully.log_acknowledged(2, epoch_number, 3.0)
+    assert bully.serves(3.0) is renews
 
 
 def test_a_primary_whose_connections_have_closed_steps_down_within_a_second() -> None:
