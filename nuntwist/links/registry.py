@@ -37,7 +37,7 @@ class Sites:
         """Generate a random replica id, site id or lineage id."""
         return self._random_bytes(8).hex()
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Discard the replication state of the previous epoch. Call this when the node becomes
         primary, before it logs anything."""
         self._sites = {}

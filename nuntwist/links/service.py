@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Action
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
@@ -70,7 +71,7 @@ class _Linked:
 
 
 @dataclass(eq=False)
-class Links:
+class Links(NodePart):
     """The links of a node.
 
     :param unseal: decrypts the stored token of an outgoing link.
@@ -90,9 +91,9 @@ class Links:
     _timer: IDelayedCall | None = None
     _has_stopped: bool = False
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Start the links. Call this when the node becomes primary, before it logs anything."""
-        self.parts.sites.lead()
+        self.parts.sites.become_primary()
         self.review()
 
     def stop(self) -> None:

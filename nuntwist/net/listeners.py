@@ -17,6 +17,7 @@ import socket
 import stat
 from typing import Any, Final
 
+from twisted.application.service import Service
 from twisted.internet import tcp, unix
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.endpoints import serverFromString
@@ -257,7 +258,7 @@ def share_port(port: Any) -> int:
     return descriptor
 
 
-class Listeners:
+class Listeners(Service):
     """The listeners of a node.
 
     :param certificates: collects the certificates of the listeners.
@@ -327,10 +328,11 @@ class Listeners:
         listening: IListeningPort = port
         return listening
 
-    def close(self) -> Deferred[Any]:
+    def stopService(self) -> Deferred[Any]:
         """Stop listening.
 
         :return: fires when all ports are closed.
         """
+        super().stopService()
         ports, self._ports = self._ports, []
         return DeferredList([maybeDeferred(port.stopListening) for port in ports])

@@ -29,13 +29,13 @@ from twisted.internet.endpoints import serverFromString
 from twisted.internet.interfaces import IOpenSSLContextFactory
 from twisted.internet.protocol import Factory
 from twisted.internet.ssl import Certificate, trustRootFromCertificates
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
 from nuntwist.errors import StartError, counted, reason_of
 
 HTTP_REQUESTS: Final = tuple(
@@ -231,7 +231,7 @@ WARNING: Final = timedelta(days=14)
 """How long before a certificate expires the warnings begin."""
 
 
-class Certificates:
+class Certificates(Timer):
     """Reloads the listeners' certificates, and warns when they or the peer CA are about to expire.
 
     :param peer_ca: the path of the CA certificates that verify other nodes; empty for none.
@@ -240,12 +240,11 @@ class Certificates:
     _logger = Logger()
 
     def __init__(self, clock: IClock, peer_ca: str) -> None:
-        self._clock = clock
+        super().__init__(clock, CHECK_SECONDS, self.check_expiry)
         self._peer_ca = peer_ca
         self._listeners: list[tuple[str, ReloadableContext]] = []
         self._settings: dict[ReloadableContext, str] = {}
         self._authority_expiry: float | None = None
-        self._daily = LoopingCall(self.check_expiry)
 
     def check_authority(self) -> None:
         """Check that the CA certificates in NUN_PEER_CA can be read, and warn if they expire soon.
@@ -275,15 +274,6 @@ class Certificates:
         if self._authority_expiry is not None:
             found["NUN_PEER_CA"] = self._authority_expiry
         return found
-
-    def start(self) -> None:
-        """Check the expiry once a day."""
-        self._daily.clock = self._clock
-        self._daily.start(CHECK_SECONDS, now=False)
-
-    def stop(self) -> None:
-        if self._daily.running:
-            self._daily.stop()
 
     def reload(self) -> None:
         """Read keys and certificates again, for new connections."""

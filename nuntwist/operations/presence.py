@@ -27,6 +27,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Principal
 from nuntwist.base.clock import cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, StoredDatabase
@@ -69,7 +70,7 @@ def _advance(steps: Iterator[None]) -> bool:
     return True
 
 
-class Presence:
+class Presence(NodePart):
     """Tracks which sessions are connected, and removes the ephemeral keys of those that are gone.
 
     :param address: the address of this node.
@@ -112,11 +113,14 @@ class Presence:
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
         pipeline.connections.closed_listeners.append(self._left)
-        pipeline.journal.reset_listeners.append(self.watch_all_owners)
+        pipeline.journal.reset_listeners.append(self._watch_all_owners)
         pipeline.state.feed.of_keys.append((LIFETIME_PREFIX, self._watch_owners))
         pipeline.state.feed.of_keys.append((LIFETIME_PREFIX, self._close_if_moved))
 
-    def watch_all_owners(self) -> None:
+    def become_primary(self) -> None:
+        self._watch_all_owners()
+
+    def _watch_all_owners(self) -> None:
         """Start the periodic check for disconnected owners of ephemeral keys. It repeats every
         ``SWEEP_SECONDS`` while such keys exist."""
         for database in self._catalogue.by_id.values():
@@ -229,7 +233,7 @@ class Presence:
     def _sweep(self) -> None:
         def again(outcome: object) -> object:
             self._timer = None
-            self.watch_all_owners()
+            self._watch_all_owners()
             if self._absent_since or self._unreachable_since:
                 # Even if no ephemeral keys are left, one more check is needed to clear
                 # `_absent_since` and `_unreachable_since`.

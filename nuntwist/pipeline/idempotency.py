@@ -186,7 +186,7 @@ class IdempotencyTable:
         self._postponed = Recent[tuple[int, bytes], int](UNLOGGED)
         self._primary_since = clock.wall()
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Begin an epoch as the primary."""
         self._primary_since = self._clock.wall()
         # These responses may have been computed after another node had replaced this one.

@@ -21,6 +21,7 @@ from msgspec import Raw, json
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, STAMP, LogEntry, stamp_at
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
@@ -45,7 +46,7 @@ AT_ONCE: Final = 50
 """How many sessions are handled before other work may run."""
 
 
-class ResponseExpiry:
+class ResponseExpiry(NodePart):
     """On the primary, drops the responses that were saved for retried writes once they are too old
     to be needed."""
 
@@ -70,10 +71,10 @@ class ResponseExpiry:
         self._has_stopped = False
         state.feed.of_keys.append((SESSION_PREFIX, self._on_saved))
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Schedule a check for expired responses, if any responses are saved for retries. Called
         when this node becomes the primary."""
-        self._table.lead()
+        self._table.become_primary()
         self._schedule_if_needed()
 
     def _schedule_if_needed(self) -> None:

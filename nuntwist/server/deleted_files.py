@@ -9,13 +9,12 @@ working, and the operator can take a backup. Deleted snapshots are written again
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
 from nuntwist.cluster.hard_state import FILE_NAME
 from nuntwist.errors import counted
 from nuntwist.storage.files import LOCK_NAME, Files
@@ -28,8 +27,7 @@ SHOWN: Final = 3
 """The maximum number of missing files that the error message lists by name."""
 
 
-@dataclass(eq=False)
-class DeletedFiles:
+class DeletedFiles(Timer):
     """Periodically checks that no files have been deleted from the data directory of a running
     node.
 
@@ -37,24 +35,13 @@ class DeletedFiles:
     :param directory: the path of the data directory, for messages.
     """
 
-    oplog: FileOplog
-    files: Files
-    directory: str
-
     _logger = Logger()
 
-    def __post_init__(self) -> None:
-        self._checking = LoopingCall(self._check)
-
-    def start(self, clock: IClock) -> None:
-        """Start the checks."""
-        self._checking.clock = clock
-        self._checking.start(CHECK_SECONDS, now=False)
-
-    def stop(self) -> None:
-        """Stop the checks."""
-        if self._checking.running:
-            self._checking.stop()
+    def __init__(self, oplog: FileOplog, files: Files, directory: str, clock: IClock) -> None:
+        super().__init__(clock, CHECK_SECONDS, self._check)
+        self.oplog = oplog
+        self.files = files
+        self.directory = directory
 
     def _check(self) -> None:
         if self.oplog.failed is not None:

@@ -24,6 +24,7 @@ from nuntwist.app.plugins.listeners import Listening
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.transactions.calls import Functions
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import Epoch, StampClock
 from nuntwist.base.metrics import Counters, NodeInfo
@@ -101,6 +102,7 @@ class Node:
     :param call_at_end: schedules a call for the end of the reactor's iteration.
     :param call_from_thread: schedules a call in the reactor's thread, for jobs that run in threads.
     :param is_new: whether this node has never had data; it may then start from snapshots alone.
+    :param is_worker: whether this is a worker process, which runs no change listeners.
     :param plugins: objects that provide the interfaces of plugins.
     :param fetch: downloads the documents of OpenID providers.
     :param accounts_url: the base URL of the accounts server, from which its public key is fetched.
@@ -108,6 +110,7 @@ class Node:
     :param fatal: ends the process when an exception has interrupted a change of the data.
     :param time_limit: interrupts the code of applications and plugins that blocks the reactor.
     :raise StartError: if a plugin is declared wrongly.
+    :ivar parts: receive each event of the lifecycle, in this order.
     :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
         after recovery.
     :ivar workers: returns the status of the worker processes; the service sets it if any exist.
@@ -131,6 +134,7 @@ class Node:
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         call_from_thread: CallFromThread = no_threads,
         is_new: bool = False,
+        is_worker: bool = False,
         plugins: Sequence[Any] = (),
         fetch: Fetch = no_network,
         accounts_url: str = ACCOUNTS_URL,
@@ -181,6 +185,28 @@ class Node:
         self._add_archives()
         self._add_operations()
         self._add_local_access()
+        self.parts = self._list_parts(is_worker)
+
+    def _list_parts(self, is_worker: bool) -> list[NodePart]:
+        return [
+            # The application's code stops before the threads and sessions that it uses.
+            *(() if is_worker else self._listening),
+            self.jobs,
+            self.routes,
+            self.threads,
+            self.local_requests,
+            # Jobs and links note where an epoch begins, so they precede the other parts that write.
+            self.links,
+            # An aborted restore starts a recount, which the rules then cancel.
+            self.archives,
+            self.expiry,
+            self.response_expiry,
+            self.rules,
+            self.presence,
+            self.provider_keys,
+            self.snapshots,
+            self.indexes,
+        ]
 
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build the parts that sync writes with linked sites (other deployments)."""
@@ -242,6 +268,7 @@ class Node:
             self.pipeline.batches.commit,
             self.limits,
             self.counters,
+            self.clock,
         )
         self.state.feed.of_drops.append(self.snapshots.drop)
 
@@ -459,7 +486,7 @@ class Node:
         self.pipeline.connections.closed_listeners.append(logins.cancel_wait)
         return logins
 
-    # -- the start ---------------------------------------------------------------------------
+    # -- the lifecycle -----------------------------------------------------------------------
 
     def recover(self, files: Files) -> int:
         """Load the snapshots, then replay the log after them.
@@ -498,29 +525,12 @@ class Node:
             )
         return replayed
 
-    def start_listeners(self) -> None:
-        """Start delivering changes to the plugins that are change listeners."""
-        for listener in self._listening:
-            listener.start()
+    def start(self) -> None:
+        """Start the parts. Call this after recovery."""
+        for part in self.parts:
+            part.start()
 
-    def stop(self) -> None:
-        """Close the in-process sessions and the links, and cancel timers and background work."""
-        for listener in self._listening:
-            listener.stop()
-        self.jobs.stop()
-        self.routes.stop()
-        self.threads.stop()
-        self.local_requests.stop()
-        self.provider_keys.stop()
-        self.snapshots.stop_waiting()
-        self.indexes.stop()
-        self.expiry.stop()
-        self.response_expiry.stop()
-        self.rules.stop()
-        self.links.stop()
-        self.presence.stop()
-
-    def lead(self, epoch: Epoch) -> None:
+    def become_primary(self, epoch: Epoch) -> None:
         """Become primary after winning the election for an epoch."""
         self.pipeline.batches.commit()
         self.journal.epoch = epoch
@@ -531,13 +541,19 @@ class Node:
             number=epoch.number,
             index=self.journal.index,
         )
-        self.jobs.lead()
-        self.links.lead()
+        for part in self.parts:
+            part.become_primary()
         self.state.drop_staged(self.catalogue.staged())
-        self.expiry.lead()
-        self.response_expiry.lead()
-        self.rules.lead()
-        self.presence.watch_all_owners()
+
+    def step_down(self) -> None:
+        """Let the parts make their last writes before another node becomes primary."""
+        for part in self.parts:
+            part.step_down()
+
+    def stop(self) -> None:
+        """Close the in-process sessions and the links, and cancel timers and background work."""
+        for part in self.parts:
+            part.stop()
 
     def _has_primary(self) -> bool:
         return self.info.role == "Primary" or self.replica_set.view().primary is not None

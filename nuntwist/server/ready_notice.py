@@ -12,11 +12,11 @@ from collections.abc import Callable
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from nuntwist import __version__
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
 from nuntwist.server.notify import READY
 
 CHECK_SECONDS: Final = 0.05
@@ -26,7 +26,7 @@ JOIN_SECONDS: Final = 30.0
 joined its replica set yet."""
 
 
-class ReadyNotice:
+class ReadyNotice(Timer):
     """Polls until a node serves clients, and then announces it.
 
     :param not_serving: returns why the node cannot serve clients yet; None once it can.
@@ -42,35 +42,27 @@ class ReadyNotice:
         clock: IClock,
         logger: Logger,
     ) -> None:
+        super().__init__(clock, CHECK_SECONDS, self._check, now=True)
         self.ready: Deferred[None] = Deferred()
         self._not_serving = not_serving
         self._notify = notify
-        self._clock = clock
         self._logger = logger
         self._deadline = 0.0
         self._is_late = False
-        self._checks = LoopingCall(self._check)
-        self._checks.clock = clock
 
-    def start(self) -> None:
+    def startService(self) -> None:
         """Start polling. Call this when the node listens and the reactor runs."""
         self._deadline = self._clock.seconds() + JOIN_SECONDS
-        self._checks.start(CHECK_SECONDS, now=False)
-        self._check()
-        if self._checks.running:
+        super().startService()
+        if self.running:
             self._logger.info(
                 "nuntwist {version} has started, and joins its replica set", version=__version__
             )
 
-    def stop(self) -> None:
-        """Stop polling."""
-        if self._checks.running:
-            self._checks.stop()
-
     def _check(self) -> None:
         why = self._not_serving()
         if why is None:
-            self.stop()
+            self.stopService()
             self.ready.callback(None)
             self._logger.info("nuntwist {version} is ready", version=__version__)
             self._notify(b"STATUS=" if self._is_late else READY)

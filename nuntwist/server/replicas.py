@@ -89,8 +89,8 @@ def replica_of(node: Node) -> Replica:
         catalogue=node.catalogue,
         foreign_stamps=node.foreign_stamps,
         info=node.info,
-        on_lead=node.lead,
-        on_hand_over=node.jobs.release,
+        on_lead=node.become_primary,
+        on_hand_over=node.step_down,
     )
 
 

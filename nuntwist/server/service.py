@@ -5,7 +5,7 @@ has these steps:
 
 - ``privilegedStartService`` opens the data directory, recovers, joins its replica set,
   and listens. If that fails, it raises a StartError with one sentence for the operator.
-- ``startService`` starts the timers.
+- ``startService`` starts the child services, and the parts of the node.
 - ``stopService`` gives running jobs a few seconds, hands over to another member, stops listening,
   sends the last responses, closes WebSockets with a close frame, takes a snapshot and closes the
   log.
@@ -24,18 +24,18 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from twisted.application.service import IService, Service
-from twisted.internet.defer import Deferred, succeed
+from twisted.application.service import MultiService, Service
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.protocol import Factory
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
-from zope.interface import implementer
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.addresses import listening_name
 from nuntwist.base.heap import freeze_heap, permanent_objects, tune_heap
+from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.base.time_limit import TimeLimit
@@ -101,9 +101,8 @@ GRACE_SECONDS = 5.0
 """How long a stopping node waits for clients to read their last responses, in seconds."""
 
 
-@implementer(IService)
-class NodeService(Service):
-    """A node as a Twisted service, with its files, threads and listeners.
+class NodeService(MultiService):
+    """A node as a Twisted service, whose children are its listeners, timers and workers.
 
     Nothing is opened before the service is started. Give it a parent with ``setServiceParent``, or
     call :meth:`startService` and :meth:`stopService` yourself. It installs no signal handlers and
@@ -121,6 +120,7 @@ class NodeService(Service):
     _owns_process = False
     """Whether the node may tune the garbage collector, the reactor and the limit of open files,
     and may handle signals."""
+    _is_worker = False
     node: Node
     _closing: contextlib.ExitStack
     _replicas: Replicas
@@ -133,11 +133,11 @@ class NodeService(Service):
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
+        super().__init__()
         self.config = config
         self._plugins = tuple(plugins)
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
-        self._slow_steps = SlowSteps(self._clock)
         self._time_limit = TimeLimit()
         self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
         self._is_open = self._started = False
@@ -171,20 +171,24 @@ class NodeService(Service):
             resolve_in_own_threads(self._reactor)
             end_forks_with_their_parent()
         with contextlib.ExitStack() as self._closing:
-            self._clock.start(self._slow_steps.check)
-            self._closing.callback(self._clock.stop)
             self._build()
             self._recover()
             self._begin_audit()
             self._join_set()
             self._listen()
             self._plan_workers()
+            self._add_timers()
             self._replicas.connect()
             # The start has succeeded, so postpone the cleanup callbacks until the node stops.
             self._closing = self._closing.pop_all()
         self._is_open = True
         freeze_heap()
         super().privilegedStartService()
+
+    def _add(self, child: Service) -> None:
+        """Add a child service until the node stops, because the next start builds a new one."""
+        child.setServiceParent(self)
+        self._closing.callback(child.disownServiceParent)
 
     def _warn_of_settings(self, warnings: Iterable[str]) -> None:
         for warning in warnings:
@@ -229,6 +233,7 @@ class NodeService(Service):
             call_from_thread=self._reactor.callFromThread,
             limits=node_limits(config),
             is_new=identity.epoch == NO_EPOCH,
+            is_worker=self._is_worker,
             plugins=plugins,
             fetch=self._fetch,
             accounts_url=config.accounts_url,
@@ -388,7 +393,9 @@ class NodeService(Service):
         settings = policy_settings(config, connections)
         policy = self._policy = ConnectionPolicy(self.node.counters, self._clock, settings)
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
-        self._closing.callback(listeners.close)
+        self._add(listeners)
+        # The ports must also be closed if the start fails.
+        self._closing.callback(listeners.stopService)
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
         allowed = config.allowed_origins
@@ -477,10 +484,31 @@ class NodeService(Service):
             reactor=self._reactor,
             clock=self._clock,
         )
+        self._add(self._workers)
         self._monitoring.gather = self._workers.metrics
         node.workers = self._workers.views
         clean_workers_too(node, self._workers.clean)
         FreshSessions(node.pipeline, node.info)
+
+    def _add_timers(self) -> None:
+        node = self.node
+        clock = self._clock
+        # If the snapshot storage was switched, its snapshots may be older than the first entry that
+        # the log still has. Recovery could not bridge that gap, so take new snapshots at the start.
+        has_gap = self._oplog.base > max(0, node.catalogue.admin.saved_index)
+        self._schedule = Schedule(node.snapshots, clock, self.config.declutter_seconds, now=has_gap)
+        slow_steps = SlowSteps(clock, node.counters)
+        clock.start(slow_steps.check)
+        self._closing.callback(clock.stop)
+        self._add(self._schedule)
+        self._add(slow_steps)
+        self._add(self._certificates)
+        self._add(DeletedFiles(self._oplog, self._files, self.config.dbs_dir, clock))
+        self._add(DecidedConflicts(node.writer, node.journal, node.catalogue, clock))
+        self._add(Timer(clock, TICK_SECONDS, self._oplog.tick))
+        self._add(Timer(clock, SAMPLE_SECONDS, node.sampler.sample))
+        if node.snapshots.checks is not None:
+            self._add(node.snapshots.checks)
 
     def startService(self) -> None:
         """Start the node; it listens on return, but may still be catching up with its primary.
@@ -489,7 +517,6 @@ class NodeService(Service):
         """
         if not self._is_open:
             self.privilegedStartService()
-        super().startService()
         self._started = True
         if self._fast_loop is not None:
             self._fast_loop.install()
@@ -497,39 +524,13 @@ class NodeService(Service):
         if self._owns_process and self.config.function_timeout:
             self._time_limit.start(self.config.function_timeout)
             self._closing.callback(self._time_limit.stop)
-        node = self.node
-        seconds = self.config.declutter_seconds
-        self._schedule = Schedule(node.snapshots, self._clock, seconds)
-        # If the snapshot storage was switched, its snapshots may be older than the first entry that
-        # the log still has. Recovery could not bridge that gap, so take new snapshots now.
-        base = self._oplog.base
-        covered = node.catalogue.admin.saved_index
-        self._schedule.start(at_once=base > 0 and covered < base)
-        self._deleted_files = DeletedFiles(self._oplog, self._files, self.config.dbs_dir)
-        self._deleted_files.start(self._clock)
-        if node.snapshots.checks is not None:
-            node.snapshots.checks.start(self._clock)
-        self._decided = DecidedConflicts(node.writer, node.journal, node.catalogue, self._clock)
-        self._decided.start()
-        self._start_plugin_listeners()
-        self._certificates.start()
-        self._slow_steps.start(node.counters)
-        self._log_timer = LoopingCall(self._oplog.tick)
-        self._log_timer.clock = self._clock
-        self._log_timer.start(TICK_SECONDS, now=False)
-        self._sample_timer = LoopingCall(self.node.sampler.sample)
-        self._sample_timer.clock = self._clock
-        self._sample_timer.start(SAMPLE_SECONDS, now=False)
-        if self._workers is not None:
-            self._reactor.callWhenRunning(self._workers.start)
+        self.node.start()
+        super().startService()
         self._ready_notice = ReadyNotice(
-            node.replica_set.not_serving, self._notify, self._clock, self._logger
+            self.node.replica_set.not_serving, self._notify, self._clock, self._logger
         )
         self._reactor.callWhenRunning(self._ready)
         self._reactor.callWhenRunning(self._replicas.expelled.addCallback, self._expelled)
-
-    def _start_plugin_listeners(self) -> None:
-        self.node.start_listeners()
 
     def _ready(self) -> None:
         if self._started:
@@ -538,7 +539,7 @@ class NodeService(Service):
             self._ready_notice.ready.addCallback(
                 lambda _: warn_of_other_rules(self.config, self.node.catalogue)
             )
-            self._ready_notice.start()
+            self._add(self._ready_notice)
 
     def _notify(self, state: bytes) -> None:
         """Do nothing: an embedded node must not notify systemd. ``NodeProgram`` overrides this."""
@@ -564,39 +565,28 @@ class NodeService(Service):
         :return: fires with None when everything is on the disk.
         """
         was_running = self.running
-        super().stopService()
+        # MultiService would stop all children at once, but some must wait for their phase.
+        Service.stopService(self)
         return Deferred.fromCoroutine(self._stop()) if was_running else succeed(None)
 
     async def _stop(self) -> None:
+        # Jobs and child services finish first, while they can still write.
         await self.node.jobs.finish()
+        stopped_later = (self._listeners, self._workers, self._schedule)
+        children = [child for child in reversed(self.services) if child not in stopped_later]
+        await DeferredList([maybeDeferred(child.stopService) for child in children])
         self._is_open = self._started = False
+        # Hand over before the clients are disconnected, so that they find a primary elsewhere.
         self.node.replica_set.impose(Obstacle("this node is stopping"))
-        self._ready_notice.stop()
-        self._slow_steps.stop()
-        self._log_timer.stop()
-        self._sample_timer.stop()
-        self._deleted_files.stop()
-        if self.node.snapshots.checks is not None:
-            self.node.snapshots.checks.stop()
-        self._decided.stop()
-        self._certificates.stop()
         await self._replicas.hand_over()
-        # Stop the workers while this process is still running, because they need it to complete
-        # their clients' pending requests.
-        workers_stopped = succeed(None) if self._workers is None else self._workers.stop()
-        await self._listeners.close()
-        self._lines.finish_all()
-        self._frames.finish_all()
-        self._rest.finish_all()
-        await self.node.routes.finish()
-        await self._wait_for_clients()
-        await workers_stopped
-        self._policy.stop()
-        self.node.archives.close()
+        # Pending requests, including those of workers, need the node's parts and replication.
+        await self._disconnect_clients()
+        # Nothing writes once the parts have stopped, so the flush covers the whole log.
         self.node.stop()
         await self._replicas.flush()
         await self._replicas.stop()
-        await self._schedule.stop()
+        # Scheduled snapshots run until here, because they make room in a full log.
+        await self._schedule.stopService()
         # A failure of the final snapshot can be ignored: it is already reported, and the operation
         # log still has all data.
         with self._closing, contextlib.suppress(CommandError):
@@ -604,6 +594,16 @@ class NodeService(Service):
         if self._oplog.failed is None:
             self._replicas.record_stopped()
         self._logger.info("stopped")
+
+    async def _disconnect_clients(self) -> None:
+        workers_stopped = succeed(None) if self._workers is None else self._workers.stopService()
+        await self._listeners.stopService()
+        for transport in (self._lines, self._frames, self._rest):
+            transport.finish_all()
+        await self.node.routes.finish()
+        await self._wait_for_clients()
+        await workers_stopped
+        self._policy.stop()
 
     def _last_snapshot(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self.node.snapshots.take_last())

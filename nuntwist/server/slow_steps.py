@@ -23,6 +23,7 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Final
 
+from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
@@ -89,15 +90,18 @@ class _Interval:
         )
 
 
-class SlowSteps:
+class SlowSteps(Service):
     """Reports code that blocks the reactor for too long, and pauses of the whole process.
 
     :param clock: runs the periodic timer whose lateness is measured.
     :param cpu_time: returns the CPU time of the process, in seconds.
     """
 
-    def __init__(self, clock: IClock, cpu_time: Callable[[], float] = time.process_time) -> None:
+    def __init__(
+        self, clock: IClock, counters: Counters, cpu_time: Callable[[], float] = time.process_time
+    ) -> None:
         self._clock = clock
+        self._counters = counters
         self._cpu_time = cpu_time
         self._timer: IDelayedCall | None = None
         self._interval: _Interval | None = None
@@ -107,13 +111,15 @@ class SlowSteps:
         self._logged: list[float] = []
         self._omitted = 0
 
-    def start(self, counters: Counters) -> None:
-        """Begin to measure as soon as the reactor runs, and count the findings in ``counters``."""
+    def startService(self) -> None:
+        """Begin to measure as soon as the reactor runs."""
+        super().startService()
         gc.callbacks.append(self._time_collection)
-        self._timer = self._clock.callLater(0.0, self._heartbeat, counters)
+        self._timer = self._clock.callLater(0.0, self._heartbeat, self._counters)
 
-    def stop(self) -> None:
+    def stopService(self) -> None:
         """Stop measuring."""
+        super().stopService()
         gc.callbacks.remove(self._time_collection)
         cancel_timer(self._timer)
         self._interval = None

@@ -364,7 +364,7 @@ class MemoryNode:
         self.replicas = BullyReplicas(config, self.node, identity, files, self.clock, world)
         if not in_set:
             self.replicas.start()
-        self.node.start_listeners()
+        self.node.start()
         self._make_transports(policy, public)
 
     def _make_transports(self, policy: PolicySettings | None, public: str | None) -> None:

@@ -33,6 +33,7 @@ from nuntwist.access.rules.definitions import Rules, ranges_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.scheduler import Scheduler
@@ -118,7 +119,7 @@ class _Cached:
 
 
 @dataclass(eq=False)
-class IndexCache:
+class IndexCache(NodePart):
     """The indexes that the queries on one node use."""
 
     _scheduler: Scheduler

@@ -59,7 +59,7 @@ def recount_nothing(patch: Patch) -> None:
 def forget_a_recount(patch: Patch) -> None:
     """Planted bug: a new primary does not finish the recomputation of counted fields that the
     previous primary began."""
-    patch.setattr(RuleOperations, "lead", lambda _: None)
+    patch.setattr(RuleOperations, "become_primary", lambda _: None)
 
 
 def overlook_a_removal(patch: Patch) -> None:

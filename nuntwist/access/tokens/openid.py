@@ -38,6 +38,7 @@ from nuntwist.access.tokens.verifier import (
     unverified,
 )
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.metrics import Counters
 from nuntwist.errors import CommandError, Error, ErrorKind
 
@@ -245,7 +246,7 @@ class _Cached:
         return [key for key in self.keys or () if name is None or key.name in (None, name)]
 
 
-class ProviderKeys:
+class ProviderKeys(NodePart):
     """Fetches and caches the public keys of the OpenID providers that the rules name.
 
     :param accounts_url: the URL of the accounts server, without a path.

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.metrics import Counters
 from nuntwist.operations.in_process.local_driver import CallFromThread
 
@@ -90,7 +91,7 @@ class _Abandoned:
     cpu_limit: float
 
 
-class Threads:
+class Threads(NodePart):
     """Starts the threads of a node's jobs and routes, and tracks the abandoned threads, which still
     run after a cancellation or a timeout."""
 
@@ -102,7 +103,7 @@ class Threads:
         self._reported: set[str] = set()
         self._timer: IDelayedCall | None = None
 
-    def start(
+    def spawn(
         self, name: str, work: Callable[[], object], on_end: Callable[[Failure | None], object]
     ) -> ApplicationThread:
         """Call a function in a new thread.

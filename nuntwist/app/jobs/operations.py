@@ -26,6 +26,7 @@ from nuntwist.app.jobs.inspection import (
 from nuntwist.app.jobs.outcomes import Outcomes
 from nuntwist.app.jobs.runner import Isolation, Runner
 from nuntwist.app.signatures.function import Function
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
@@ -63,7 +64,7 @@ reasons that it logs for each database."""
 _logger = Logger()
 
 
-class Jobs:
+class Jobs(NodePart):
     """Runs and manages the jobs of all applications of a node.
 
     :param apps: the applications, by the name of their database.
@@ -108,7 +109,7 @@ class Jobs:
         jobs may already have run since then, so :meth:`lead` holds them for the admin."""
         self._restored_index = index
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Begin to run jobs; called when this node becomes the primary, before it logs anything."""
         # Jobs from restored snapshots may already have run, so hold them for the admin. This is not
         # needed if the log has grown since, because the node has then caught up with a running
@@ -122,7 +123,7 @@ class Jobs:
                 # do not start the runners.
                 return
         for runner in self._runners.values():
-            runner.lead()
+            runner.become_primary()
         for database in self._writer.catalogue.by_name.values():
             if database.jobs:
                 self._scheduler.work(self._log_mismatches(database))
@@ -193,9 +194,9 @@ class Jobs:
             )
         while self.running and clock.seconds() < deadline:
             await deferLater(clock, CHECK_SECONDS)
-        self.release()
+        self.step_down()
 
-    def release(self) -> None:
+    def step_down(self) -> None:
         """Cancel all runs, and store that they may start again at once. Call this before the node
         hands over its role, or the next primary treats the runs as interrupted by a crash."""
         for runner in self._runners.values():

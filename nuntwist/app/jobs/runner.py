@@ -112,7 +112,7 @@ class Runner:
         isolation.runners.append(self)
         writer.state.feed.of_keys.append((JOB_PREFIX, self._on_change))
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Begin to run jobs; called when this node becomes the primary."""
         self._database = None
         self._wake()

@@ -91,7 +91,7 @@ class Run:
         db = Database(driver, self._threads.call_from_thread, self.id, self.header.runs)
         work = partial(self._call_function, db)
         try:
-            self._thread = self._threads.start(thread_name(self.job), work, self._returned)
+            self._thread = self._threads.spawn(thread_name(self.job), work, self._returned)
         except RuntimeError:
             self._returned(Failure())
 

@@ -19,6 +19,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.commit.journal import Journal, Staleness
@@ -81,7 +82,7 @@ class _Inbox:
 
 
 @dataclass(eq=False)
-class Listening:
+class Listening(NodePart):
     """Runs one change listener of a plugin while its database exists. A listener with
     ``primary_only`` runs only while this node is the primary."""
 

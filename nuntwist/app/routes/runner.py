@@ -34,6 +34,7 @@ from nuntwist.app.execution.threads import ApplicationThread, Threads
 from nuntwist.app.routes.definitions import Route
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import StartError
 from nuntwist.operations.in_process.local_driver import LocalDriver
@@ -117,7 +118,7 @@ class _Call:
             done.errback(outcome)
 
 
-class Routes:
+class Routes(NodePart):
     """The routes of all applications of a node.
 
     :param apps: the applications, by the name of their database.
@@ -252,7 +253,7 @@ class Routes:
         db = Database(call.driver, self._threads.call_from_thread, job_id="", attempt=1)
         work = partial(_call_function, call, db)
         try:
-            call.thread = self._threads.start(call.name, work, partial(self._returned, call))
+            call.thread = self._threads.spawn(call.name, work, partial(self._returned, call))
         except RuntimeError:
             call.respond(Overloaded("the system has no room for another thread"))
             return

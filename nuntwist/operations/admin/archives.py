@@ -11,6 +11,7 @@ from msgspec import json
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, StorageUnavailable, shorten, storage_unavailable
@@ -25,7 +26,7 @@ from nuntwist.storage.backups.transfers import Transfers
 
 
 @dataclass(eq=False)
-class Archives:
+class Archives(NodePart):
     """The commands that transfer databases in chunks.
 
     :param begin_restore: creates a restore, given its mode and the names of the databases to
@@ -38,7 +39,7 @@ class Archives:
     restores: Transfers[Restore]
     begin_restore: Callable[[bytes, list[bytes]], Restore]
 
-    def close(self) -> None:
+    def stop(self) -> None:
         """Abort all transfers; called when the node shuts down."""
         self.backups.drop_all()
         self.restores.drop_all()

@@ -26,6 +26,7 @@ from nuntwist.access.rules.visitor_policy import (
 )
 from nuntwist.access.tokens.openid import is_guest
 from nuntwist.access.tokens.verifier import without_unverified
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
@@ -54,7 +55,7 @@ _logger = Logger()
 
 
 @dataclass(eq=False)
-class RuleOperations:
+class RuleOperations(NodePart):
     """The operations that set, remove, return and test the access rules of a database."""
 
     catalogue: Catalogue
@@ -202,7 +203,7 @@ class RuleOperations:
             for database in tuple(self.catalogue.by_name.values()):
                 self.recount(database)
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Restart the unfinished recomputations of count fields; called when this node becomes the
         primary."""
         for database in self.catalogue.by_name.values():

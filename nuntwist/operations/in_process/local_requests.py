@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import (
@@ -30,7 +31,7 @@ MAX_WAITING: Final = 10_000
 
 
 @dataclass(eq=False)
-class LocalRequests:
+class LocalRequests(NodePart):
     """Runs requests from inside the process. Requests that have the same database,
     ``charged_address`` and job (see :meth:`run`) share a session while any of them is pending, so
     they run in order.

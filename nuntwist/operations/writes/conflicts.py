@@ -20,10 +20,9 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from twisted.internet.task import LoopingCall
-
 from nuntwist.access.policy import Action
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
 from nuntwist.base.limits import RESOLVED_SECONDS, Limits
 from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
@@ -97,7 +96,7 @@ class Conflicts:
         return self.writer.write(author, database, writes)
 
 
-class DecidedConflicts:
+class DecidedConflicts(Timer):
     """On the primary, removes conflict keys some time after they were resolved.
 
     :param retained: how long resolved conflicts are kept, in seconds.
@@ -111,21 +110,11 @@ class DecidedConflicts:
         clock: IClock,
         retained: float = RESOLVED_SECONDS,
     ) -> None:
+        super().__init__(clock, CHECK_SECONDS, self._remove)
         self._writer = writer
         self._journal = journal
         self._catalogue = catalogue
-        self._clock = clock
         self._saved = retained
-        self._loop = LoopingCall(self._remove)
-        self._loop.clock = clock
-
-    def start(self) -> None:
-        """Start checking for old resolved conflicts every ``CHECK_SECONDS``."""
-        self._loop.start(CHECK_SECONDS, now=False)
-
-    def stop(self) -> None:
-        """Stop the periodic check."""
-        self._loop.stop()
 
     def _remove(self) -> None:
         if self._journal.refusal is not None:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -36,7 +37,7 @@ MAX_WAIT: Final = 60.0
 while the timer waits, so the time is checked at least this often."""
 
 
-class Expiry:
+class Expiry(NodePart):
     """Removes the keys whose TTL has expired, and the ephemeral keys of sessions that have
     ended."""
 
@@ -60,7 +61,7 @@ class Expiry:
         self._has_stopped = False
         feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
 
-    def lead(self) -> None:
+    def become_primary(self) -> None:
         """Rebuild the heap of expiry times; called when this node becomes the primary."""
         self._heap = [
             (lifetime.expires, database.number, key)
@@ -85,7 +86,7 @@ class Expiry:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))
             if len(self._heap) % SPARE == 0 and len(self._heap) > 2 * self._count() + SPARE:
                 # Each renewal of a TTL leaves an outdated entry in the heap, so rebuild it.
-                self.lead()
+                self.become_primary()
             elif self._heap[0][2] is key:
                 self._wait()
 
@@ -102,7 +103,7 @@ class Expiry:
 
     def _start(self) -> None:
         if self._journal.not_primary is not None:
-            # Only the primary expires keys; ``lead`` rebuilds the heap if this node is elected.
+            # Only the primary expires keys; ``become_primary`` rebuilds the heap after an election.
             self._heap.clear()
         elif self._journal.refusal is not None:
             self._timer = self._clock.callLater(RETRY_SECONDS, self._start)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from prometheus_client.core import Metric
+from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.error import ProcessExitedAlready
 from twisted.internet.interfaces import IDelayedCall
@@ -266,7 +267,7 @@ class WorkerProcess(ProcessProtocol):
             self.transport.signalProcess(name)
 
 
-class Workers:
+class Workers(Service):
     """The workers of a node.
 
     :param count: the number of workers, not counting the main process.
@@ -291,6 +292,7 @@ class Workers:
     ) -> None:
         self._own_metrics = own_metrics
         self._clock = clock
+        self._reactor = reactor
         self._dbs_dir = plan.config.dbs_dir
         handlers: dict[str, Callable[..., Any]]
         handlers = {"operation": run_operation, "metrics": self.metrics, "summarize": summarize}
@@ -310,13 +312,15 @@ class Workers:
                 )
             )
 
-    def start(self) -> None:
-        """Start the workers; each accepts clients when it has caught up."""
+    def startService(self) -> None:
+        """Start the workers once the reactor runs; each accepts clients when it has caught up."""
+        super().startService()
         for process in self._processes:
-            process.start()
+            self._reactor.callWhenRunning(process.start)
 
-    def stop(self) -> Deferred[None]:
+    def stopService(self) -> Deferred[None]:
         """Stop the workers; fires with None when all have exited, and their data is removed."""
+        super().stopService()
         stopped: Deferred[Any] = DeferredList([process.stop() for process in self._processes])
         return stopped.addCallback(lambda _: remove_worker_data(self._dbs_dir))
 

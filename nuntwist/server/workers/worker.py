@@ -41,6 +41,7 @@ class WorkerService(NodeService):
     that must run only once for each node."""
 
     _owns_process = True
+    _is_worker = True
 
     def __init__(self, plan: Plan, reactor: Any) -> None:
         super().__init__(plan.config, reactor)
@@ -57,9 +58,6 @@ class WorkerService(NodeService):
         world = super()._world()
         key = self._plan.key
         return replace(world, key=lambda: key) if key else world
-
-    def _start_plugin_listeners(self) -> None:
-        """Do nothing, because a change listener must run only in the main process."""
 
     def _last_snapshot(self) -> Deferred[None]:
         return succeed(None)

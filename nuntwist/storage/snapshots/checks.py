@@ -22,10 +22,10 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
 from nuntwist.base.metrics import Counters
 from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import IOplog
@@ -48,7 +48,7 @@ VERIFIED: Final = "s3.verified"
 it, a node that restarts daily would never verify its bucket."""
 
 
-class SnapshotChecks:
+class SnapshotChecks(Timer):
     """Checks the snapshots of a running node, in threads.
 
     :ivar damaged: the ids of the databases whose snapshots are damaged, and must be written again
@@ -56,29 +56,25 @@ class SnapshotChecks:
     """
 
     _logger = Logger()
-    _clock: IClock
 
-    def __init__(self, storage: DiskStorage, oplog: IOplog, counters: Counters) -> None:
+    def __init__(
+        self, storage: DiskStorage, oplog: IOplog, counters: Counters, clock: IClock
+    ) -> None:
+        super().__init__(
+            clock, LIST_SECONDS, lambda: Deferred.fromCoroutine(self._tick(clock)), now=True
+        )
         self.damaged: set[int] = set()
         self._storage = storage
         self._oplog = oplog
         self._counters = counters
-        self._timer = LoopingCall(lambda: Deferred.fromCoroutine(self._tick(self._clock)))
         self._due = 0.0
 
-    def start(self, clock: IClock) -> None:
+    def startService(self) -> None:
         """Start the periodic checks."""
         # Recovery has just verified the files, but not the bucket.
-        age = 0.0 if self._bucket() is None else abs(clock.wall() - self._last_verified())
-        self._due = clock.seconds() + VERIFY_SECONDS - age
-        self._clock = clock
-        self._timer.clock = clock
-        self._timer.start(LIST_SECONDS)
-
-    def stop(self) -> None:
-        """Stop the periodic checks, and abandon a verification that runs in the background."""
-        if self._timer.running:
-            self._timer.stop()
+        age = 0.0 if self._bucket() is None else abs(self._clock.wall() - self._last_verified())
+        self._due = self._clock.seconds() + VERIFY_SECONDS - age
+        super().startService()
 
     async def repair(self, write_bases: Callable[[set[int]], Awaitable[None]]) -> None:
         """Replace the damaged snapshots, if there are any.
@@ -126,18 +122,18 @@ class SnapshotChecks:
         failures = self._counters.snapshot_checks_failed
         self._due = clock.seconds() + VERIFY_SECONDS
         try:
-            await self._verify(bucket=None, is_wanted=lambda: self._timer.running)
+            await self._verify(bucket=None, is_wanted=lambda: self._loop.running)
             if bucket is None:
                 return
-            await self._verify(bucket=bucket, is_wanted=lambda: self._timer.running)
+            await self._verify(bucket=bucket, is_wanted=lambda: self._loop.running)
             # Record only a verification that found no damage. The node may exit before a repair,
             # and the next start must then verify again.
-            if self._timer.running and failures == self._counters.snapshot_checks_failed:
+            if self._loop.running and failures == self._counters.snapshot_checks_failed:
                 now = b"%d\n" % clock.wall()
                 await self._storage.in_thread(replace_durably, self._storage.files, VERIFIED, now)
         except (OSError, StorageUnavailable) as error:
             self._due = clock.seconds() + RETRY_SECONDS
-            if self._timer.running:
+            if self._loop.running:
                 self._not_verified(error)
 
     async def _verify(self, bucket: Prefix | None, is_wanted: Callable[[], bool]) -> None:

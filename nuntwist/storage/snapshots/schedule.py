@@ -7,11 +7,11 @@ always due.
 from __future__ import annotations
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
 from nuntwist.errors import CommandError
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
@@ -21,39 +21,32 @@ RETRY_SECONDS = 10.0
 """The delay before a failed snapshot round is retried."""
 
 
-class Schedule:
+class Schedule(Timer):
     """Decides when a node takes snapshots.
 
     :param every: the seconds between two snapshot rounds.
+    :param now: whether to take the first snapshots at the start.
     """
 
     _logger = Logger()
 
-    def __init__(self, snapshots: Snapshotter, clock: IClock, every: float) -> None:
+    def __init__(
+        self, snapshots: Snapshotter, clock: IClock, every: float, now: bool = False
+    ) -> None:
+        super().__init__(clock, CHECK_SECONDS, self._check, now)
         self._snapshots = snapshots
-        self._clock = clock
         self._every = every
         self._round: Deferred[None] | None = None
         self._not_before = 0.0
         self._has_failed = False
-        self._loop = LoopingCall(self._check)
-        self._loop.clock = clock
+        self._next = clock.seconds() + (0.0 if now else every)
 
-    def start(self, at_once: bool = False) -> None:
-        """Start the timer.
-
-        :param at_once: whether to take the first snapshots immediately.
-        """
-        self._next = self._clock.seconds() + (0.0 if at_once else self._every)
-        self._loop.start(CHECK_SECONDS, now=at_once)
-
-    def stop(self) -> Deferred[None]:
+    def stopService(self) -> Deferred[None]:
         """Stop the timer.
 
         :return: fires with None when the running snapshot round, if any, has finished.
         """
-        if self._loop.running:
-            self._loop.stop()
+        super().stopService()
         done: Deferred[None] = Deferred()
         if self._round is None:
             return succeed(None)

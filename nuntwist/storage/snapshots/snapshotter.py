@@ -30,6 +30,8 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredLock, fail, s
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry, stamp_milliseconds
 from nuntwist.base.metrics import Counters
@@ -73,7 +75,7 @@ class NotCommitted(StorageUnavailable):
     them."""
 
 
-class Snapshotter:
+class Snapshotter(NodePart):
     """Takes the snapshots of a node, in rounds over its databases. Only one round runs at a time.
 
     :param commit: appends the current batch of writes to the log.
@@ -91,6 +93,7 @@ class Snapshotter:
         commit: Callable[[], None],
         limits: Limits,
         counters: Counters,
+        clock: IClock,
     ) -> None:
         self._call_later = scheduler.call_later
         self._commit_timeout = limits.snapshot_commit
@@ -107,7 +110,7 @@ class Snapshotter:
         self._taken_at = 0
         self.checks: SnapshotChecks | None = None
         if isinstance(storage, DiskStorage):
-            self.checks = SnapshotChecks(storage, journal.oplog, counters)
+            self.checks = SnapshotChecks(storage, journal.oplog, counters, clock)
 
     # -- starting a round --------------------------------------------------------------------
 
@@ -176,9 +179,8 @@ class Snapshotter:
         if number not in self._catalogue.by_id:
             await self._storage.drop(number)
 
-    def stop_waiting(self) -> None:
-        """Abandon snapshots that wait for their writes to be committed, because the node stops or
-        has left its replica set."""
+    def stop(self) -> None:
+        """Abandon snapshots that wait for their writes to be committed."""
         self._commit_timeout = 0.0
         self._expire()
 

@@ -172,7 +172,7 @@ class FullSyncPair:
         node = self.secondary.node
         self.installing = installer_of(node, self.files, maybeDeferred)
         self.schedule = Schedule(node.snapshots, self.clock, 3600.0)
-        self.schedule.start()
+        self.schedule.startService()
         self.receiver = SyncReceiver(
             node.pipeline.scheduler,
             self.installing,

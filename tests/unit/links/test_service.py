@@ -282,7 +282,7 @@ def test_the_status_of_links_is_available_while_the_log_refuses_writes() -> None
     node.journal.update()
     assert ship.report()["links"][0]["connected"]
     # A node that becomes primary with a full log cannot start its links.
-    node.links.lead()
+    node.links.become_primary()
     world.run()
     assert "it is full" in ship.problem
 

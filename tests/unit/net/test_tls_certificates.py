@@ -71,7 +71,7 @@ def test_a_warning_is_logged_daily_from_two_weeks_before_expiry(
 ) -> None:
     place = Place(tmp_path, WARNING + 2 * DAY + HOUR)
     place.keep()
-    place.certificates.start()
+    place.certificates.startService()
     place.days(2)
     assert log_lines == []
     place.days(1)
@@ -84,9 +84,9 @@ def test_a_warning_is_logged_daily_from_two_weeks_before_expiry(
     place.days(2)
     assert " is valid from 20" in log_lines[-1]
     assert log_lines[-1].endswith(MEND)
-    place.certificates.stop()
+    place.certificates.stopService()
     assert place.clock.getDelayedCalls() == []
-    place.certificates.stop()
+    place.certificates.stopService()
 
 
 def test_an_expiring_or_not_yet_valid_certificate_is_reported_at_startup(
@@ -104,7 +104,7 @@ def test_reloading_a_new_certificate_ends_the_warnings(
 ) -> None:
     place = Place(tmp_path, DAY)
     place.keep()
-    place.certificates.start()
+    place.certificates.startService()
     place.signer.issue(tmp_path, ends=90 * DAY)
     place.days(1)
     # The new certificate is on disk but has not been reloaded, so the warning repeats.
@@ -117,7 +117,7 @@ def test_reloading_a_new_certificate_ends_the_warnings(
     place.certificates.reload()
     assert len(log_lines) == 3
     assert " expires in 8 days, on 20" in log_lines[2]
-    place.certificates.stop()
+    place.certificates.stopService()
 
 
 def test_an_expiring_or_missing_peer_ca_is_reported(tmp_path: Path, log_lines: list[str]) -> None:
@@ -131,7 +131,7 @@ def test_an_expiring_or_missing_peer_ca_is_reported(tmp_path: Path, log_lines: l
     assert line.endswith("; add a new one to it on all nodes, and send SIGHUP")
     # An old CA certificate may expire if there is a newer one beside it.
     (roots / "two.pem").write_bytes(Authority(tmp_path / "two", ends=90 * DAY).file.read_bytes())
-    place.certificates.start()
+    place.certificates.startService()
     place.days(3)
     assert len(log_lines) == 1
     for file in roots.iterdir():
@@ -143,7 +143,7 @@ def test_an_expiring_or_missing_peer_ca_is_reported(tmp_path: Path, log_lines: l
     )
     with pytest.raises(StartError, match=r"NUN_PEER_CA is '.+': there is no certificate in it\."):
         place.certificates.check_authority()
-    place.certificates.stop()
+    place.certificates.stopService()
 
 
 def test_a_reload_keeps_verifying_peers_and_reports_a_missing_ca_file(

@@ -112,7 +112,7 @@ def test_a_new_primary_trusts_the_records_unless_version_1_3_wrote_them(
     snapshot(first)
     second = start(killed(files))
     wait(second, 120)
-    second.node.response_expiry.lead()
+    second.node.response_expiry.become_primary()
     assert retry(second.page("board", session="b"), 120) == (UNKNOWN if is_upgrade else 2)
     write(second, "c")
     wait(second, 120)

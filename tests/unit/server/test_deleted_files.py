@@ -30,9 +30,9 @@ class Running:
         self.node = MemoryNode(oplog, storage)
         clock = self.node.clock
         schedule = Schedule(self.node.node.snapshots, clock, 1e6)
-        self.checks = DeletedFiles(oplog, self.files, "dbs")
-        schedule.start()
-        self.checks.start(clock)
+        self.checks = DeletedFiles(oplog, self.files, "dbs", clock)
+        schedule.startService()
+        self.checks.startService()
         self.node.admin("create-db d t", "create-db e t")
         using(self.node, "e").ask("set k 1")
         snapshot(self.node)

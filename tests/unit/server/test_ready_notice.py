@@ -17,7 +17,7 @@ class Starting:
         self.states: list[bytes] = []
         log = Logger(observer=lambda event: self.lines.append(formatEvent(event)))  # type: ignore[arg-type]  # a function will do
         self.notice = ReadyNotice(lambda: self.why, self.states.append, self.clock, log)
-        self.notice.start()
+        self.notice.startService()
 
     def said_ready(self) -> int:
         return sum("is ready" in line for line in self.lines)
@@ -52,7 +52,7 @@ def test_systemd_is_notified_after_a_timeout_even_if_the_member_has_not_joined()
 
 def test_a_node_that_stops_announces_nothing() -> None:
     node = Starting("no primary is known")
-    node.notice.stop()
+    node.notice.stopService()
     node.why = None
     node.clock.advance(JOIN_SECONDS)
     assert (node.said_ready(), node.states) == (0, [])

@@ -25,7 +25,7 @@ class Process:
         self.used = 0.0
         self.counters = Counters()
         self.lines: list[str] = []
-        self.steps = slow_steps.SlowSteps(self.clock, lambda: self.used)
+        self.steps = slow_steps.SlowSteps(self.clock, self.counters, lambda: self.used)
 
     def pause(self, seconds: float) -> None:
         self.clock.rightNow += seconds
@@ -50,12 +50,12 @@ def process(monkeypatch: pytest.MonkeyPatch) -> Iterator[Process]:
     observer: Any = lambda event: process.lines.append(formatEvent(event))  # noqa: E731
     monkeypatch.setattr(slow_steps, "_logger", Logger(observer=observer))
     callbacks = list(gc.callbacks)
-    process.steps.start(process.counters)
+    process.steps.startService()
     # These five seconds pass before the reactor runs, so they must not be reported as a slow step.
     process.compute(5.0)
     process.end_step()
     yield process
-    process.steps.stop()
+    process.steps.stopService()
     assert not process.clock.getDelayedCalls()
     assert gc.callbacks == callbacks
     assert gc.isenabled()

@@ -39,7 +39,10 @@ class Child(StringTransport):
         self.workers = Workers(
             1, plan, [], lambda: self.workers.metrics(), str, list, self, self.clock
         )
-        self.workers.start()
+        self.workers.startService()
+
+    def callWhenRunning(self, function: Any) -> None:
+        function()
 
     def spawnProcess(self, process: WorkerProcess, *_: object, **__: object) -> None:
         self.process, process.transport = process, self
@@ -137,7 +140,7 @@ def test_the_status_says_why_the_writes_of_a_worker_fail(child: Child) -> None:
 
 
 def test_a_stop_leaves_no_timer(child: Child) -> None:
-    child.workers.stop()
+    child.workers.stopService()
     child.run(1.0)
     child.end()
     assert (child.signals, child.clock.getDelayedCalls()) == (["TERM"], [])

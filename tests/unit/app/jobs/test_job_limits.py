@@ -78,7 +78,7 @@ def test_neither_metrics_nor_a_new_primary_decode_all_jobs_in_one_step(
     assert node.node.jobs.summaries()[0].by_state["scheduled"] == 50
     assert decode.call_count == 0
     after_first_step = []
-    node.node.jobs.lead()
+    node.node.jobs.become_primary()
     node.clock.callLater(0, lambda: after_first_step.append(decode.call_count))
     node.clock.advance(11)
     assert 7 <= after_first_step[0] < 20

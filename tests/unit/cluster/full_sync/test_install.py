@@ -294,7 +294,7 @@ def restarted(pair: FullSyncPair, power_lost: bool) -> bool:
     """
     pair.disconnect()
     pair.files.restart(power_lost=power_lost)
-    pair.schedule.stop()
+    pair.schedule.stopService()
     pair.start()
     return NAME in pair.files.contents
 
@@ -360,7 +360,7 @@ def test_a_disk_error_leaves_the_old_state_and_the_full_sync_succeeds_later(
 
 
 def without_snapshots(pair: FullSyncPair) -> None:
-    pair.schedule.stop()
+    pair.schedule.stopService()
     pair.connect()
     pair.run(1.0)
     assert (pair.placed, pair.saved) == (1, 0)

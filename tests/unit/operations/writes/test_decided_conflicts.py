@@ -16,7 +16,7 @@ from tests.support.memory_sets.memory_set import MemorySet
 def removing(node: Any, clock: Any, retained: float = 600.0) -> DecidedConflicts:
     """Start the service that removes a node's resolved conflicts after ``retained`` seconds."""
     decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock, retained)
-    decided.start()
+    decided.startService()
     return decided
 
 
@@ -103,4 +103,4 @@ def test_the_removal_of_resolved_conflicts_reaches_all_replicas() -> None:
     nodes.run(7.0)
     assert [len(database.resolved) for database in databases] == [0, 0, 0]
     for one in decided:
-        one.stop()
+        one.stopService()

@@ -31,7 +31,7 @@ class Running:
         assert isinstance(self.node.node.storage, DiskStorage)
         self.storage = self.node.node.storage
         assert self.snapshots.checks is not None
-        self.snapshots.checks.start(self.node.clock)
+        self.snapshots.checks.startService()
         names = self.storage.snapshots[1].files + self.storage.snapshots[0].files
         kinds = ("manifest", "base", "delta", "admin", "admin base")
         self.names = dict(zip(kinds, names, strict=True))

@@ -115,7 +115,7 @@ def test_a_stopping_node_does_not_wait_for_a_majority_to_finish_a_snapshot(
     outcome = take(three, 1)
     assert outcome == []
     with capturedLogs() as logged:
-        three.nodes[1].node.snapshots.stop_waiting()
+        three.nodes[1].node.snapshots.stop()
         three.run(0)
         assert len(outcome) == 1
         outcome = take(three, 1)

@@ -52,7 +52,7 @@ def advance(clock: Clock, seconds: float) -> None:
 def test_a_round_starts_one_interval_after_the_previous_one_has_finished(
     rounds: Rounds, clock: Clock, schedule: Schedule
 ) -> None:
-    schedule.start()
+    schedule.startService()
     advance(clock, 299)
     assert len(rounds.begun) == 0
     advance(clock, 2)
@@ -69,7 +69,7 @@ def test_a_round_starts_one_interval_after_the_previous_one_has_finished(
 def test_a_round_starts_early_when_the_log_has_grown_enough(
     rounds: Rounds, clock: Clock, schedule: Schedule
 ) -> None:
-    schedule.start()
+    schedule.startService()
     advance(clock, 10)
     rounds.due = True
     advance(clock, 0.4)
@@ -77,16 +77,16 @@ def test_a_round_starts_early_when_the_log_has_grown_enough(
 
 
 def test_the_first_round_starts_immediately_if_that_is_requested(
-    rounds: Rounds, clock: Clock, schedule: Schedule
+    rounds: Rounds, clock: Clock
 ) -> None:
-    schedule.start(at_once=True)
+    schedule = Schedule(rounds, clock, 300.0, now=True)  # type: ignore[arg-type]
+    schedule.startService()
     assert len(rounds.begun) == 1
 
 
-def test_a_failed_round_is_retried_after_a_short_delay(
-    rounds: Rounds, clock: Clock, schedule: Schedule
-) -> None:
-    schedule.start(at_once=True)
+def test_a_failed_round_is_retried_after_a_short_delay(rounds: Rounds, clock: Clock) -> None:
+    schedule = Schedule(rounds, clock, 300.0, now=True)  # type: ignore[arg-type]
+    schedule.startService()
     rounds.full = True
     for number in range(3):
         rounds.begun[-1].errback(CommandError(b"storage unavailable: no route"))
@@ -101,16 +101,17 @@ def test_a_failed_round_is_retried_after_a_short_delay(
 
 
 def test_stopping_waits_for_the_running_round_and_starts_no_other(
-    rounds: Rounds, clock: Clock, schedule: Schedule
+    rounds: Rounds, clock: Clock
 ) -> None:
-    schedule.start(at_once=True)
+    schedule = Schedule(rounds, clock, 300.0, now=True)  # type: ignore[arg-type]
+    schedule.startService()
     stopped: list[None] = []
-    schedule.stop().addCallback(stopped.append)
+    schedule.stopService().addCallback(stopped.append)
     assert stopped == []
     rounds.begun[0].callback(None)
     assert stopped == [None]
     advance(clock, 1_000)
     assert len(rounds.begun) == 1
     assert clock.getDelayedCalls() == []
-    schedule.stop().addCallback(stopped.append)
+    schedule.stopService().addCallback(stopped.append)
     assert stopped == [None, None]

@@ -522,7 +522,7 @@ def test_a_node_that_restarts_often_still_verifies_its_bucket_daily(place: Place
         node = MemoryNode(log, place.opened(files))
         node.clock.advance(days * VERIFY_SECONDS)
         assert node.node.snapshots.checks is not None
-        node.node.snapshots.checks.start(node.clock)
+        node.node.snapshots.checks.startService()
         snapshot(node)
         return node.node.counters.snapshot_checks_failed
 

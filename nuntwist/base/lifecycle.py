@@ -1,0 +1,56 @@
+"""The base classes of everything that starts and stops with a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.internet.task import LoopingCall
+
+from nuntwist.base.clock import IClock
+
+
+class NodePart:
+    """A part of the state machine, listed in ``Node.parts``. It overrides the events it needs."""
+
+    def start(self) -> None:
+        """Called once the node listens. A standalone node has already become primary by then."""
+
+    def become_primary(self) -> None:
+        """Called when the node has won an election, before it logs the start of its epoch."""
+
+    def step_down(self) -> None:
+        """Called before the primary hands over its role, while it can still write. A primary that
+        is replaced gets no such notice, so a part that writes must check ``Journal.refusal``."""
+
+    def stop(self) -> None:
+        """Called when the clients have gone, to cancel timers and background work."""
+
+
+class Timer(Service):
+    """A service that calls a function every ``seconds``.
+
+    Twisted's ``TimerService`` always calls it at the start, and its stop waits for a running call.
+
+    :param now: whether the first call is at the start, instead of after one interval.
+    """
+
+    def __init__(
+        self, clock: IClock, seconds: float, function: Callable[[], object], now: bool = False
+    ) -> None:
+        self._clock = clock
+        self._seconds = seconds
+        self._now = now
+        self._loop = LoopingCall(function)
+        self._loop.clock = clock
+
+    def startService(self) -> None:
+        super().startService()
+        self._loop.start(self._seconds, self._now)
+
+    def stopService(self) -> Deferred[None] | None:
+        super().stopService()
+        if self._loop.running:
+            self._loop.stop()
+        return None

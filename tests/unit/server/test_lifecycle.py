@@ -1,0 +1,30 @@
+"""The parts of a node share one lifecycle."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock, call
+
+from nuntwist.base.lifecycle import NodePart
+from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.plugins import set_with
+
+
+def test_each_part_of_a_node_is_listed() -> None:
+    node = MemoryNode().node
+    built = [part for part in vars(node).values() if isinstance(part, NodePart)]
+    assert sorted(map(id, built)) == sorted(map(id, node.parts))
+
+
+def test_a_listed_part_receives_each_event() -> None:
+    nodes = set_with(lambda me: [])
+    parts = {me: Mock(NodePart) for me in nodes.nodes}
+    for me, part in parts.items():
+        nodes.nodes[me].node.parts.append(part)
+    former = nodes.primary()
+    node = nodes.nodes[former].node
+    node.start()
+    nodes.members[former].status.step_down()
+    nodes.clock.advance(5)
+    node.stop()
+    assert parts[former].mock_calls == [call.start(), call.step_down(), call.stop()]
+    assert parts[nodes.primary()].mock_calls == [call.become_primary()]
