@@ -9,7 +9,8 @@
 
 :mod:`nuntwist.testing` has a conformance suite for storages, elections and engines.
 
-:class:`IOplog`, a node's own copy of the operation log, is internal: no plugin can replace it.
+:class:`IOplog`, a node's own copy of the operation log, is not found as a plugin: pass an
+``oplog_factory`` to :class:`nuntwist.NodeService`.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class IOplog(Interface):
     count = Attribute("The number of entries in the log.")
     size = Attribute("The size of the log, in bytes.")
     first = Attribute("The log index of the first entry; last.index + 1 if there is none.")
-    segments = Attribute("The number of segments, which are removed separately.")
+    file_names = Attribute("The set of its files in the data directory, which must not disappear.")
     appended = Attribute("Bytes appended since open().")
     durable = Attribute("The last log index that is as durable as configured.")
     committed = Attribute("The commit index that the last record held when the log was opened.")
@@ -219,10 +220,10 @@ class IOplog(Interface):
     def replace(position: Position, commit: Callable[[], None]) -> None:
         """Remove all entries, and restart the log after ``position`` (an epoch and a log index).
 
-        After a crash during the call, the log may be the old one or the new one, or fail to open.
+        After a crash during the call, the log may be the old one or the new one.
 
-        :param commit: called before the first change. It must make sure that the next start does
-            not use the old log. If it raises OSError, the process exits.
+        :param commit: called before the first change. After it, the next start discards the old
+            log. If it raises OSError, the process exits.
         :raise StorageUnavailable: if the log cannot be replaced now; nothing has changed.
         """
 
@@ -503,6 +504,7 @@ class IApplication(Interface):
     name = Attribute("Its name in NUN_PLUGINS, which is the name of its database: str.")
     transactions = Attribute("The functions that clients can call, by name.")
     jobs = Attribute("Its jobs, by name.")
+    routes = Attribute("Its HTTP routes.")
 
 
 class IWriteValidator(Interface):

@@ -7,6 +7,7 @@ docs/extend.md has examples.
   ``Changes``, ``Principal`` and ``Refused``.
 - Snapshot storages: ``StorageSetup``, ``LogEntry``, and the built-in ``DiskStorage`` with its
   ``DiskFiles``.
+- Operation logs: the built-in ``FileOplog``.
 - Elections: ``Voter``, ``Epoch``, ``Position``, and the built-in ``BullyElection``.
 """
 
@@ -22,6 +23,7 @@ from nuntwist.operations.plugin_types import (
     Refused,
 )
 from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.kinds import StorageSetup
 
@@ -36,6 +38,7 @@ __all__ = [
     "DiskFiles",
     "DiskStorage",
     "Epoch",
+    "FileOplog",
     "LogEntry",
     "Position",
     "Principal",

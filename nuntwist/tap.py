@@ -27,7 +27,7 @@ import getopt
 import os
 import signal
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar, TextIO
 
@@ -197,25 +197,28 @@ def _make_for_twist(options: dict[str, str | None], twist: usage.Options) -> ISe
     return service
 
 
-def make_tac_service(arguments: Sequence[str], plugins: Sequence[object] = ()) -> IService:
+def make_tac_service(
+    arguments: Sequence[str],
+    plugins: Sequence[object] = (),
+    oplog_factory: Callable[..., Any] | None = None,
+) -> IService:
     """Build the node for a .tac file; all settings come from the environment.
 
     :param arguments: the command line of twistd, without its name.
     :param plugins: plugins and applications, in addition to those that the settings name.
+    :param oplog_factory: as for :class:`nuntwist.NodeService`.
     :raise SystemExit: if a setting is wrong.
     """
-    return _make({}, twistd_settings(arguments), plugins)
+    return _make({}, twistd_settings(arguments), plugins=plugins, oplog_factory=oplog_factory)
 
 
-def _make(
-    options: Mapping[str, str | None], twistd: TwistdSettings, plugins: Sequence[object] = ()
-) -> IService:
-    node, config = _make_program(options, plugins)
+def _make(options: Mapping[str, str | None], twistd: TwistdSettings, **extensions: Any) -> IService:
+    node, config = _make_program(options, **extensions)
     return TwistdNode(node, config, log_stream(twistd))
 
 
 def _make_program(
-    options: Mapping[str, str | None], plugins: Sequence[object] = ()
+    options: Mapping[str, str | None], **extensions: Any
 ) -> tuple[IService, NodeConfig]:
     try:
         require_unix("A node")
@@ -223,7 +226,7 @@ def _make_program(
         # Import late, because --help and errors about settings do not need the node.
         from nuntwist.server.program import NodeProgram
 
-        node = NodeProgram(config, plugins=plugins)
+        node = NodeProgram(config, **extensions)
     except StartError as error:
         raise SystemExit(str(error)) from None
     return node, config

@@ -17,8 +17,8 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
 from nuntwist.cluster.hard_state import FILE_NAME
 from nuntwist.errors import counted
+from nuntwist.interfaces import IOplog
 from nuntwist.storage.files import LOCK_NAME, Files
-from nuntwist.storage.oplog.log import FileOplog
 
 CHECK_SECONDS: Final = 2.0
 """How often the node checks that its log files still exist, in seconds. Between a deletion and the
@@ -37,7 +37,7 @@ class DeletedFiles(Timer):
 
     _logger = Logger()
 
-    def __init__(self, oplog: FileOplog, files: Files, directory: str, clock: IClock) -> None:
+    def __init__(self, oplog: IOplog, files: Files, directory: str, clock: IClock) -> None:
         super().__init__(clock, CHECK_SECONDS, self._check)
         self.oplog = oplog
         self.files = files

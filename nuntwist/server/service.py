@@ -19,7 +19,7 @@ import contextlib
 import faulthandler
 import os
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
@@ -49,7 +49,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
-from nuntwist.interfaces import Engine
+from nuntwist.interfaces import Engine, IOplog
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
@@ -113,6 +113,8 @@ class NodeService(MultiService):
     :param reactor: the reactor to run on; None for the global one.
     :param plugins: objects that provide ICommandProvider, IWriteValidator or IChangeListener. They
         run after the installed plugins that ``config.plugins`` names.
+    :param oplog_factory: returns the operation log, not yet opened. It gets the positional
+        arguments of :class:`nuntwist.plugins.FileOplog`, which is the default.
     :ivar node: the node, after the start.
     """
 
@@ -129,13 +131,19 @@ class NodeService(MultiService):
     """In a worker process, the descriptors of the listening sockets that it has inherited."""
 
     def __init__(
-        self, config: NodeConfig, reactor: Any = None, *, plugins: Iterable[object] = ()
+        self,
+        config: NodeConfig,
+        reactor: Any = None,
+        *,
+        plugins: Iterable[object] = (),
+        oplog_factory: Callable[..., IOplog] | None = None,
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
         super().__init__()
         self.config = config
         self._plugins = tuple(plugins)
+        self._oplog_factory = oplog_factory or FileOplog
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
         self._time_limit = TimeLimit()
@@ -164,6 +172,8 @@ class NodeService(MultiService):
                 "Workers cannot be given plugins as objects: install the plugins and name them in"
                 " the setting plugins, or leave workers at 1."
             )
+        if self._oplog_factory is not FileOplog and self.config.workers > 1:
+            raise StartError("Workers cannot be given an oplog_factory: leave workers at 1.")
         if self._owns_process:
             tune_heap()
             # twistd replaces sys.stderr with an object that has no file descriptor.
@@ -252,8 +262,8 @@ class NodeService(MultiService):
             return f"{address}/{self._identity.node_id >> 32:08x}"
         return address
 
-    def _make_log(self, files: DiskFiles, identity: Identity) -> FileOplog:
-        return FileOplog(
+    def _make_log(self, files: DiskFiles, identity: Identity) -> IOplog:
+        return self._oplog_factory(
             files,
             identity.node_id,
             self._threads("flushing"),

@@ -124,7 +124,11 @@ class Recovery:
         :raise StartError: if there is a gap between that state and the log.
         """
         if self._oplog.base != position.index:
-            self._oplog.begin_after(position)
+            if self._oplog.last.index:
+                # A crash has left the old log, and it is not stored in the data directory.
+                self._oplog.replace(position, commit=lambda: None)
+            else:
+                self._oplog.begin_after(position)
         replayed = self._replay(position.index)
         self._storage.tidy()
         return replayed

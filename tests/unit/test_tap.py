@@ -42,7 +42,7 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list[FakeNode]:
     nodes: list[FakeNode] = []
     module = ModuleType("nuntwist.server.program")
 
-    def make(config: NodeConfig, plugins: object) -> IService:
+    def make(config: NodeConfig, **extensions: object) -> IService:
         nodes.append(FakeNode(config))
         return nodes[-1]
 

@@ -101,7 +101,7 @@ class Status:
         oplog = self.journal.oplog
         return LogState(
             pending=self.replica_set().pending_count(),
-            segments=oplog.segments,
+            segments=len(oplog.file_names),
             size=oplog.size,
             operations=oplog.count,
             first=oplog.first,

@@ -22,6 +22,12 @@ from twisted.internet import task, threads
 from twisted.logger import globalLogPublisher
 from urllib.request import urlopen
 from nuntwist import NodeConfig, NodeService
+from nuntwist.interfaces import IOplog
+from nuntwist.plugins import FileOplog
+from twisted.python.components import proxyForInterface
+
+def narrow_log(*arguments):
+    return proxyForInterface(IOplog)(FileOplog(*arguments))
 
 def process():
     handlers = [signal.getsignal(n) for n in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)]
@@ -44,7 +50,7 @@ async def main(reactor):
             http_endpoints=[f"127.0.0.1:{ports[3 + number]}"], websocket_endpoints=(),
             write_concern="majority", election_timeout_ms=400, audit_file=f"audit-{number}",
         )
-        NodeService(config).setServiceParent(parent)
+        NodeService(config, oplog_factory=narrow_log).setServiceParent(parent)
     parent.startService()
     await ask(reactor, ports[3], b"create-db d t;use-db d t;set k 1;get k", b"value 1")
     for port in ports[4:]:
@@ -162,6 +168,52 @@ async def main(reactor):
 task.react(main)
 """
 
+TAC_SERVICE = """
+from twisted.application.service import Service
+from twisted.internet import task
+from twisted.python.components import proxyForInterface
+from nuntwist.app import App
+from nuntwist.interfaces import IApplication, IOplog
+from nuntwist.plugins import FileOplog
+from nuntwist.tap import make_tac_service
+
+NarrowLog = proxyForInterface(IOplog)
+app = App("d")
+
+@app.transaction
+def stops(context) -> int:
+    return context.get("stops", 0)
+
+class Child(Service):
+    def stopService(self):
+        super().stopService()
+        return self.parent.database("d").increment("stops")
+
+async def main(reactor):
+    await task.deferLater(reactor, 0)
+    (service,) = make_tac_service(
+        ["-n"],
+        plugins=[proxyForInterface(IApplication)(app)],
+        oplog_factory=lambda *arguments: NarrowLog(FileOplog(*arguments)),
+    )
+    child = Child()
+    child.setServiceParent(service)
+    for expected in range(2):
+        service.startService()
+        children = list(service)
+        try:
+            assert child.running and isinstance(service.node.oplog, NarrowLog)
+            await service.database("d").create("token")
+            assert await service.database("d").call("stops") == expected
+        finally:
+            await service.stopService()
+        assert not any(other.running for other in children)
+        assert list(service) == [child]
+    print("done")
+
+task.react(main)
+"""
+
 
 def run(program: str, directory: Path, **variables: str) -> None:
     """Run a program with six free ports as its arguments, and check that it reaches its end."""
@@ -196,3 +248,7 @@ def test_only_a_node_that_owns_its_process_tunes_gc_file_limit_and_reactor(tmp_p
 
 def test_an_autobahn_service_beside_a_node_is_unaffected(tmp_path: Path) -> None:
     run(AUTOBAHN, tmp_path)
+
+
+def test_a_service_restarts_with_its_own_log_application_and_child(tmp_path: Path) -> None:
+    run(TAC_SERVICE, tmp_path, NUN_TCP_ADDR="off", NUN_WS_ADDR="off", NUN_HTTP_ADDR="127.0.0.1:0")

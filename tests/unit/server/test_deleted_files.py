@@ -7,8 +7,10 @@ import random
 import pytest
 from twisted.internet.defer import maybeDeferred
 from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.python.components import proxyForInterface
 
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.interfaces import IOplog
 from nuntwist.server.deleted_files import CHECK_SECONDS, DeletedFiles
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
@@ -30,7 +32,7 @@ class Running:
         self.node = MemoryNode(oplog, storage)
         clock = self.node.clock
         schedule = Schedule(self.node.node.snapshots, clock, 1e6)
-        self.checks = DeletedFiles(oplog, self.files, "dbs", clock)
+        self.checks = DeletedFiles(proxyForInterface(IOplog)(oplog), self.files, "dbs", clock)
         schedule.startService()
         self.checks.startService()
         self.node.admin("create-db d t", "create-db e t")
