@@ -66,8 +66,6 @@ class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):
     :ivar cause: details of a refusal that only the admin may see. They are never sent to the
         refused client.
     :ivar data: an application's own fields for the client, as the text of a JSON object; or empty.
-        Nodes exchange this struct as an array, and a node of release 1.2.0 ignores this extra item
-        at its end.
     """
 
     kind: ErrorKind

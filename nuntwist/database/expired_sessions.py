@@ -21,8 +21,7 @@ from typing import Final
 from msgspec import json
 
 EXPIRED_PREFIX: Final = b"$$session_expired_"
-"""The prefix of the keys that store the records of expired sessions. It begins with the prefix of
-saved responses, so version 1.2.0 hides these keys too."""
+"""The prefix of the keys that store the records of expired sessions."""
 CHUNK_RECORDS: Final = 250
 """Records of expired sessions are stored in chunks, one per key. A chunk is full once it has this
 many records."""

@@ -10,9 +10,9 @@ The periodic check examines each owner on this node. For other nodes it checks o
 reachable, so its cost does not depend on how many clients the other nodes have.
 
 Clients choose their session names, so different users, or clients of different databases, can have
-the same name. The first on a node gets the owner ``NAME@NODE``, which is the only form that version
-1.1.0 can renew. The others get ``NAME.IDENTITY@NODE``, so that none of them can close the
-connection of another, or remove or prolong its keys.
+the same name. The first on a node gets the owner ``NAME@NODE``. The others get
+``NAME.IDENTITY@NODE``, so that none of them can close the connection of another, or remove or
+prolong its keys.
 """
 
 from __future__ import annotations

@@ -66,8 +66,8 @@ class Visitors:
             self.access.select(session, database, Principal(rules=rules.digest))
             return None
         secret = user_ids.anonymous_secret(token) or self.random(16).hex().encode()
-        valid = [user_ids.anonymous_token(secret, key) for key in user_ids.proof_keys(database)]
-        if not any(hmac.compare_digest(token, expected) for expected in valid):
+        expected = user_ids.anonymous_token(secret, user_ids.proof_key(database))
+        if not hmac.compare_digest(token, expected):
             address = database.number, address_of(session.identity.peer)
             if lack := self.buckets.spend({("anonymous", address): (rules.anonymous, 1)}):
                 reason = f"an address may have {rules.anonymous.text} new anonymous users"
@@ -75,7 +75,7 @@ class Visitors:
                 raise CommandError(rule_error(None, "login", reason, kind, retry_after_ms=lack[1]))
         user = user_ids.anonymous_user(secret)
         self.access.select(session, database, Principal(user, rules=rules.digest))
-        return valid[0].decode()
+        return expected.decode()
 
     def admit_signed_in(
         self,

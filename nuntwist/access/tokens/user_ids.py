@@ -54,14 +54,12 @@ def anonymous_user(secret: bytes) -> bytes:
     return ANONYMOUS + sha256(secret).hexdigest()[:24].encode()
 
 
-def proof_keys(database: StoredDatabase) -> list[bytes]:
-    """Return the HMAC keys that verify a database's anonymous tokens. The first key also signs new
-    tokens."""
-    # Always accept the current hash of the database's token as a key, because a node that still
-    # runs release 1.1.0 signs anonymous tokens with it.
-    keys = [database.user_token(None) or b""]
+def proof_key(database: StoredDatabase) -> bytes:
+    """Return the HMAC key that signs and verifies a database's anonymous tokens."""
     saved = database.value(ANONYMOUS_KEY) or b""
-    return [bytes.fromhex(saved.decode()), *keys] if _SAVED_KEY.fullmatch(saved) else keys
+    if _SAVED_KEY.fullmatch(saved):
+        return bytes.fromhex(saved.decode())
+    return database.user_token(None) or b""
 
 
 def proof_key_to_save(database: StoredDatabase) -> bytes | None:

@@ -36,8 +36,7 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     :ivar name: the name that the client has given its session at the login.
     :ivar owner: the id under which the session owns its ephemeral keys.
     :ivar address: the IP address of the visitor (end user) who writes, or on whose behalf a job
-        writes. The ``growth`` limit of the access rules is counted per address. Nodes of release
-        1.1.0 neither send nor read this field.
+        writes. The ``growth`` limit of the access rules is counted per address.
     """
 
     database: int | None

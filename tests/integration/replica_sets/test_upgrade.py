@@ -32,8 +32,8 @@ from tests.support.processes.harness import (
 from tests.support.processes.launcher import clean_environment
 from tests.support.processes.replica_set import Nodes
 
-PREVIOUS_RELEASE = "1a559b45f40d0e76e265d84b63509610c87f0161"
-"""The commit of release 1.2.0."""
+PREVIOUS_RELEASE = "1e3e9345dc5a3568c2e020689f7544036fef1895"
+"""The commit of release 1.3.0."""
 HERE = Path(__file__).parent
 FUNCTIONS = """
 from twisted.internet import reactor

@@ -6,7 +6,6 @@ import json
 
 import pytest
 
-from nuntwist.access.tokens.user_ids import anonymous_token
 from nuntwist.base.limits import Limits
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
 from nuntwist.watches.index_cache import IDLE_SECONDS, SWEEP_SECONDS
@@ -51,15 +50,10 @@ def test_an_anonymous_user_returns_with_its_token() -> None:
 @pytest.mark.parametrize("command", ["set-token keep", "set-token close", "set $$token"])
 def test_an_anonymous_token_survives_a_change_of_the_database_token(command: str) -> None:
     site = Site(QA.replace("600/hour", "1/hour"))
-    database = site.node.node.catalogue.by_name[b"d"]
-    tokens = [site.node.page().call("login", database="d")["token"]]
+    token = site.node.page().call("login", database="d")["token"]
     for new_token in ("second", "third"):
         assert site.node.admin(f"use-db d {PASSWORD}").ask(f"{command} {new_token}") == "ok \n"
-        # Version 1.1.0 signs an anonymous token with the hash of the current database token.
-        secret = tokens[0].split(".")[1].encode()
-        tokens[1:] = [anonymous_token(secret, database.user_token(None) or b"").decode()]
-        for token in tokens:
-            assert site.node.page().call("login", database="d", token=token)["token"] == tokens[0]
+        assert site.node.page().call("login", database="d", token=token)["token"] == token
     forged = f"anon.{'0' * 32}.{'0' * 32}"
     assert kind(site.node.page().call("login", database="d", token=forged)) == "rate_limited"
     admin = site.node.admin(f"use-db d {PASSWORD}")
