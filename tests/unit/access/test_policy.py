@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.access.policy import ADMIN, NO_RIGHTS, Action, Policy, Principal, policy_of
+from nuntwist.access.policy import (
+    ADMIN,
+    NO_RIGHTS,
+    UNRESTRICTED,
+    Action,
+    Policy,
+    Principal,
+    policy_of,
+)
+from nuntwist.database.ranges import matched_by
 from nuntwist.errors import DENIED, SECURE_KEY, CommandError, Error
 
 ANN = Principal(b"ann")
@@ -89,3 +98,16 @@ def test_allows_any_is_true_only_if_some_key_permits_the_action() -> None:
 def test_policies_are_equal_if_their_lists_are() -> None:
     assert policy(b"r *") == policy_of(Principal(b"bob", rights=b"r *"), {})
     assert len({policy(b"r *"), policy(b"w *"), ADMIN, policy_of(Principal(), {}), NO_RIGHTS}) == 5
+
+
+@pytest.mark.parametrize("pattern", [b"$$*", b"$$token"])
+def test_only_the_admin_has_ranges_of_secure_keys(pattern: bytes) -> None:
+    assert ADMIN.shown_ranges(pattern) == (matched_by(pattern), True)
+    assert UNRESTRICTED.shown_ranges(pattern) == ((), True)
+
+
+def test_a_pattern_is_refused_if_its_last_character_leaves_the_readable_keys() -> None:
+    policy = policy_of(Principal(b"ann", rights=b"r ab*"), {})
+    policy.check(Action.LIST, b"a*")
+    with pytest.raises(CommandError):
+        policy.check(Action.LIST, b"ac*")

@@ -162,3 +162,20 @@ def test_paging_lists_each_job_with_a_key_once(monkeypatch: pytest.MonkeyPatch) 
     ids = [schedule(node, "mail", after=100, key=f"cart/{number}") for number in range(7)]
     assert [job["id"] for job in all_pages(node)] == sorted(ids)
     assert len(jobs(node)) == 2
+
+
+def test_a_start_logs_a_repeating_job_whose_function_is_gone() -> None:
+    app = new_app()
+
+    @app.job(every=10)
+    async def poll(db: JobDatabase) -> None:
+        pass
+
+    files = MemoryFiles()
+    start(app, files).clock.advance(1)
+    with capturedLogs() as events:
+        node = start(shop(), killed(files))
+    assert any("1 job of poll" in formatEvent(event) for event in events)
+    assert ask(node, "discard_job", id=jobs(node)[0]["id"]) == {}
+    node = start(app, killed(files))
+    assert "the job repeats" in ask(node, "discard_job", id=jobs(node)[0]["id"])["message"]

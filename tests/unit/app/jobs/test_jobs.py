@@ -311,3 +311,33 @@ def test_the_first_job_of_a_new_database_starts_at_once(mailer: Mailer) -> None:
     node.admin("create-db shop tok")
     order(node)
     assert states(node) == ["running"]
+
+
+def test_a_failed_job_is_still_failed_after_a_restore(node: MemoryNode, mailer: Mailer) -> None:
+    order(node)
+    mailer.waits[0].errback(Refused("No."))
+    node.settle()
+    order(node, after=100)
+    restore(node.admin(), backup(node, "shop"), "force")
+    order(node, after=100)
+    for state in ("failed", "held", "scheduled"):
+        assert [job["state"] for job in ask(node, "jobs", state=state)["jobs"]] == [state]
+
+
+def test_a_release_stores_the_outcome_of_a_run_that_has_just_ended(
+    node: MemoryNode, mailer: Mailer
+) -> None:
+    order(node, count=2)
+    mailer.waits[0].errback(Refused("No."))
+    assert node.node.jobs.running == 2
+    node.node.jobs.release()
+    assert (node.node.jobs.running, node.node.counters.jobs_failed, mailer.cancelled) == (0, 1, 1)
+
+
+def test_a_stop_cancels_runs_and_starts_no_more(node: MemoryNode, mailer: Mailer) -> None:
+    ids = order(node)["value"]
+    node.node.jobs.stop()
+    assert mailer.cancelled == 1
+    order(node)
+    node.clock.advance(5)
+    assert mailer.ids == ids

@@ -438,3 +438,40 @@ def test_the_logs_converge_after_any_order_of_writes_deliveries_and_reconnection
             stream = Stream(before.log, before.machine.log, flow_limit=300)
     stream.settle()
     assert stream.equal()
+
+
+def test_a_new_or_restarted_stream_sends_while_one_byte_of_its_limit_is_free() -> None:
+    probe = log_of()
+    probe.append(Epoch(NUMBER, 1), run(1, 1))
+    stream = Stream(log_of(), log_of(), flow_limit=len(probe.records(0, 1)) + 1)
+    stream.settle()
+    for index in (1, 2, 3):
+        stream.write(index)
+    assert [last_index(message.data) for message in stream.down] == [1, 2]
+    stream.down.clear()
+    stream.outgoing.start_from(have(log_of()))
+    assert [last_index(message.data) for message in stream.down] == [1, 2]
+
+
+def test_an_acknowledgement_counts_only_for_entries_that_were_sent() -> None:
+    stream = Stream(log_of((1, 3)), log_of())
+    sender = stream.outgoing
+    assert (sender.is_streaming, sender.lag, sender.durable) == (False, 3, 0)
+    stream.step()
+    sender.acknowledged(AppendReply(NUMBER, 4, 4))
+    sender.start_from(have(log_of((1, 5))))
+    sender.acknowledged(AppendReply(NUMBER, 3, 3))
+    assert sender.durable == 0
+
+
+def test_a_flush_is_acknowledged_once_and_only_while_in_sync() -> None:
+    stream = Stream(log_of((1, 3)), log_of())
+    stream.incoming.flushed(1)
+    assert len(stream.up) == 1
+    stream.machine.flushed = 2
+    stream.settle()
+    stream.outgoing.committed(2)
+    stream.step()
+    for durable in (2, 3, 3):
+        stream.incoming.flushed(durable)
+    assert list(stream.up) == [AppendReply(NUMBER, 3, 3)]

@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 import random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.cluster.bully.replication.state_check import StateCheck, StateChecksum
 from nuntwist.database.database import MASK
 from nuntwist.database.view import checksum, checksum_steps
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_nodes.backups import archive_of, backup, restore
+from tests.support.memory_sets.lone_voter import LoneVoter
 from tests.support.memory_sets.memory_set import MemorySet
 
 EVERY = 10.0
@@ -218,3 +221,55 @@ def test_a_watcher_never_sees_an_older_value_during_a_full_sync(dropped: bool) -
     assert values == sorted(values)
     assert values[-1] == 100
     check(nodes)
+
+
+# -- checksums that arrive early or late -----------------------------------------------------------
+
+
+def test_only_checksums_of_the_same_check_are_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        f"{StateCheck.__module__}.checksum_steps", lambda _, index: iter([0, 100 * index])
+    )
+    voter = LoneVoter()
+    voter.peers.in_sync_with = 1
+    feed = voter.replica.state.feed
+    journal = voter.replica.journal
+    feed.of_checks, journal.reset_listeners, tasks = [], [], []
+    state_check = StateCheck(voter.peers, voter.replica, Mock(work=tasks.append))
+    progress = voter.peers.progress[2]
+    (begin,) = feed.of_checks
+    for index in (5, 6):
+        begin(index)
+        voter.deliver(2, StateChecksum(4, index, 100 * index))
+        list(tasks.pop())
+        assert progress.agreed == index
+    begin(7)
+    begin(8)
+    while tasks:
+        list(tasks.pop())
+    voter.deliver(2, StateChecksum(4, 7, 700))
+    voter.deliver(2, StateChecksum(3, 8, 1))
+    assert [message.index for _, message in voter.sent()] == [5, 6, 8]
+    begin(9)
+    journal.reset_listeners[0]()
+    list(tasks.pop())
+    assert (progress.agreed, progress.differs, voter.sent()) == (6, False, [])
+    progress.differs = True
+    state_check.forget(2)
+    assert (progress.agreed, progress.differs) == (None, False)
+
+
+@pytest.mark.parametrize(
+    ("refusal", "index", "checks"), [(None, 3, 2), (None, 0, 0), ("full", 3, 0)]
+)
+def test_a_check_is_logged_once_per_interval_by_a_primary_with_changes(
+    refusal: str | None, index: int, checks: int
+) -> None:
+    voter = LoneVoter(check_every=EVERY)
+    voter.replica.journal.configure_mock(refusal=refusal, index=index)
+    state_check = StateCheck(voter.peers, voter.replica, Mock())
+    for _ in range(5):
+        state_check.tick()
+        voter.clock.advance(EVERY / 2)
+    assert voter.replica.state.decide.call_count == checks
+    assert voter.replica.batches.commit.call_count == 2
