@@ -330,7 +330,7 @@ def test_a_release_stores_the_outcome_of_a_run_that_has_just_ended(
     order(node, count=2)
     mailer.waits[0].errback(Refused("No."))
     assert node.node.jobs.running == 2
-    node.node.jobs.release()
+    node.node.jobs.step_down()
     assert (node.node.jobs.running, node.node.counters.jobs_failed, mailer.cancelled) == (0, 1, 1)
 
 

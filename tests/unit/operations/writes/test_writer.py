@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
+from nuntwist.access.policy import UNRESTRICTED, Principal
+from nuntwist.access.rules import value_checks
 from nuntwist.base.limits import Limits
+from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import MAX_TTL
-from nuntwist.protocol.calls.requests import MAX_WRITES
+from nuntwist.protocol.calls.requests import MAX_WRITES, Write
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.plugins import Validator
 from tests.support.memory_nodes.rules import Site
@@ -106,3 +111,19 @@ def test_only_a_visitor_who_may_read_a_key_gets_the_version_of_its_removal(may_r
     page = site.visitor("ann")
     assert page.call("set", key="a", value=1)["version"]
     assert bool(page.call("remove", key="a").get("version")) is may_read
+
+
+def test_a_value_that_no_validator_has_replaced_is_checked_only_once() -> None:
+    page = Site('[keys.n]\nwrite = "anyone"\nread = "anyone"').visitor("ann")
+    with patch.object(value_checks, "check", wraps=value_checks.check) as check:
+        page.call("increment", key="n")
+    assert check.call_count == 1
+
+
+def test_a_trusted_write_for_a_visitor_has_no_rate_limit_once_the_rules_are_removed() -> None:
+    node, page = start()
+    author = Author(Principal(b"ann", rules=b"removed"), UNRESTRICTED)
+    node.node.writer.write(
+        author, node.node.catalogue.by_name[b"d"], [Write("json", "set", b"a", b"1")]
+    )
+    assert page.call("get", key="a")["value"] == 1

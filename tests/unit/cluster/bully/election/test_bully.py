@@ -528,7 +528,7 @@ def test_a_node_follows_a_primary_that_is_not_in_its_member_list_yet() -> None:
     """The primary joined while this node was down, and only the primary can send it that entry."""
     late = Bully(3, {1, 2, 3}, Position(Epoch(1, 1), 5), 0, Timing(), random.Random(1), 0.0)
     late.receive(4, Victory(7, 0.5), 1.0)
-    assert (late.state, late.primary, late.number) == (State.FOLLOWING, 4, 7)
+    assert (late.state, late.primary, late.epoch_number) == (State.FOLLOWING, 4, 7)
 
 
 def test_a_node_votes_for_a_candidate_that_is_not_in_its_member_list_yet() -> None:
