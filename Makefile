@@ -14,8 +14,9 @@ SEEDS ?= 1000
 TARGET ?=
 SECONDS_EACH ?= 60
 MINUTES ?= 30
+TESTS ?= tests/unit
 
-.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls demo chat demo-sites bench bench-compare dist docs site picture format clean
+.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls mutate demo chat demo-sites bench bench-compare dist docs site picture format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
@@ -26,6 +27,7 @@ help:
 	@echo "make simulate       simulate replica sets under faults (SEEDS=100000 for more)"
 	@echo "make fuzz           fuzz every parser (TARGET=archive SECONDS_EACH=3600)"
 	@echo "make stalls         search for ways in which visitors can stall or fill a node (MINUTES=30)"
+	@echo "make mutate         check that the tests notice small changes of the code (ARGS=--seed=2)"
 	@echo "make demo           a temporary node with a gallery of the examples, and the console"
 	@echo "make chat           build the team chat, and run the demo with it (needs npm)"
 	@echo "make demo-sites     two linked sites with a board each, and a button that cuts the link"
@@ -107,6 +109,9 @@ fuzz: $(VENV)/.fuzz-installed
 
 stalls: $(VENV)/.test-installed
 	$(BIN)/python -m tests.fuzz.stalls --minutes $(MINUTES) $(ARGS)
+
+mutate: $(VENV)/.test-installed
+	$(PYTEST) --quiet --tb=no -p tests.mutation.plugin $(TESTS) -m "not many_cases" $(ARGS)
 
 demo: $(VENV)/.run-installed
 	$(BIN)/python -m examples.gallery.demo

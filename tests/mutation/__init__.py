@@ -1,0 +1,1 @@
+"""Mutation testing: `make mutate`, which docs/testing.md describes."""

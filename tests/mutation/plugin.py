@@ -1,0 +1,166 @@
+"""A pytest plugin that runs the collected tests against a random sample of mutants.
+
+The tests are collected once. Each mutant is applied in a forked process, which runs the tests that
+reach the mutated statement until one fails.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import multiprocessing
+import random
+import re
+import signal
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from _pytest.runner import runtestprotocol
+
+from tests.mutation.mutants import Module, Mutant, all_functions
+
+SOURCES = [
+    "nuntwist/cluster/bully/election/*.py",
+    "nuntwist/cluster/bully/replication/*.py",
+    "nuntwist/access/policy.py",
+    "nuntwist/access/rules/visitor_policy.py",
+    "nuntwist/operations/writes/writer.py",
+    "nuntwist/app/jobs/*.py",
+]
+MAX_TEST_SECONDS = 120
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    add = parser.getgroup("mutation").addoption
+    add("--mutants", type=int, default=150, help="the size of the sample")
+    add("--seed", type=int, default=1, help="the seed of the sample")
+    add("--source", action="append", help="a glob of the files to mutate")
+    add("--only", default="", help="a regex that selects mutants by their description")
+    add("--budget", type=float, default=60, help="CPU seconds of tests for each mutant")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtestloop(session: pytest.Session) -> bool:
+    """Print the outcome of each mutant and the totals. Fail unless all mutants are killed."""
+    if session.testsfailed:
+        raise session.Interrupted("some tests could not be collected")
+    options = session.config.option
+    functions = all_functions()
+    paths = sorted(path for glob in options.source or SOURCES for path in Path().glob(glob))
+    modules = [Module(path, functions) for path in paths]
+    mutants = [m for module in modules for m in module.mutants() if re.search(options.only, str(m))]
+    if not mutants:
+        raise pytest.UsageError("--source and --only select no mutant")
+    random.Random(options.seed).shuffle(mutants)
+    baseline = _baseline(session, modules)
+    totals = Counter[str]()
+    for mutant in mutants[: options.mutants]:
+        tests = _covering_tests(mutant, session.items, baseline)
+        outcome, detail = _evaluate(mutant, tests, baseline, options.budget)
+        totals[outcome] += 1
+        print(f"{outcome} {mutant}  [{detail}]", flush=True)
+    print(f"Tried {totals.total()} of {len(mutants)} mutants: {dict(totals)}")
+    session.testsfailed = totals.total() - totals["killed"]
+    return True
+
+
+def _in_child(generate: Callable[[], Iterator]) -> list:
+    """Run a generator in a forked process, and return what it yields until it ends or dies."""
+    context = multiprocessing.get_context("fork")
+    receiver, sender = context.Pipe(duplex=False)
+
+    def send_all() -> None:
+        for result in generate():
+            sender.send(result)
+
+    child = context.Process(target=send_all)
+    child.start()
+    sender.close()
+    results = []
+    try:
+        while True:
+            results.append(receiver.recv())
+    except EOFError:
+        return results
+    finally:
+        child.kill()
+        child.join()
+
+
+def _passes(test: pytest.Item, cpu_seconds: float = MAX_TEST_SECONDS) -> bool:
+    """Run a test. A signal ends the process if the test loops or hangs."""
+    signal.setitimer(signal.ITIMER_PROF, cpu_seconds)
+    signal.alarm(MAX_TEST_SECONDS)
+    return not any(report.failed for report in runtestprotocol(test, log=False))
+
+
+def _baseline(session: pytest.Session, modules: list[Module]) -> dict[str, dict]:
+    """Return the CPU time and the coverage of each passing test, which pytest's cache retains."""
+    digest = hashlib.sha256(b"".join(module.path.read_bytes() for module in modules))
+    cache_key = f"mutation/{digest.hexdigest()}"
+    baseline = session.config.cache.get(cache_key, {})
+
+    def measure() -> Iterator[tuple[str, dict]]:
+        locations: set[str] = set()
+        for module in modules:
+            module.record_coverage(locations)
+        for test in session.items:
+            locations.clear()
+            started = time.process_time()
+            if test.nodeid not in baseline and _passes(test):
+                seconds = time.process_time() - started
+                yield test.nodeid, {"seconds": seconds, "locations": " ".join([*locations, ""])}
+
+    baseline.update(_in_child(measure))
+    session.config.cache.set(cache_key, baseline)
+    for test in session.items:
+        if test.nodeid not in baseline:
+            print(f"Left out, because it did not pass without a mutant: {test.nodeid}")
+    return baseline
+
+
+def _covering_tests(mutant: Mutant, tests: list[pytest.Item], baseline: dict) -> list[pytest.Item]:
+    """Return the tests that reach a mutant. Fast, nearby and varied tests come first."""
+    folder = str(Path("tests/unit", *mutant.module.path.parts[1:-1]))
+    location = f"{mutant.location} "
+    cases = Counter[str]()
+    costs = {}
+    for test in tests:
+        measured = baseline.get(test.nodeid)
+        if measured and location in measured["locations"]:
+            function = test.nodeid.partition("[")[0]
+            cases[function] += 1
+            distance = 1 if function.startswith(folder) else 10
+            costs[test] = measured["seconds"] * cases[function] * distance
+    return sorted(costs, key=costs.get)
+
+
+def _evaluate(
+    mutant: Mutant, tests: list[pytest.Item], baseline: dict, budget: float
+) -> tuple[str, str]:
+    """Return the outcome of a mutant, and either the test that failed or how many passed."""
+
+    def passes(test: pytest.Item) -> bool:
+        return _passes(test, 2 + 5 * baseline[test.nodeid]["seconds"])
+
+    def run() -> Iterator[int | None]:
+        """Yield the index of each test before it runs, and None at the end if none has failed."""
+        mutant.apply()
+        for index, test in enumerate(tests):
+            if time.process_time() > budget:
+                break
+            yield index
+            if not passes(test):
+                return
+        yield None
+
+    *passed, failed_index = _in_child(run)
+    if failed_index is None:
+        outcome = "survived" if len(passed) == len(tests) else "undecided"
+        return outcome, f"{len(passed)} of {len(tests)} tests"
+    failed = tests[failed_index]
+    # A test that also fails without the mutant proves nothing.
+    is_confirmed = _in_child(lambda: map(passes, [failed])) == [True]
+    return "killed" if is_confirmed else "undecided", failed.nodeid
