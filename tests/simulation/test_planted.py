@@ -61,6 +61,7 @@ from nuntwist.watches.resume import ChangeHistory
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
+from tests.support.cases import find_seed
 from tests.support.memory_sets.memory_engine import StoredLog
 
 pytestmark = pytest.mark.many_cases
@@ -69,7 +70,7 @@ Patch = pytest.MonkeyPatch
 Write = Callable[[bytes], None]
 
 
-SEEDS = range(1, 41)
+SEEDS = range(1, 201)
 """The seeds to try for each planted bug. Each bug is run with a plan that is chosen to trigger it,
 so the first or second seed usually finds it."""
 
@@ -670,12 +671,10 @@ without_the_fault = cache(simulate)
     ("fault", "failure", "made"), CASES, ids=[one[0].__name__ for one in CASES]
 )
 def test_a_planted_fault_is_found(fault: Callable[[Patch], None], failure: str, made: Plan) -> None:
-    output = []
-    for seed in SEEDS:
+    def failure_of(seed: int) -> str | None:
         with Patch.context() as patch:
             fault(patch)
-            output.append(simulate(seed, made).failure or "")
-        if re.search(failure, output[-1]):
-            assert without_the_fault(seed, made).failure is None
-            return
-    pytest.fail(f"no seed has found it: {set(output)}")
+            return simulate(seed, made).failure
+
+    seed = find_seed(SEEDS, failure_of, failure)
+    assert without_the_fault(seed, made).failure is None

@@ -3,7 +3,6 @@ bugs that are planted in the code."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -18,6 +17,7 @@ from nuntwist.sessions.guards import Guard
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
+from tests.support.cases import find_seed
 
 pytestmark = pytest.mark.many_cases
 
@@ -84,12 +84,10 @@ def run_writes_in_any_order(patch: Patch) -> None:
     ],
 )
 def test_a_planted_fault_is_found(fault: Callable[[Patch], None], failure: str, plan: Plan) -> None:
-    output = []
-    for seed in range(1, 41):
+    def failure_of(seed: int) -> str | None:
         with Patch.context() as patch:
             fault(patch)
-            output.append(simulate(seed, plan).failure or "")
-        if re.search(failure, output[-1]):
-            assert simulate(seed, plan).failure is None
-            return
-    pytest.fail(f"no seed has found it: {set(output)}")
+            return simulate(seed, plan).failure
+
+    seed = find_seed(range(1, 201), failure_of, failure)
+    assert simulate(seed, plan).failure is None

@@ -6,7 +6,8 @@ Hypothesis tests do not use this module. Their number of examples is set in ``co
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+import re
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 import pytest
@@ -71,3 +72,14 @@ def one_measured(cases: Iterable[Any]) -> list[Any]:
     """
     first, *others = cases
     return [first, *(pytest.param(one, marks=pytest.mark.many_cases) for one in others)]
+
+
+def find_seed(candidates: range, failure_of: Callable[[int], str | None], pattern: str) -> int:
+    """Return the first seed whose failure message matches ``pattern``, or fail the test."""
+    other_failures = set()
+    for seed in candidates:
+        failure = failure_of(seed)
+        if failure and re.search(pattern, failure):
+            return seed
+        other_failures.add(failure)
+    raise AssertionError(f"no seed fails with {pattern!r}; the failures were {other_failures}")

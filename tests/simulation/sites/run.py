@@ -19,7 +19,7 @@ import random
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple
 from unittest.mock import patch
 
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
@@ -74,14 +74,38 @@ BEYOND_THE_HORIZON: Final = 31
 of removed counters."""
 
 
+Phase = Literal["writes", "rights", "board", "bad line"]
+
+
+class SitesPlan(NamedTuple):
+    """Narrows a run to what provokes one kind of bug. The seed chooses whatever is not set.
+
+    :ivar phase: the only phase to run.
+    :ivar faults: the names of the faults to inject.
+    :ivar shape: the topology of the links, one of ``SHAPES``.
+    :ivar has_many_ttls: whether many writes have a TTL.
+    :ivar has_slow_syncs: whether a sync sends only one key in each round trip.
+    """
+
+    phase: Phase | None = None
+    faults: tuple[str, ...] = ()
+    shape: str = ""
+    has_many_ttls: bool = False
+    has_slow_syncs: bool = False
+
+
+RANDOM_PLAN: Final = SitesPlan()
+
+
 class SitesRun:
     """One run.
 
     :param traced: whether to write a trace.
     """
 
-    def __init__(self, seed: int, traced: bool = False) -> None:
+    def __init__(self, seed: int, traced: bool = False, plan: SitesPlan = RANDOM_PLAN) -> None:
         self._seed, self._traced = seed, traced
+        self._plan = plan
         self.outcome = Outcome()
         self._errors: list[str] = []
         self._faults_end = 0.0
@@ -98,15 +122,16 @@ class SitesRun:
             Site(number, size, config, self._network, self._rng(f"site {number}"))
             for number, size in enumerate(sizes)
         ]
-        pairs = edges_of(SHAPES[seed % len(SHAPES)], len(sizes), rng)
+        pairs = edges_of(plan.shape or SHAPES[seed % len(SHAPES)], len(sizes), rng)
         # The first site of each pair opens the connection.
         self._edges = [
             (self._sites[one], self._sites[other])
             for one, other in (rng.sample(pair, 2) for pair in pairs)
         ]
-        self._faults = rng.sample(FAULTS, rng.choice((3, 6, len(FAULTS))))
+        self._faults = plan.faults or rng.sample(FAULTS, rng.choice((3, 6, len(FAULTS))))
         self._days = [0, BEYOND_THE_HORIZON] if rng.random() < 0.2 else [0]
-        self._workload = Workload(self._rng("workload"), has_many_ttls=seed % 4 == 3)
+        has_many_ttls = plan.has_many_ttls or seed % 4 == 3
+        self._workload = Workload(self._rng("workload"), has_many_ttls=has_many_ttls)
         self._keys = [*self._workload.keys, *(f"here/{site.number}" for site in self._sites)]
         self._observers = [Observer(site, self._keys, self._trace) for site in self._sites]
         for observer in self._observers:
@@ -153,6 +178,8 @@ class SitesRun:
                 "MAX_IN_FLIGHT": rng.choice((1, 2, 16)),
             }
             limits |= {"PIECE_BYTES": rng.choice((150, 1_000, 1_000))}
+        if self._plan.has_slow_syncs:
+            limits |= {"CHUNK_ROWS": 1, "MAX_IN_FLIGHT": 1}
         if rng.random() < 0.9:
             limits |= {"HEARTBEAT_SECONDS": 1.0, "SILENCE_SECONDS": 2.5}
             stack.enter_context(patch.object(dialer, "MAX_DELAY", 0.5))
@@ -190,6 +217,25 @@ class SitesRun:
 
     def _all(self) -> None:
         self._link()
+        if self._plan.phase in (None, "writes"):
+            self._write_and_compare()
+        if rng := self._phase_rng("rights", WITH_RIGHTS):
+            self._change_rights(rng)
+        if rng := self._phase_rng("board", WITH_BOARD):
+            self._vote(rng)
+        if rng := self._phase_rng("bad line", WITH_BAD_LINE):
+            self._flush()
+            bad_line.BadLine(self._sites, rng.choice(self._edges), rng, self._trace).run()
+            self._check_same(bad_line.KEYS)
+
+    def _phase_rng(self, phase: Phase, probability: float) -> random.Random | None:
+        """Return the random generator of an optional phase, or None if this run skips the phase."""
+        rng = self._rng(phase)
+        if self._plan.phase is not None:
+            return rng if self._plan.phase == phase else None
+        return rng if rng.random() < probability else None
+
+    def _write_and_compare(self) -> None:
         self._open_pages()
         for days in self._days:
             self._flush()
@@ -200,14 +246,6 @@ class SitesRun:
             raise Violation("a page was never compared with its site")
         while self._pages:
             self._pages.pop().close()
-        if (rng := self._rng("rights")).random() < WITH_RIGHTS:
-            self._change_rights(rng)
-        if (rng := self._rng("board")).random() < WITH_BOARD:
-            self._vote(rng)
-        if (rng := self._rng("bad line")).random() < WITH_BAD_LINE:
-            self._flush()
-            bad_line.BadLine(self._sites, rng.choice(self._edges), rng, self._trace).run()
-            self._check_same(bad_line.KEYS)
 
     # -- steps -------------------------------------------------------------------------------
 
@@ -416,14 +454,14 @@ class SitesRun:
         }
 
 
-def simulate_sites(seed: int, traced: bool = False) -> Outcome:
+def simulate_sites(seed: int, traced: bool = False, plan: SitesPlan = RANDOM_PLAN) -> Outcome:
     """Run one seed."""
-    return SitesRun(seed, traced).run()
+    return SitesRun(seed, traced, plan).run()
 
 
-def sites_in_campaign(seed: int) -> Outcome:
+def sites_in_campaign(seed: int, plan: SitesPlan = RANDOM_PLAN) -> Outcome:
     """Run one of many seeds."""
-    outcome = simulate_sites(seed)
+    outcome = simulate_sites(seed, plan=plan)
     if seed % 10 == 0:
         # Each new database calls gc.freeze(), which exempts existing objects from garbage
         # collection. Undo that now and then, or the nodes of each run would never be freed.

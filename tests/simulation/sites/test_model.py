@@ -23,36 +23,39 @@ from tests.simulation.sites.model import (
     ranked,
     shown,
     shown_deadline,
+    sync_steps,
 )
 from tests.simulation.sites.model_run import ModelRun, main
-from tests.simulation.sites.model_sync import OrderedRun, OrderedSite, Sync, Without
+from tests.simulation.sites.model_sync import LOOKED_UP, OrderedRun, OrderedSite, Sync, Without
+from tests.support.cases import find_seed
 
 pytestmark = pytest.mark.many_cases
 
-COUNTEREXAMPLES: Final = {
-    Switch.SAME_REPLICA_ID: (10, "a write is lost"),
-    Switch.EPOCH_POSITION: (66, "an increment is lost"),
-    Switch.NO_VECTOR: (5, "a value came back"),
-    Switch.DROP_SIBLINGS: (1, "a write is lost"),
-    Switch.POSITION_FIRST: (27, "a write is lost"),
-    Switch.VECTOR_AT_END: (0, "a write is lost"),
-    Switch.NO_CONTEXTS: (21, "a value came back"),
-    Switch.NO_SWEEP: (184, "the sites differ"),
-    Switch.NO_RESPONSE: (668, "the sites differ"),
-    Switch.LOG_ALL: (0, "the sites are never silent"),
-    Switch.COUNT_BOOKKEEPING: (0, "the sites are never silent"),
-    Switch.NO_TOTALS: (0, "an increment is lost"),
-    Switch.NO_CUTS: (0, "a count came back"),
-    Switch.NO_FRESH_RUN: (57, "a count came back"),
-    Switch.EARLY_HORIZON: (34, "a count came back"),
-    Switch.LINK_A_BACKUP: (1, "a value came back"),
-    Switch.TORN_SNAPSHOT: (10, "a write is lost"),
-    Switch.EXPIRE_ALL: (10, "an expiry has removed a permanent write"),
-    Switch.NO_RENEWAL: (2, "a site does not show its own write"),
-    Switch.EXPIRY_DROPS_CUTS: (6, "an expiry has brought a write back"),
+SEEDS: Final = range(3_000)
+"""The seeds to search for a failure. A history takes a few milliseconds."""
+SCRIPTED: Final = (Switch.NO_RESPONSE, Switch.NO_SWEEP)
+"""The rules that random histories rarely need. Each has a scenario below."""
+FAILURES: Final = {
+    Switch.SAME_REPLICA_ID: "a write is lost",
+    Switch.EPOCH_POSITION: "an increment is lost",
+    Switch.NO_VECTOR: "a value came back",
+    Switch.DROP_SIBLINGS: "a write is lost",
+    Switch.POSITION_FIRST: "a write is lost",
+    Switch.VECTOR_AT_END: "a write is lost",
+    Switch.NO_CONTEXTS: "a value came back",
+    Switch.LOG_ALL: "the sites are never silent",
+    Switch.COUNT_BOOKKEEPING: "the sites are never silent",
+    Switch.NO_TOTALS: "an increment is lost",
+    Switch.NO_CUTS: "a count came back",
+    Switch.NO_FRESH_RUN: "a count came back",
+    Switch.EARLY_HORIZON: "a count came back",
+    Switch.LINK_A_BACKUP: "a value came back",
+    Switch.TORN_SNAPSHOT: "a write is lost",
+    Switch.EXPIRE_ALL: "an expiry has removed a permanent write",
+    Switch.NO_RENEWAL: "a site does not show its own write",
+    Switch.EXPIRY_DROPS_CUTS: "an expiry has brought a write back",
 }
-"""For each disabled rule, a seed that fails without the rule, and the start of the failure
-message."""
+"""For each disabled rule, the failure that some seed must produce."""
 
 
 def test_the_model_passes_random_histories(capsys: pytest.CaptureFixture[str]) -> None:
@@ -60,23 +63,51 @@ def test_the_model_passes_random_histories(capsys: pytest.CaptureFixture[str]) -
     assert capsys.readouterr().out == "100 seeds, 0 failed\n"
 
 
-@pytest.mark.parametrize("switch", Switch, ids=lambda switch: switch.name.lower())
+@pytest.mark.parametrize(
+    "switch",
+    [one for one in Switch if one not in SCRIPTED],
+    ids=lambda switch: switch.name.lower(),
+)
 def test_the_model_breaks_without_a_rule(switch: Switch) -> None:
-    seed, failure = COUNTEREXAMPLES[switch]
     has_ttls = switch in (Switch.EXPIRE_ALL, Switch.NO_RENEWAL, Switch.EXPIRY_DROPS_CUTS)
-    assert (ModelRun(seed, [switch], has_ttls=has_ttls).run() or "").startswith(failure)
+    seed = find_seed(
+        SEEDS, lambda seed: ModelRun(seed, [switch], has_ttls=has_ttls).run(), FAILURES[switch]
+    )
     assert ModelRun(seed, has_ttls=has_ttls).run() is None
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_relay_responds_to_an_outdated_value_with_its_removal(is_planted: bool) -> None:
+    around = Surroundings(random.Random(0), frozenset([Switch.NO_RESPONSE] if is_planted else []))
+    first, relay, last = (Site(name, around) for name in range(3))
+    first.write("a", 1)
+    list(sync_steps(first, last))
+    list(sync_steps(relay, last))
+    first.write("a", None)
+    for source, target in ((first, relay), (last, relay), (relay, last)):
+        list(sync_steps(source, target))
+    assert bool(last.entries("a")) == is_planted
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_full_sync_removes_the_keys_that_it_does_not_list(is_planted: bool) -> None:
+    around = Surroundings(random.Random(0), frozenset([Switch.NO_SWEEP] if is_planted else []))
+    source, target = (Site(name, around) for name in range(2))
+    source.write("a", 1)
+    list(sync_steps(source, target))
+    source.write("a", None)
+    source.first = len(source.log)
+    list(sync_steps(source, target))
+    assert bool(target.entries("a")) == is_planted
 
 
 # -- syncs that resume, and send looked-up keys first ---------------------------------------------
 
-SYNC_COUNTEREXAMPLES: Final = {
-    Without.BOOKMARK: (0, "a line that keeps breaking makes no progress"),
-    Without.OLD_VECTOR: (0, "a write is lost"),
-    Without.VECTOR_CHECK: (1306, "a count came back"),
-    Without.EACH_CHUNK: (69, "a value came early"),
-    Without.REMOVALS_FIRST: (561, "a value came early"),
-    Without.TOMBSTONES: (18, "a value came early"),
+SYNC_FAILURES: Final = {
+    Without.BOOKMARK: "a line that keeps breaking makes no progress",
+    Without.OLD_VECTOR: "a write is lost",
+    Without.EACH_CHUNK: "a value came early",
+    Without.TOMBSTONES: "a value came early",
 }
 
 
@@ -84,10 +115,9 @@ def test_the_model_of_syncs_passes_random_histories() -> None:
     assert [seed for seed in range(100) if OrderedRun(seed).run()] == []
 
 
-@pytest.mark.parametrize("rule", SYNC_COUNTEREXAMPLES, ids=lambda rule: rule.name.lower())
+@pytest.mark.parametrize("rule", SYNC_FAILURES, ids=lambda rule: rule.name.lower())
 def test_the_model_of_syncs_breaks_without_a_rule(rule: Without) -> None:
-    seed, failure = SYNC_COUNTEREXAMPLES[rule]
-    assert (OrderedRun(seed, rule).run() or "").startswith(failure)
+    seed = find_seed(SEEDS, lambda seed: OrderedRun(seed, rule).run(), SYNC_FAILURES[rule])
     assert OrderedRun(seed).run() is None
 
 
@@ -113,6 +143,37 @@ def test_a_sync_does_not_resume_in_another_log_with_the_same_vector(is_checked: 
     list(Sync(first, relay).steps())
     list(Sync(relay, last).steps())
     assert bool(last.entries("e")) == is_checked
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_sync_does_not_resume_after_its_source_has_lost_writes(is_planted: bool) -> None:
+    around = Surroundings(random.Random(0))
+    source, other, target = (OrderedSite(name, around) for name in range(3))
+    source.without = frozenset([Without.VECTOR_CHECK] if is_planted else [])
+    length = len(source.log)
+    source.write("e", 1)
+    list(Sync(source, other).steps())
+    next(Sync(source, target).steps())
+    source.go_back(length)
+    list(Sync(source, target).steps())
+    list(Sync(other, target).steps())
+    assert (not target.entries("e")) == is_planted
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_sync_sends_the_removal_of_a_right_before_a_later_right(is_planted: bool) -> None:
+    around = Surroundings(random.Random(0))
+    source, target = (OrderedSite(name, around) for name in range(2))
+    source.without = frozenset([Without.REMOVALS_FIRST] if is_planted else [])
+    granted, removed = min(LOOKED_UP), max(LOOKED_UP)
+    source.write(removed, 1)
+    list(Sync(source, target).steps())
+    source.write(removed, None)
+    source.write(granted, 1)
+    steps = Sync(source, target).steps()
+    while not target.entries(granted):
+        next(steps)
+    assert (shown(target.entries(removed)) == 1) == is_planted
 
 
 # -- the real rules beside the model ---------------------------------------------------------------

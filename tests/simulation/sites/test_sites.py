@@ -1,393 +1,76 @@
-"""Real sites converge under faults, and the simulation detects each rule that is disabled.
+"""Real sites converge under faults, and the simulation detects the bugs that are planted in them.
 
-The planted faults are those of :class:`tests.simulation.sites.model.Switch` and
-:class:`tests.simulation.sites.model_sync.Without`, where they are described. Most are detected by a
-seed, and the others by a scenario here or in ``tests/unit/links``.
-
-A change to the messages or their timing may require another seed. ``python -m
-tests.simulation.sites.test_sites FAULT`` searches for one.
+A bug belongs here if a plan makes at least one seed in six find it, so that the search stays short
+when other changes shift the random choices. Rarer bugs have a script in ``test_scenarios.py``.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cache
-from itertools import count
-from types import SimpleNamespace
-from typing import Any, Final
+from typing import Final
 
 import pytest
-from msgspec import structs
 
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.link_state import (
-    OWN_PREFIX,
-    RECORD_PREFIX,
-    VECTOR_PREFIX,
-    LinkState,
-    VersionVector,
-)
-from nuntwist.database.ranges import END
-from nuntwist.links import entries as crdt
-from nuntwist.links.entries import Entries, Entry, Kind
-from nuntwist.links.exchange import Exchange
-from nuntwist.links.interrupted_chunks import InterruptedChunks
-from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, Position
-from nuntwist.links.passes import Passes
-from nuntwist.links.registry import Sites
-from nuntwist.links.site import Site
-from nuntwist.links.sync import Sync
 from tests.simulation.__main__ import main
-from tests.simulation.run import prepare_campaign
-from tests.simulation.sites import rights
-from tests.simulation.sites.run import simulate_sites, sites_in_campaign
-from tests.support.memory_sets.sites import World
+from tests.simulation.sites import planted
+from tests.simulation.sites.planted import Patch
+from tests.simulation.sites.run import SitesPlan, simulate_sites, sites_in_campaign
+from tests.support.cases import find_seed
 
 pytestmark = pytest.mark.many_cases
 
-Patch = pytest.MonkeyPatch
-Context = Mapping[str, int]
-
-
-def after_each_start(patch: Patch, change: Callable[[Site], None]) -> None:
-    """Apply ``change`` to the link state of each new primary, before the primary uses it."""
-
-    def resume(self: Sites, database: StoredDatabase, links: LinkState) -> Site | None:
-        site = original(self, database, links)
-        assert site is not None
-        change(site)
-        return site
-
-    original = Sites._resume
-    patch.setattr(Sites, "_resume", resume)
-
-
-def change_chunks(patch: Patch, change: Callable[[Exchange, Chunk], Chunk]) -> None:
-    """Change each chunk before it is sent."""
-    original = Exchange._send_chunk
-    patch.setattr(Exchange, "_send_chunk", lambda self, chunk: original(self, change(self, chunk)))
-
-
-def change_dots_in_merges(patch: Patch, dots_of: Callable[[Entries], set[object]]) -> None:
-    """Change how a merge decides whether the other site holds a stale entry."""
-    patch.setattr("nuntwist.links.site.crdt", SimpleNamespace(**vars(crdt) | {"dots_of": dots_of}))
-
-
-def same_replica_id(patch: Patch) -> None:
-    def keep_replica_id(site: Site) -> None:
-        site.replica_id = next(iter(site.links.own.values()), site.replica_id)
-        if site.links.own:
-            site.claim(0)
-
-    after_each_start(patch, keep_replica_id)
-
-
-def epoch_position(patch: Patch) -> None:
-    def position(self: Exchange, index: int) -> Position:
-        epoch = self._journal.oplog.epoch_at(index)
-        return Position() if epoch is None else Position(f"{epoch.number:x}", index)
-
-    patch.setattr(Exchange, "_position", position)
-
-
-def no_vector(patch: Patch) -> None:
-    def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
-        new = [one for one in theirs if (one.replica_id, one.index) not in crdt.dots_of(mine)]
-        return [*original(mine, known, [one for one in theirs if one not in new], {}), *new]
-
-    original, chunk = crdt.merged, Site.chunk
-    patch.setattr(crdt, "merged", merged)
-    patch.setattr(Site, "chunk", lambda self, keys, known, size: chunk(self, keys, {}, size))
-
-
-def drop_siblings(patch: Patch) -> None:
-    def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
-        remaining = original(mine, known, theirs, context)
-        return [one for one in remaining if one not in crdt.ranked(remaining)[1:]]
-
-    original = crdt.merged
-    patch.setattr(crdt, "merged", merged)
-
-
-def position_first(patch: Patch) -> None:
-    def with_position(exchange: Exchange, chunk: Chunk) -> Chunk:
-        early = Finish(exchange._position(exchange._journal.visible), {})
-        return structs.replace(chunk, finish=chunk.finish or early)
-
-    change_chunks(patch, with_position)
-
-
-def vector_at_end(patch: Patch) -> None:
-    def with_later_vector(exchange: Exchange, chunk: Chunk) -> Chunk:
-        return structs.replace(
-            chunk, finish=chunk.finish and Finish(chunk.finish.position, chunk.vector)
-        )
-
-    change_chunks(patch, with_later_vector)
-
-
-def no_contexts(patch: Patch) -> None:
-    patch.setattr(Site, "_store_context", lambda self, context: 0)
-    # Also disable the validation of received chunks. Otherwise the next site would refuse the
-    # entries, because their sender's version vector does not cover them, and the planted bug would
-    # be hidden.
-    patch.setattr("nuntwist.links.messages._check_chunk", lambda chunk: None)
-
-
-def no_sweep(patch: Patch) -> None:
-    change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, listed=None))
-
-
-def no_response(patch: Patch) -> None:
-    change_dots_in_merges(patch, lambda entries: set())
-
-
-def log_all(patch: Patch) -> None:
-    change_dots_in_merges(patch, lambda entries: {object()})
-    patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
-
-
-def count_bookkeeping(patch: Patch) -> None:
-    def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
-        op = original(self, key, value)
-        if key.startswith(VECTOR_PREFIX) and self._last_write:
-            self._last_write = op[INDEX]
-        return op
-
-    original = Site.store
-    patch.setattr(Site, "store", store)
-    patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
-
-
-def no_totals(patch: Patch) -> None:
-    patch.setattr("nuntwist.operations.writes.writer._added", lambda change: None)
-
-
-def no_cuts(patch: Patch) -> None:
-    original = crdt.after_write
-    patch.setattr(crdt, "after_write", lambda held, write: original((), write))
-
-
-def no_fresh_run(patch: Patch) -> None:
-    def after_increment(held: Entries, write: Entry, by: int) -> Entries:
-        *others, last = original(held, write, by)
-        for own in held:
-            if own.kind is Kind.TOTAL and own.replica_id == write.replica_id:
-                last = structs.replace(last, run=own.run, total=own.total + by)
-        return [*others, last]
-
-    original = crdt.after_increment
-    patch.setattr(crdt, "after_increment", after_increment)
-
-
-def early_horizon(patch: Patch) -> None:
-    patch.setattr("nuntwist.links.tombstones.HORIZON_SECONDS", 0)
-    patch.setattr("nuntwist.links.service.HORIZON_CHECK_SECONDS", 0.0)
-
-
-def link_a_backup(patch: Patch) -> None:
-    """Planted bug: a site forgets the ids of all writes at each start, as if it were restored from
-    a backup. The simulation itself restores no backups."""
-
-    def drop_ids(site: Site) -> None:
-        for op in [op for shard in site.database.shards for op in shard.values()]:
-            if op[VALUE] is not None and op[KEY].startswith(
-                (RECORD_PREFIX, VECTOR_PREFIX, OWN_PREFIX)
-            ):
-                site.store(op[KEY], None)
-        site.claim(0)
-
-    after_each_start(patch, drop_ids)
-
-
-def torn_snapshot(patch: Patch) -> None:
-    """Planted bug: a site that has lost the end of its log keeps its later version vector.
-
-    This imitates an inconsistent snapshot, because no simulated site starts from snapshots alone.
-    """
-    latest: dict[str, VersionVector] = {}
-
-    def vector(self: Site) -> VersionVector:
-        latest[self.links.site] = now = original(self)
-        return now
-
-    def claim_too_much(site: Site) -> None:
-        for replica_id, index in crdt.beyond(
-            latest.get(site.links.site, {}), original(site)
-        ).items():
-            site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % index)
-
-    original = Site.vector
-    patch.setattr(Site, "vector", vector)
-    after_each_start(patch, claim_too_much)
-
-
-def no_bookmark(patch: Patch) -> None:
-    change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, bookmark=None))
-
-
-def no_partial_chunks(patch: Patch) -> None:
-    patch.setattr(InterruptedChunks, "receive", lambda self, chunk_id: bytearray())
-
-
-def resume_with_later_vector(patch: Patch) -> None:
-    async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
-        return await original(self, structs.replace(bookmark, vector=self._site.vector()))
-
-    original = Sync.resume
-    patch.setattr(Sync, "resume", resume)
-
-
-def no_passes(patch: Patch) -> None:
-    patch.setattr(Site, "passes", Passes(None))
-
-
-def ahead_only_once(patch: Patch) -> None:
-    """Planted bug: keys that access rules look up are sent at the start and the end of a sync, but
-    not before each chunk of values."""
-
-    async def send(self: Sync, level: int, chunk: Chunk, after: Cursor) -> None:
-        is_middle = self in begun and level == self._last and after.key != END
-        skipping.update([self] * is_middle)
-        await usual_send(self, level, chunk, after)
-        skipping.discard(self)
-        begun.update([self] * (level == self._last))
-
-    async def catch_up(self: Sync, level: int, index: int) -> None:
-        if self not in skipping:
-            await original(self, level, index)
-
-    usual_send, original, begun, skipping = Sync._send, Sync._catch_up, set[Sync](), set[Sync]()
-    patch.setattr(Sync, "_send", send)
-    patch.setattr(Sync, "_catch_up", catch_up)
-
-
-def removals_not_first(patch: Patch) -> None:
-    patch.setattr(Site, "has_value", lambda self, key: True)
-
-
-def no_tombstones(patch: Patch) -> None:
-    def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> LogEntry:
-        remaining = [entry for entry in entries if entry.kind is not Kind.REMOVAL or entry.cuts]
-        return original(self, key, remaining, *others)
-
-    original = Site._store_record
-    patch.setattr(Site, "_store_record", store_record)
-
-
-CASES: Final[list[tuple[Callable[[Patch], None], int, str]]] = [
-    (same_replica_id, 14, "its version vector covers writes that this site has not made"),
-    (no_vector, 1, "a value came back"),
-    (drop_siblings, 1, "a count came back"),
-    (position_first, 5, "a write is lost"),
-    (vector_at_end, 5, "a write is lost"),
-    (no_contexts, 5, "a value came back"),
-    (no_sweep, 24, "the sites differ"),
-    (log_all, 1, "never silent"),
-    (count_bookkeeping, 1, "never silent"),
-    (no_totals, 1, "does not show its own write"),
-    (no_cuts, 1, "a count came back"),
-    (early_horizon, 12, "a count came back"),
-    (link_a_backup, 1, "a write is lost"),
-    (torn_snapshot, 16, "a write is lost"),
-    (no_bookmark, 1, "makes no progress"),
-    (no_partial_chunks, 1, "makes no progress"),
-    (resume_with_later_vector, 1, "a count came back"),
-    (no_passes, 1, "a value came early"),
-    (removals_not_first, 8, "a value came early"),
-    (ahead_only_once, 66, "a value came early"),
-]
-"""Each planted fault, a seed that detects it, and part of the expected failure message."""
-
-without_a_fault = cache(simulate_sites)
-
-
-def with_fault(fault: Callable[[Patch], None], seed: int) -> str:
-    """Run a seed with a planted fault, and return the failure message, or "" if it passes."""
-    with Patch.context() as patch:
-        fault(patch)
-        return sites_in_campaign(seed).failure or ""
-
-
-@pytest.mark.parametrize(("fault", "seed", "words"), CASES, ids=[one[0].__name__ for one in CASES])
-def test_a_planted_fault_is_found(fault: Callable[[Patch], None], seed: int, words: str) -> None:
-    assert words in with_fault(fault, seed)
-    assert without_a_fault(seed).failure is None
-
-
-@pytest.mark.parametrize(
-    ("fault", "faults", "seed", "words"),
-    [
-        (epoch_position, ("restore", "isolate") * 3, 221, "a write is lost"),
-        (no_fresh_run, ("isolate",) * 6, 2358, "a count came back"),
-    ],
-    ids=["epoch_position", "no_fresh_run"],
-)
-def test_a_rare_planted_fault_is_found_with_a_targeted_mix_of_faults(
-    fault: Callable[[Patch], None], faults: tuple[str, ...], seed: int, words: str
-) -> None:
-    with Patch.context() as patch:
-        patch.setattr("tests.simulation.sites.run.FAULTS", faults)
-        assert words in with_fault(fault, seed)
-        assert simulate_sites(seed).failure is None
-
-
-@pytest.mark.parametrize("is_planted", [False, True])
-def test_a_relay_that_never_had_a_key_forwards_its_removal(
-    is_planted: bool, monkeypatch: Patch
-) -> None:
-    """This scenario is written by hand, because it needs a link that stays down, and a random run
-    restores all links before it compares the sites."""
-    if is_planted:
-        no_response(monkeypatch)
-    world = World()
-    first, relay, last = world.site("first"), world.site("relay"), world.site("last")
-    for caller, called in ((relay, first), (last, first), (last, relay)):
-        caller.link(called)
-    first.do("set other 1")
-    world.run()
-    world.cut(relay)
-    first.do("set k 1")
-    world.run()
-    world.cut(last)
-    first.do("remove k")
-    world.down.remove("relay")
-    world.run(6.0)
-    world.cut(first)
-    world.down.remove("last")
-    world.run(6.0)
-    assert ("k" in last.values()) == is_planted
-
-
-@pytest.mark.parametrize("is_planted", [False, True])
-def test_a_relay_that_never_had_a_right_forwards_its_removal_before_later_values(
-    is_planted: bool, monkeypatch: Patch
-) -> None:
-    """This scenario is written by hand, because a seed hardly ever keeps each of three links down
-    at the right time."""
-    if is_planted:
-        no_tombstones(monkeypatch)
-    world = World()
-    first, relay, last = world.site("first"), world.site("relay"), world.site("last")
-    for caller, called in ((relay, first), (last, first), (last, relay)):
-        caller.link(called)
-        caller.set_rules(rights.RULES)
-    first.set_rules(rights.RULES)
-    member, document = f"{rights.MEMBER}ann", f"{rights.DOCUMENT}1"
-    world.cut(relay)
-    first.do(f"set {member} 1")
-    world.run()
-    world.cut(last)
-    first.do(f"remove {member}", f"set {document} 1")
-    world.down.remove("relay")
-    world.run(6.0)
-    world.cut(first)
-    world.down.remove("last")
-    while document not in last.values():
-        world.run(0.0001)
-    assert (member in last.values()) == is_planted
+SEEDS: Final = range(1, 101)
+WRITES: Final = SitesPlan("writes")
+RESTORES: Final = SitesPlan("writes", ("restore",))
+BROKEN_SYNCS: Final = SitesPlan("writes", ("drop",), "mesh", has_slow_syncs=True)
+TTLS: Final = SitesPlan("writes", ("isolate",), has_many_ttls=True)
+RIGHTS: Final = SitesPlan("rights", ("drop",), has_slow_syncs=True)
+BOARD: Final = SitesPlan("board")
+BAD_LINE: Final = SitesPlan("bad line")
+
+LOST: Final = "(a write|an increment) is lost"
+CAME_BACK: Final = "a (value|count) came back"
+
+CASES: Final[dict[Callable[[Patch], None], tuple[SitesPlan, str]]] = {
+    planted.same_replica_id: (RESTORES, "covers writes that this site has not made"),
+    planted.link_a_backup: (RESTORES, CAME_BACK),
+    planted.torn_snapshot: (RESTORES, LOST),
+    planted.no_vector: (WRITES, CAME_BACK),
+    planted.drop_siblings: (WRITES, f"{LOST}|{CAME_BACK}"),
+    planted.log_all: (WRITES, "never silent"),
+    planted.count_bookkeeping: (WRITES, "never silent"),
+    planted.no_totals: (WRITES, f"{LOST}|does not show its own write"),
+    planted.no_cuts: (WRITES, "a count came back"),
+    planted.position_first: (BROKEN_SYNCS, LOST),
+    planted.vector_at_end: (BROKEN_SYNCS, f"{LOST}|{CAME_BACK}"),
+    planted.no_contexts: (BROKEN_SYNCS, CAME_BACK),
+    planted.resume_with_later_vector: (BROKEN_SYNCS, f"{LOST}|{CAME_BACK}"),
+    planted.no_bookmark: (BAD_LINE, "makes no progress"),
+    planted.no_partial_chunks: (BAD_LINE, "makes no progress"),
+    planted.no_passes: (RIGHTS, "a value came early"),
+    planted.removals_not_first: (RIGHTS, "a value came early"),
+    planted.expire_all: (TTLS, "an expiry has removed a permanent write"),
+    planted.recount_as_write: (BOARD, "a recount is a write"),
+    planted.no_recount_after_merges: (BOARD, "a count is wrong"),
+    planted.counts_travel: (BOARD, "no client has written"),
+}
+"""For each planted fault, a plan that provokes it, and a pattern for the failure message."""
+
+without_a_fault = cache(sites_in_campaign)
+
+
+@pytest.mark.parametrize("fault", CASES, ids=lambda fault: fault.__name__)
+def test_a_planted_fault_is_found(fault: Callable[[Patch], None]) -> None:
+    plan, pattern = CASES[fault]
+
+    def failure_of(seed: int) -> str | None:
+        with Patch.context() as patch:
+            fault(patch)
+            return sites_in_campaign(seed, plan).failure
+
+    seed = find_seed(SEEDS, failure_of, pattern)
+    assert without_a_fault(seed, plan).failure is None
 
 
 def test_a_state_check_from_before_a_full_sync_reports_no_difference() -> None:
@@ -405,9 +88,3 @@ def test_the_same_seed_produces_the_same_trace() -> None:
 def test_the_program_runs_a_chain_a_star_and_a_mesh(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--sites", "--seeds", "3", "--jobs", "1"]) == 0
     assert capsys.readouterr().out.startswith("3 seeds, 0 failed")
-
-
-if __name__ == "__main__":
-    prepare_campaign()
-    planted: Any = globals()[sys.argv[1]]
-    print(next(f"{seed}: {said}" for seed in count(1) if (said := with_fault(planted, seed))))

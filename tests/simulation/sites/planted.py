@@ -1,0 +1,288 @@
+"""Bugs that tests plant in real sites. Each function that takes only ``patch`` plants one.
+
+Most are described in :class:`tests.simulation.sites.model.Switch` and
+:class:`tests.simulation.sites.model_sync.Without`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, LogEntry
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.link_state import (
+    OWN_PREFIX,
+    RECORD_PREFIX,
+    VECTOR_PREFIX,
+    LinkState,
+    VersionVector,
+)
+from nuntwist.database.ranges import END
+from nuntwist.links import counts
+from nuntwist.links import entries as crdt
+from nuntwist.links.entries import Entries, Entry, Kind
+from nuntwist.links.exchange import Exchange
+from nuntwist.links.interrupted_chunks import InterruptedChunks
+from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, Position
+from nuntwist.links.passes import Passes
+from nuntwist.links.registry import Sites
+from nuntwist.links.site import Site
+from nuntwist.links.sync import Sync
+
+Patch = pytest.MonkeyPatch
+Context = Mapping[str, int]
+
+
+def after_each_start(patch: Patch, change: Callable[[Site], None]) -> None:
+    """Apply ``change`` to the link state of each new primary, before the primary uses it."""
+
+    def resume(self: Sites, database: StoredDatabase, links: LinkState) -> Site | None:
+        site = original(self, database, links)
+        assert site is not None
+        change(site)
+        return site
+
+    original = Sites._resume
+    patch.setattr(Sites, "_resume", resume)
+
+
+def change_chunks(patch: Patch, change: Callable[[Exchange, Chunk], Chunk]) -> None:
+    """Change each chunk before it is sent."""
+    original = Exchange._send_chunk
+    patch.setattr(Exchange, "_send_chunk", lambda self, chunk: original(self, change(self, chunk)))
+
+
+def change_dots_in_merges(patch: Patch, dots_of: Callable[[Entries], set[object]]) -> None:
+    """Change how a merge decides whether the other site holds a stale entry."""
+    patch.setattr("nuntwist.links.site.crdt", SimpleNamespace(**vars(crdt) | {"dots_of": dots_of}))
+
+
+def same_replica_id(patch: Patch) -> None:
+    def keep_replica_id(site: Site) -> None:
+        site.replica_id = next(iter(site.links.own.values()), site.replica_id)
+        if site.links.own:
+            site.claim(0)
+
+    after_each_start(patch, keep_replica_id)
+
+
+def epoch_position(patch: Patch) -> None:
+    def position(self: Exchange, index: int) -> Position:
+        epoch = self._journal.oplog.epoch_at(index)
+        return Position() if epoch is None else Position(f"{epoch.number:x}", index)
+
+    patch.setattr(Exchange, "_position", position)
+
+
+def no_vector(patch: Patch) -> None:
+    def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
+        new = [one for one in theirs if (one.replica_id, one.index) not in crdt.dots_of(mine)]
+        return [*original(mine, known, [one for one in theirs if one not in new], {}), *new]
+
+    original, chunk = crdt.merged, Site.chunk
+    patch.setattr(crdt, "merged", merged)
+    patch.setattr(Site, "chunk", lambda self, keys, known, size: chunk(self, keys, {}, size))
+
+
+def drop_siblings(patch: Patch) -> None:
+    def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
+        remaining = original(mine, known, theirs, context)
+        return [one for one in remaining if one not in crdt.ranked(remaining)[1:]]
+
+    original = crdt.merged
+    patch.setattr(crdt, "merged", merged)
+
+
+def position_first(patch: Patch) -> None:
+    def with_position(exchange: Exchange, chunk: Chunk) -> Chunk:
+        early = Finish(exchange._position(exchange._journal.visible), {})
+        return structs.replace(chunk, finish=chunk.finish or early)
+
+    change_chunks(patch, with_position)
+
+
+def vector_at_end(patch: Patch) -> None:
+    def with_later_vector(exchange: Exchange, chunk: Chunk) -> Chunk:
+        return structs.replace(
+            chunk, finish=chunk.finish and Finish(chunk.finish.position, chunk.vector)
+        )
+
+    change_chunks(patch, with_later_vector)
+
+
+def no_contexts(patch: Patch) -> None:
+    patch.setattr(Site, "_store_context", lambda self, context: 0)
+    # Also disable the validation of received chunks. Otherwise the next site would refuse the
+    # entries, because their sender's version vector does not cover them, and the planted bug would
+    # be hidden.
+    patch.setattr("nuntwist.links.messages._check_chunk", lambda chunk: None)
+
+
+def no_sweep(patch: Patch) -> None:
+    change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, listed=None))
+
+
+def no_response(patch: Patch) -> None:
+    change_dots_in_merges(patch, lambda entries: set())
+
+
+def log_all(patch: Patch) -> None:
+    change_dots_in_merges(patch, lambda entries: {object()})
+    patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
+
+
+def count_bookkeeping(patch: Patch) -> None:
+    def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
+        op = original(self, key, value)
+        if key.startswith(VECTOR_PREFIX) and self._last_write:
+            self._last_write = op[INDEX]
+        return op
+
+    original = Site.store
+    patch.setattr(Site, "store", store)
+    patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
+
+
+def no_totals(patch: Patch) -> None:
+    patch.setattr("nuntwist.operations.writes.writer._added", lambda change: None)
+
+
+def no_cuts(patch: Patch) -> None:
+    original = crdt.after_write
+    patch.setattr(crdt, "after_write", lambda held, write: original((), write))
+
+
+def no_fresh_run(patch: Patch) -> None:
+    def after_increment(held: Entries, write: Entry, by: int) -> Entries:
+        *others, last = original(held, write, by)
+        for own in held:
+            if own.kind is Kind.TOTAL and own.replica_id == write.replica_id:
+                last = structs.replace(last, run=own.run, total=own.total + by)
+        return [*others, last]
+
+    original = crdt.after_increment
+    patch.setattr(crdt, "after_increment", after_increment)
+
+
+def early_horizon(patch: Patch) -> None:
+    patch.setattr("nuntwist.links.tombstones.HORIZON_SECONDS", 0)
+    patch.setattr("nuntwist.links.service.HORIZON_CHECK_SECONDS", 0.0)
+
+
+def link_a_backup(patch: Patch) -> None:
+    """Planted bug: a site forgets the ids of all writes at each start, as if it were restored from
+    a backup. The simulation itself restores no backups."""
+
+    def drop_ids(site: Site) -> None:
+        for op in [op for shard in site.database.shards for op in shard.values()]:
+            if op[VALUE] is not None and op[KEY].startswith(
+                (RECORD_PREFIX, VECTOR_PREFIX, OWN_PREFIX)
+            ):
+                site.store(op[KEY], None)
+        site.claim(0)
+
+    after_each_start(patch, drop_ids)
+
+
+def torn_snapshot(patch: Patch) -> None:
+    """Planted bug: a site that has lost the end of its log keeps its later version vector.
+
+    This imitates an inconsistent snapshot, because no simulated site starts from snapshots alone.
+    """
+    latest: dict[str, VersionVector] = {}
+
+    def vector(self: Site) -> VersionVector:
+        latest[self.links.site] = now = original(self)
+        return now
+
+    def claim_too_much(site: Site) -> None:
+        for replica_id, index in crdt.beyond(
+            latest.get(site.links.site, {}), original(site)
+        ).items():
+            site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % index)
+
+    original = Site.vector
+    patch.setattr(Site, "vector", vector)
+    after_each_start(patch, claim_too_much)
+
+
+def no_bookmark(patch: Patch) -> None:
+    change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, bookmark=None))
+
+
+def no_partial_chunks(patch: Patch) -> None:
+    patch.setattr(InterruptedChunks, "receive", lambda self, chunk_id: bytearray())
+
+
+def resume_with_later_vector(patch: Patch) -> None:
+    async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
+        return await original(self, structs.replace(bookmark, vector=self._site.vector()))
+
+    original = Sync.resume
+    patch.setattr(Sync, "resume", resume)
+
+
+def no_passes(patch: Patch) -> None:
+    patch.setattr(Site, "passes", Passes(None))
+
+
+def ahead_only_once(patch: Patch) -> None:
+    """Planted bug: keys that access rules look up are sent at the start and the end of a sync, but
+    not before each chunk of values."""
+
+    async def send(self: Sync, level: int, chunk: Chunk, after: Cursor) -> None:
+        is_middle = self in begun and level == self._last and after.key != END
+        skipping.update([self] * is_middle)
+        await usual_send(self, level, chunk, after)
+        skipping.discard(self)
+        begun.update([self] * (level == self._last))
+
+    async def catch_up(self: Sync, level: int, index: int) -> None:
+        if self not in skipping:
+            await original(self, level, index)
+
+    usual_send, original, begun, skipping = Sync._send, Sync._catch_up, set[Sync](), set[Sync]()
+    patch.setattr(Sync, "_send", send)
+    patch.setattr(Sync, "_catch_up", catch_up)
+
+
+def removals_not_first(patch: Patch) -> None:
+    patch.setattr(Site, "has_value", lambda self, key: True)
+
+
+def no_tombstones(patch: Patch) -> None:
+    def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> LogEntry:
+        remaining = [entry for entry in entries if entry.kind is not Kind.REMOVAL or entry.cuts]
+        return original(self, key, remaining, *others)
+
+    original = Site._store_record
+    patch.setattr(Site, "_store_record", store_record)
+
+
+def expire_all(patch: Patch) -> None:
+    patch.setattr(crdt, "after_expiry", lambda held, removal, now: [])
+
+
+def siblings_never_expire(patch: Patch) -> None:
+    patch.setattr(Site, "expire_due", lambda self, now: iter(()))
+
+
+def recount_as_write(patch: Patch) -> None:
+    def recount(self: Site, key: bytes, value: bytes) -> None:
+        held = self.before_write(key, needs_record=False)
+        self.after_write(self._state.change(self.database, SET, key, value), held, None, False)
+
+    patch.setattr(Site, "recount", recount)
+
+
+def no_recount_after_merges(patch: Patch) -> None:
+    patch.setattr(counts, "recounted", lambda database, came_or_went: [])
+
+
+def counts_travel(patch: Patch) -> None:
+    patch.setattr(counts, "without_counts", lambda database, key, value: value)
