@@ -61,7 +61,11 @@ def split(data: bytes) -> None:
 
 
 def command(data: bytes) -> None:
-    """Check that a command either fails with a short UTF-8 error or has well-typed arguments."""
+    """Check that a command either fails with a short UTF-8 error or has well-typed arguments.
+
+    The arguments must equal the words of the input, or the defaults where words are missing. They
+    must also survive formatting and parsing again.
+    """
     call = parser.parse(data)
     if call.error is not None:
         call.error.message.decode()
@@ -72,7 +76,24 @@ def command(data: bytes) -> None:
         limits = _LIMITS.get(argument.kind)
         assert isinstance(value, bytes if limits is None else int)
         assert limits is None or limits[0] <= value <= limits[1]  # type: ignore[operator]
-    assert BY_WORD[found.word.encode()] is found
+    name, *given = data.rstrip(b";\r\n").lstrip(b" ").split(b" ")
+    assert BY_WORD[name] is found
+    for place, (argument, value) in enumerate(zip(found.arguments, words, strict=True)):
+        text = b"".join(given[place : place + 1])
+        if argument.kind is Kind.REST:
+            text = b" ".join(given[place:]).replace(b"\n", b"")
+        elif argument.kind in _LIMITS and place == len(words) - 1:
+            text = b"".join(given[place:])
+        if not text:
+            assert value == argument.default
+        else:
+            assert value == (int(text) if argument.kind in _LIMITS else text)
+    assert found.word == "rp" or (call.name, call.words) == (found.word, words)
+    texts = [b"%d" % value if isinstance(value, int) else value for value in words]
+    line = b" ".join([found.word.encode(), *texts])
+    # A word that ends like a line cannot be written at the end of one.
+    if not line.endswith((b";", b"\r", b"\n")):
+        assert parser.split(line) == (found, words)
 
 
 def parse_number(data: bytes) -> int | None:

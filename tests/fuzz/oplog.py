@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from nuntwist.access.tokens import secrets
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import (
@@ -39,6 +41,7 @@ from tests.fuzz.target import nothing_fails, put, tried
 NAME = segment_name(1)
 FIRST_STAMP = 1767323045678 << 16
 LIMITS = Limits(line=4_000, failed_logins=0)
+_FINAL_LINE = re.compile(r"^(ok|error) ", re.MULTILINE)
 CHEAP = 1
 """The highest scrypt cost that these targets allow, so that hashing stays fast. Higher costs are
 covered by the fuzz target ``secret``."""
@@ -113,23 +116,39 @@ def start(data: bytes) -> None:
 def admin(data: bytes) -> None:
     """Send the input as admin commands over TCP.
 
-    The connection must stay responsive or be closed, and a restart from the log and the snapshots
-    must reproduce the data.
+    Each command must get a response, unless the connection is closed. A restart must reproduce the
+    data, first from the log that the commands have left, and then from new snapshots.
     """
     with nothing_fails(), put(secrets, HIGHEST_COST=CHEAP):
         files = MemoryFiles()
         node = MemoryNode(oplog=FileOplog(files, 7), limits=LIMITS)
         node.admin("create-db d t", "use-db d t", "set a 1").close()
         client = node.admin("use-db d t")
-        client.deliver(data + b"\n")
+        for line in data.split(b"\n"):
+            client.deliver(line + b"\n")
+            response = client.received()
+            if not _FINAL_LINE.search(response):
+                node.clock.advance(10)
+                response += client.received()
+            if client.closed:
+                break
+            assert _FINAL_LINE.search(response) or not line.strip(b" ;\r"), (line, response)
         node.clock.advance(10)
         client.taken().decode()
         assert client.closed or client.ask("ping").endswith("pong\nok \n")
+        # Restart before ``use``, which overwrites keys and takes snapshots that replace the log.
+        client.close()
+        node = _restart_and_compare(node, files)
         use(node)
-        before = content_of(node)
-        node.oplog.close()
-        again = MemoryNode(oplog=FileOplog(files, 7), storage=node.storage)
-        assert content_of(again) == before
+        _restart_and_compare(node, files)
+
+
+def _restart_and_compare(node: MemoryNode, files: MemoryFiles) -> MemoryNode:
+    before = content_of(node)
+    node.oplog.close()
+    restarted = MemoryNode(oplog=FileOplog(files, 7), storage=node.storage, limits=LIMITS)
+    assert content_of(restarted) == before
+    return restarted
 
 
 def replay(data: bytes) -> None:
@@ -196,6 +215,13 @@ def use(node: MemoryNode) -> None:
     node.clock.advance(1)
 
 
+def _comparable(node: MemoryNode, op: LogEntry) -> tuple[object, ...]:
+    """Leave out the timestamp of a key that lists a database in ``$admin``. A node that finds the
+    database in a snapshot derives that key again, without a timestamp."""
+    is_listing = op[DATABASE] == 0 and op[KEY] in node.node.catalogue.by_name
+    return (*op[:STAMP], 0, *op[STAMP + 1 :]) if is_listing else op
+
+
 def content_of(node: MemoryNode) -> list[object]:
     """Return the contents of all databases, without tombstones and the connection count."""
     return [
@@ -203,7 +229,7 @@ def content_of(node: MemoryNode) -> list[object]:
             number,
             database.name,
             sorted(
-                op
+                _comparable(node, op)
                 for shard in database.shards
                 for op in shard.values()
                 if op[VALUE] is not None and op[KEY] != CONNECTIONS_KEY

@@ -236,6 +236,7 @@ def test_a_slow_reader_is_disconnected_and_other_watchers_get_everything(start: 
     lazy = node.select("d")
     barely_reading(slow)
     barely_reading(lazy)
+    slow_ports = sorted(str(client.socket.getsockname()[1]) for client in (slow, lazy))
     assert lazy.ask("watch k") == [OK]
     assert slow.ask("watch k") == [OK]
     assert quick.ask("watch k") == [OK]
@@ -260,7 +261,9 @@ def test_a_slow_reader_is_disconnected_and_other_watchers_get_everything(start: 
             while one.socket.recv(1 << 16):
                 pass
     no_trace_of_trouble(node.log)
-    assert quick.socket.fileno() > 0
+    assert sorted(peer.rpartition(":")[2] for peer in cut.findall(node.log)) == slow_ports
+    quick.socket.settimeout(LIMIT)
+    assert quick.ask("ping") == [b"pong\n", OK]
     with node.select("d") as last:
         assert last.ask("get $connections") == [b"value 2\n", OK]
 

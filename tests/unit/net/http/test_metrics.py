@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import errno
 import re
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from nuntwist.net.http.monitoring import (
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode
 from tests.support.memory_sets.quiet_set import QuietSet
@@ -166,6 +168,18 @@ def test_a_snapshot_updates_its_count_and_timestamp() -> None:
     assert figures["nuntwist_snapshots_total"] == 1
     assert figures[last] == pytest.approx(node.node.clock.wall(), abs=1.0)
     assert figures["nuntwist_snapshot_failures_total"] == 0
+
+
+def test_a_failed_snapshot_counts_as_a_failure_and_not_as_a_success() -> None:
+    disk = MemoryFiles()
+    node = MemoryNode(storage=DiskStorage(disk, execute))
+    admin = node.admin("create-db d t")
+    disk.failing["write"] = errno.EIO
+    assert admin.ask("snapshot false d").startswith("error")
+    figures = figures_of(node)
+    assert figures["nuntwist_snapshot_failures_total"] == 1
+    assert figures["nuntwist_snapshots_total"] == 0
+    assert "nuntwist_snapshot_last_success_timestamp_seconds" not in figures
 
 
 def test_a_full_disk_sets_the_log_failing_metric() -> None:

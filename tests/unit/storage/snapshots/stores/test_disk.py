@@ -14,7 +14,9 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.interfaces import IStorage
 from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.testing import MemoryNode
 from nuntwist.testing.conformance.storage import (
     StorageConformance,
     done,
@@ -294,15 +296,23 @@ def test_the_files_of_an_abandoned_attempt_are_not_part_of_the_next_snapshot(
     assert len(files.names()) == 2
 
 
-def test_dropping_a_snapshot_does_not_fail_if_its_files_cannot_be_removed(
+def test_a_dropped_snapshot_that_cannot_be_removed_is_removed_at_the_next_start(
     files: MemoryFiles,
 ) -> None:
-    storage = opened(files)
-    save(storage, header(), entries(7, 1))
-    before = held(files)
+    log_files = MemoryFiles()
+    node = MemoryNode(FileOplog(log_files, 1), DiskStorage(files, maybeDeferred))
+    admin = node.admin("create-db d t", "snapshot false d")
+    prefix = f"database-{node.node.catalogue.by_name[b'd'].number}"
+    snapshot_files = {name for name in files.names() if name.startswith(prefix)}
+    assert snapshot_files
     files.failing["remove"] = errno.EIO
-    done(storage.drop(7))
-    assert held(files) == before
+    assert admin.ask("drop-db d").endswith("ok \n")
+    assert snapshot_files <= set(files.names())
+    node.oplog.close()
+    files.failing.clear()
+    restarted = MemoryNode(FileOplog(log_files, 1), DiskStorage(files, maybeDeferred))
+    assert b"d" not in restarted.node.catalogue.by_name
+    assert snapshot_files.isdisjoint(files.names())
 
 
 def test_a_crash_during_a_drop_leaves_the_whole_snapshot_or_nothing() -> None:
