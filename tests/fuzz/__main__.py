@@ -1,4 +1,4 @@
-"""``python -m tests.fuzz``: run the fuzzer, replay an input, or regenerate the seeds.
+"""``python -m tests.fuzz``: run the fuzzer, or replay an input.
 
 ::
 
@@ -6,7 +6,6 @@
     python -m tests.fuzz run [NAME...] --seconds 60  fuzz the targets, one after another
     python -m tests.fuzz try NAME FILE...            replay inputs, with a traceback on failure
     python -m tests.fuzz keep NAME FILE              save an input as a seed
-    python -m tests.fuzz seeds                       regenerate the valid-… seeds
     python -m tests.fuzz times [NAME...]             measure how CPU time grows with input size
 """
 
@@ -51,21 +50,9 @@ def _keep(name: str, file: str) -> int:
     (name,) = _names([name])
     data = Path(file).read_bytes()
     path = FOLDER / name / f"found-{hashlib.sha256(data).hexdigest()[:12]}"
+    path.parent.mkdir(exist_ok=True)
     path.write_bytes(data)
     print(f"kept as {path}: every run of the tests tries it from now on")
-    return 0
-
-
-def _seeds() -> int:
-    from tests.fuzz.valid import valid
-
-    for name, inputs in valid().items():
-        folder = FOLDER / name
-        folder.mkdir(parents=True, exist_ok=True)
-        for old in folder.glob("valid-*"):
-            old.unlink()
-        for number, data in enumerate(inputs):
-            (folder / f"valid-{number:02d}").write_bytes(data)
     return 0
 
 
@@ -92,21 +79,20 @@ def main(arguments: list[str]) -> int:
     keep = commands.add_parser("keep", help="make an input a seed")
     keep.add_argument("name")
     keep.add_argument("file")
-    commands.add_parser("seeds", help="write the seeds anew that the code itself makes")
     times = commands.add_parser("times", help="measure how the time grows with the input")
     times.add_argument("names", nargs="*", metavar="NAME")
     given = parser.parse_args(arguments)
     if given.command == "run":
         from tests.fuzz.running import run_all
 
-        return run_all(given.names, given.seconds, given.seed)
+        return run_all(_names(given.names), given.seconds, given.seed)
     if given.command == "try":
         return _try(given.name, given.files)
     if given.command == "keep":
         return _keep(given.name, given.file)
     if given.command == "times":
         return _times(given.names)
-    return _seeds() if given.command == "seeds" else _list()
+    return _list()
 
 
 if __name__ == "__main__":

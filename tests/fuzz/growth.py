@@ -75,7 +75,7 @@ _MANY: dict[str, Callable[[int], bytes]] = {
     "segment": lambda size: SEGMENT_HEAD + _many_records(size),
     "nundb": _many_keys,
     "peer-frames": lambda size: encode(Vote(1)) * (size // 17),
-    "answer": lambda size: b"value a;" * (size // 8),
+    "response": lambda size: b"value a;" * (size // 8),
     "restore": _many_databases,
 }
 """Generators of valid inputs with many small items, for the targets that have one."""

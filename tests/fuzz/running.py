@@ -22,7 +22,7 @@ import traceback
 from pathlib import Path
 
 from tests.fuzz.mutation import LONGEST, edited, random_edits
-from tests.fuzz.seeds import CORPUS, FOLDER, seeds_of
+from tests.fuzz.seeds import CORPUS, seeds_of
 
 SLOW_SECONDS = 20
 """An input that takes longer than this counts as a failure."""
@@ -41,17 +41,13 @@ _CHATTER = re.compile(
 def run_all(names: list[str], seconds: float, seed: int) -> int:
     """Fuzz the targets one after another. Return 1 if any of them failed, and 0 otherwise.
 
-    :param names: the targets to fuzz; an empty list means all.
+    :param names: the targets to fuzz.
     :param seconds: how long to fuzz each target.
     :param seed: the random seed; 0 picks an arbitrary one.
     """
-    there = sorted(path.name for path in FOLDER.iterdir())
-    unknown = [name for name in names if name not in there]
-    if unknown:
-        sys.exit(f"There is no target {unknown[0]}: `python -m tests.fuzz list` names them.")
     if not _has_atheris():
         print(WITHOUT.format(*sys.version_info[:2]))
-    failed = [name for name in names or there if not _run_one(name, seconds, seed)]
+    failed = [name for name in names if not _run_one(name, seconds, seed)]
     print(f"failed: {', '.join(failed)}" if failed else "no target has failed")
     return int(bool(failed))
 
@@ -100,6 +96,8 @@ def _guided(name: str, seconds: float, seed: int) -> None:
         return edited(data, random_edits(rng), seeds)[:limit]
 
     folder = CORPUS / name
+    for number, data in enumerate(seeds):
+        (folder / "corpus" / f"seed-{number:02d}").write_bytes(data)
     options = {
         "max_total_time": max(1, int(seconds)),
         "max_len": LONGEST // 8,
@@ -112,7 +110,7 @@ def _guided(name: str, seconds: float, seed: int) -> None:
     }
     arguments = [f"-{option}={value}" for option, value in options.items()]
     atheris.Setup(
-        [sys.argv[0], *arguments, str(folder / "corpus"), str(FOLDER / name)],
+        [sys.argv[0], *arguments, str(folder / "corpus")],
         target.run,
         custom_mutator=mutated,
     )

@@ -1,7 +1,7 @@
-"""Loads the seeds of a fuzz target: input files that every test run tries.
+"""The seeds of a fuzz target: the inputs that every test run tries.
 
-Files named ``valid-…`` are well-formed inputs, which ``python -m tests.fuzz seeds`` regenerates.
-Files named ``found-…`` once caused a failure, and remain as regression tests.
+:mod:`tests.fuzz.valid` generates the well-formed ones. The files ``seeds/TARGET/found-…`` once
+caused a failure, and remain as regression tests.
 """
 
 from __future__ import annotations
@@ -16,6 +16,9 @@ CORPUS = Path(__file__).parents[2] / "build" / "fuzz"
 
 @cache
 def seeds_of(name: str) -> list[bytes]:
-    """Return the seeds of a target, with the ``valid-…`` ones first."""
-    paths = sorted((FOLDER / name).iterdir(), key=lambda path: (path.name[0] != "v", path.name))
-    return [path.read_bytes() for path in paths]
+    """Return the seeds of a target, with the valid ones first."""
+    # This imports nuntwist, which must not happen before atheris can instrument it.
+    from tests.fuzz.valid import valid
+
+    findings = sorted(FOLDER.glob(f"{name}/found-*"))
+    return [*valid()[name], *(path.read_bytes() for path in findings)]

@@ -1,4 +1,4 @@
-"""The table of all fuzz targets. Seeds are in ``tests/fuzz/seeds/NAME``; see docs/testing.md."""
+"""The table of all fuzz targets. See docs/testing.md."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ _ROWS: Final = (
     Target("nundb", "files of NunDB", archive.files),
     Target("address", "addresses", texts.address),
     Target("setting", "settings", texts.setting),
-    Target("answer", "answers to the command line", texts.response),
+    Target("response", "responses to the command line", texts.response),
 )
 
 TARGETS: Final = {target.name: target for target in _ROWS}

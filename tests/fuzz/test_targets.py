@@ -41,15 +41,9 @@ byte string faster than many separate values."""
 
 
 def test_each_target_has_seeds_and_each_seed_a_target() -> None:
-    assert {path.name for path in FOLDER.iterdir()} == set(NAMES)
-    assert all(seeds_of(name) for name in NAMES)
-
-
-@pytest.mark.parametrize("name", NAMES)
-def test_the_stored_valid_seeds_match_the_current_formats(name: str) -> None:
-    """After a format has changed, regenerate the seeds with ``python -m tests.fuzz seeds``."""
-    saved = [path.read_bytes() for path in sorted((FOLDER / name).glob("valid-*"))]
-    assert saved == valid()[name]
+    assert {name for name, inputs in valid().items() if inputs} == set(NAMES)
+    for path in FOLDER.glob("*/*"):
+        assert path.read_bytes() in seeds_of(path.parent.name), path
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -123,7 +117,6 @@ def test_the_keep_command_saves_an_input_as_a_seed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(command_line, "FOLDER", tmp_path)
-    (tmp_path / "number").mkdir()
     found = tmp_path / "failed"
     found.write_bytes(b"some input")
     assert command_line.main(["try", "number", str(found)]) == 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import random
+from functools import cache
 from pathlib import Path
 
 from twisted.internet.defer import execute
@@ -357,6 +358,7 @@ _FORWARDED = [
 ]
 
 
+@cache
 def valid() -> dict[str, list[bytes]]:
     """Return the valid inputs of each target, by the target's name."""
     records, archive = _records(), _archive()
@@ -458,7 +460,7 @@ def valid() -> dict[str, list[bytes]]:
             b"NUN_ALLOWED_ORIGINS=https://a.example:8080,null",
             b"NUN_DECLUTTER_INTERVAL=0.5",
         ],
-        "answer": [
+        "response": [
             b"value-version 3 x\n;value-version -1 a;b\n",
             b"backup-data aGVsbG8=\n;backup-end\n",
             b"restored 1 22\n",
