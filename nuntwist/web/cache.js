@@ -43,7 +43,7 @@
 const MAX_CACHE_BYTES = 40_000_000;
 /** Eviction shrinks the cache to this fraction of `MAX_CACHE_BYTES`, so that it does not run again
  * at every change. */
-const KEPT_SHARE = 0.9;
+const EVICTION_TARGET = 0.9;
 /** How long a page that is online waits for the cache before it asks the node for everything. */
 const MAX_LOAD_MS = 3_000;
 /** The pause after a save, during which changes are collected. */
@@ -525,13 +525,13 @@ export class Cache {
     }
     copy.misses = 0;
     const size = digest.size + id.length + OVERHEAD_BYTES;
-    if (size > MAX_CACHE_BYTES * KEPT_SHARE) throw new Error(`${copy.name} is too large`);
+    if (size > MAX_CACHE_BYTES * EVICTION_TARGET) throw new Error(`${copy.name} is too large`);
     await inSlices(stores.rows, writes, ({ key, row }) =>
       row ? stores.rows.put(row, [id, key]) : stores.rows.delete([id, key]),
     );
     stores.heads.put({ id, position, time, used: Date.now(), hash: digest.hash, size });
     const total = await stores.grow(size - (head?.size ?? 0));
-    if (total > MAX_CACHE_BYTES) await stores.evict(MAX_CACHE_BYTES * KEPT_SHARE);
+    if (total > MAX_CACHE_BYTES) await stores.evict(MAX_CACHE_BYTES * EVICTION_TARGET);
   }
 }
 

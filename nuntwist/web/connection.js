@@ -370,10 +370,10 @@ export class Connection {
       if (socket !== this.socket) return;
       const ahead = [response.time - performance.now(), response.time - Date.now()];
       if (response.token && !given) {
-        const isKept = await this.#users.keepToken(response.token, token);
+        const isSaved = await this.#users.keepToken(response.token, token);
         if (socket !== this.socket) return;
         // If another tab has stored a different anonymous user meanwhile, reconnect as that user.
-        if (!isKept) return this.reconnect();
+        if (!isSaved) return this.reconnect();
       }
       const login = {
         user: response.user,

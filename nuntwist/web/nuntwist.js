@@ -181,12 +181,12 @@ export class Database {
    * @returns {Promise<void>} */
   signIn(token) {
     if (this.status === "closed") return Promise.reject(this.#session.connection.ended);
-    const { token: _token, user, getToken, ...kept } = this.#settings;
+    const { token: _token, user, getToken, ...otherSettings } = this.#settings;
     const login = typeof token === "function" ? { getToken: token } : { token };
     if (typeof (login.token ?? "") !== "string") {
       return Promise.reject(invalid("token", "must be a string or a function"));
     }
-    this.#settings = { ...kept, ...login };
+    this.#settings = { ...otherSettings, ...login };
     // While not online, assume the user who last logged in with this kind of credential. While
     // online, do not guess: the login will soon identify the user, who is probably a different one.
     this.#changeUser(this.status !== "online");
@@ -399,49 +399,49 @@ export class Database {
   }
 
   /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
-   * pending writes applied. `tell` is called with a Map sorted by key, now and after each change.
+   * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
    * Each watch gets its own copy of a value, which stays the same object until the key changes. If
    * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
    * lack of permission is tried again after each login. Returns a function that ends the watch.
    * @template [T=any]
    * @overload
-   * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
+   * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
    * @returns {() => void} */
   /** Watch one key. Its value is undefined while it is missing.
    * @template [T=any]
    * @overload
-   * @param {string} key @param {Tell<T | undefined>} tell @param {OnError} [onError]
+   * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
    * @returns {() => void} */
   /** Watch the number of keys that match a query.
    * @overload
    * @param {string} pattern @param {Query & {count: true}} query
-   * @param {Tell<number>} tell @param {OnError} [onError]
+   * @param {Tell<number>} callback @param {OnError} [onError]
    * @returns {() => void} */
-  /** Watch a query. `tell` gets the result as a Map in the query's sort order, with at most 1,000
+  /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
    * keys.
    * @template [T=any]
    * @overload
-   * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
+   * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
    * @param {OnError} [onError]
    * @returns {() => void} */
   /** @param {string} pattern @param {any[]} rest */
   watch(pattern, ...rest) {
     const options = typeof rest[0] === "function" ? {} : rest.shift();
-    const [tell, onError] = rest;
+    const [callback, onError] = rest;
     checked({ pattern }, options, `${QUERY_OPTIONS} last count`);
-    checked({ tell }, { onError }, "onError");
-    return this.#watches.watch(pattern, options ?? {}, tell, onError);
+    checked({ callback }, { onError }, "onError");
+    return this.#watches.watch(pattern, options ?? {}, callback, onError);
   }
 
   /** Receive the messages that other clients publish to a key or pattern. If the server refuses
    * the subscription, now or later, `onError` is called, and a subscription that lacked permission
    * is tried again after each login. Returns a function that unsubscribes.
    * @template [T=any]
-   * @param {string} pattern @param {(key: string, value: T, from: string) => void} tell
+   * @param {string} pattern @param {(key: string, value: T, from: string) => void} callback
    * @param {OnError} [onError] @returns {() => void} */
-  listen(pattern, tell, onError) {
-    checked({ pattern, tell }, { onError }, "onError");
-    return this.#watches.listen(pattern, tell, onError);
+  listen(pattern, callback, onError) {
+    checked({ pattern, callback }, { onError }, "onError");
+    return this.#watches.listen(pattern, callback, onError);
   }
 
   /** @param {any} params the request's parameters, plus an optional abort `signal` */
@@ -498,13 +498,13 @@ export class Database {
     this.pending = count;
     // React resets a controlled input as soon as its handler returns, which moves the caret. So
     // show a write at once while an `input` event is being dispatched.
-    if (this.#input?.eventPhase) this.#watches.tell(true);
+    if (this.#input?.eventPhase) this.#watches.notify(true);
     if (this.#willShow) return;
     this.#willShow = true;
     queueMicrotask(() => {
       this.#willShow = false;
       const { pending } = this;
-      this.#watches.tell();
+      this.#watches.notify();
       if (pending !== before) safely(() => this.onpending(pending));
     });
   }

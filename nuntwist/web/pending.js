@@ -222,9 +222,9 @@ export class Pending {
       const isTime = name === fields.created || name === fields.updated;
       if (name === fields.updated && before !== undefined) {
         if (/^(set|merge)$/.test(operation.op ?? "set")) {
-          const isKept = fields.settable?.includes(name) && fieldAt(value, name) === "keep";
-          const kept = isKept ? fieldAt(before, name) : undefined;
-          written = withField(written, name.split("."), kept ?? operation.time);
+          const keepsTime = fields.settable?.includes(name) && fieldAt(value, name) === "keep";
+          const previousTime = keepsTime ? fieldAt(before, name) : undefined;
+          written = withField(written, name.split("."), previousTime ?? operation.time);
         }
         continue;
       }

@@ -83,7 +83,7 @@ export class Session {
       onWindow: (window) => watches.markWindow(window),
       onFields: () => this.pending.written().forEach((key) => this.pending.touch(key)),
       onRefusal: (name, error) => watches.refuse(name, error),
-      onFetched: () => watches.tell(),
+      onFetched: () => watches.notify(),
     });
     /** @type {Pending} */
     this.pending = new Pending(this.state, events.onPending);
@@ -162,7 +162,7 @@ export class Session {
         this.presence.resume();
         this.requests.send();
         await this.state.resume();
-        this.#watches.tell();
+        this.#watches.notify();
       },
       onRefusal: (error) => {
         this.#watches.refuse(undefined, error);
@@ -172,7 +172,7 @@ export class Session {
       onMessage: (message) => this.#receive(message),
       onNotDone: (id, pause) => this.requests.notDone(id, pause),
       onPosition: (position) => this.state.change({ position, changes: [] }),
-      onLosing: () => this.#watches.tell(),
+      onLosing: () => this.#watches.notify(),
       onDisconnect: () => {
         this.requests.lost();
         this.state.disconnect();
@@ -217,7 +217,7 @@ export class Session {
     if (message.method === "changes") {
       state.change(message.params);
       this.#events.onChanges(message.params.changes);
-      return this.#watches.tellSoon();
+      return this.#watches.notifySoon();
     }
     const request = requests.receive(message);
     if (!request) return;
@@ -225,7 +225,7 @@ export class Session {
     requests.send();
     // Watches are called before a write's promise settles. While more requests are in flight, defer
     // both to the next frame.
-    if (requests.waiting.size) this.#watches.tellSoon();
-    else this.#watches.tell();
+    if (requests.waiting.size) this.#watches.notifySoon();
+    else this.#watches.notify();
   }
 }

@@ -209,26 +209,26 @@ interface TypedMethods<S> {
   watch<K extends string>(
     pattern: Known<S, K>,
     query: TypedQuery<S, K> & { count: true },
-    tell: Tell<number>,
+    callback: Tell<number>,
     onError?: OnError,
   ): () => void;
   /** Watch a key, or all keys of a pattern; returns a function that ends the watch. */
   watch<K extends string>(
     pattern: Known<S, K>,
-    tell: Tell<WatchedValue<S, K>>,
+    callback: Tell<WatchedValue<S, K>>,
     onError?: OnError,
   ): () => void;
   /** Watch a query; returns a function that ends the watch. */
   watch<K extends string>(
     pattern: Known<S, K>,
     query: TypedQuery<S, K>,
-    tell: Tell<Map<string, StoredValue<S, K>>>,
+    callback: Tell<Map<string, StoredValue<S, K>>>,
     onError?: OnError,
   ): () => void;
   /** Receive the messages of a key or a pattern; returns a function that unsubscribes. */
   listen<K extends string>(
     pattern: Known<S, K>,
-    tell: (key: string, value: InputValue<S, K>, from: string) => void,
+    callback: (key: string, value: InputValue<S, K>, from: string) => void,
     onError?: OnError,
   ): () => void;
 }

@@ -69,7 +69,7 @@ const NAMES_BY_TYPE = {
   string: /^(key|pattern|prefix|name|method|database|token|user|order_by|after|if_version)$/,
   number: /^(by|limit|last|ttl_ms)$/,
   boolean: /^(persist|outbox|forget|reverse|shallow|count|if_exists|ephemeral|keep_ttl)$/,
-  function: /^(getToken|getRandomValues|WebSocket|change|tell|onError)$/,
+  function: /^(getToken|getRandomValues|WebSocket|change|callback|onError)$/,
   object: /^(signal|params|storage)$/,
 };
 /** This constant and the following ones list the option names that calls accept, separated by

@@ -14,7 +14,7 @@ import { cloneOf, compare, copyOf, matches } from "./values.js";
  * pattern may have changed, and `isShown` that it has had a result. A listener has `hear`, its
  * message callback. `refusal` is the kind of the error that was last reported, until the node
  * accepts the watch.
- * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isTold?: boolean,
+ * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isNotified?: boolean,
  *   isTouched?: boolean, isShown?: boolean, show?: (changed: Set<string>) => void,
  *   reset?: () => void, hear?: Function, onError?: OnError, refusal?: string}} Watch */
 
@@ -79,7 +79,7 @@ export class Watches {
   #state = /** @type {any} */ (undefined);
   /** @type {Pending} */
   #pending = /** @type {any} */ (undefined);
-  #onTold;
+  #onNotified;
   /** @type {Set<Watch>} */
   #watches = new Set();
   /** The refused watches that the next login tries again. @type {Set<Watch>} */
@@ -92,10 +92,10 @@ export class Watches {
   #ended;
 
   /** No watch may begin before the first `restart`.
-   * @param {() => void} onTold Called when the watches have been notified of all received changes.
+   * @param {() => void} onNotified Called when the watches have been notified of all received changes.
    */
-  constructor(onTold) {
-    this.#onTold = onTold;
+  constructor(onNotified) {
+    this.#onNotified = onNotified;
   }
 
   /** Empty all results, and watch again in a new session.
@@ -123,9 +123,9 @@ export class Watches {
   }
 
   /** Begin a watch; returns a function that ends it.
-   * @param {string} pattern @param {Query} options @param {Function} tell
+   * @param {string} pattern @param {Query} options @param {Function} callback
    * @param {OnError} [onError] */
-  watch(pattern, options, tell, onError) {
+  watch(pattern, options, callback, onError) {
     const query = queryOf(pattern, options);
     // Indenting puts spaces into a query's name, so it cannot be mistaken for a key or a pattern.
     const name = query ? JSON.stringify(query, null, " ") : pattern;
@@ -151,18 +151,18 @@ export class Watches {
       const before = noted;
       noted = JSON.stringify([pending, fromCache]);
       // If only the metadata has changed, skip a callback that does not declare that parameter.
-      if (watch.isTold && !changed.size && (tell.length < 4 || noted === before)) return;
+      if (watch.isNotified && !changed.size && (callback.length < 4 || noted === before)) return;
       // The first result reports all keys as changed, even those that another watch had loaded.
       if (!shown) changed = keysOf(result);
-      watch.isTold = true;
+      watch.isNotified = true;
       watch.isShown = true;
       shown = [result];
-      tell(result, changed, prefixes, { pending: new Set(pending), fromCache });
+      callback(result, changed, prefixes, { pending: new Set(pending), fromCache });
     };
     const reset = () => {
       const last = shown;
       shown = undefined;
-      watch.isTold = false;
+      watch.isNotified = false;
       watch.isShown = false;
       watch.changed = new Set();
       watch.show = query
@@ -171,7 +171,7 @@ export class Watches {
       if (!last) return;
       const empty = query?.count ? 0 : pattern.endsWith("*") ? new Map() : undefined;
       const keys = keysOf(last[0]);
-      safely(() => tell(empty, keys, new Map(), { pending: new Set(), fromCache: false }));
+      safely(() => callback(empty, keys, new Map(), { pending: new Set(), fromCache: false }));
     };
     const source = { pattern, query, hasState: true };
     /** @type {Watch} */
@@ -210,20 +210,20 @@ export class Watches {
   }
 
   /** Call the watches before the next frame. */
-  tellSoon() {
+  notifySoon() {
     if (this.#hasFrame) return;
     this.#hasFrame = true;
-    const tell = () => this.#hasFrame && this.tell();
-    if (!globalThis.requestAnimationFrame) return queueMicrotask(tell);
-    requestAnimationFrame(tell);
-    setTimeout(tell, FRAME_MS);
+    const notify = () => this.#hasFrame && this.notify();
+    if (!globalThis.requestAnimationFrame) return queueMicrotask(notify);
+    requestAnimationFrame(notify);
+    setTimeout(notify, FRAME_MS);
   }
 
   /** Call the watches whose keys have changed, unless a batch of changes is still arriving.
    * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
    *   are then called, and they are called even during a batch, because a keystroke that is not
    *   shown would be overwritten by the next one. */
-  tell(isTyping) {
+  notify(isTyping) {
     if (isTyping && this.#isTelling) return;
     this.#hasFrame = false;
     const state = this.#state;
@@ -239,7 +239,7 @@ export class Watches {
     }
     for (const watch of watches) {
       const { name, changed } = watch;
-      const hasChanged = changed.size || !watch.isTold || watch.isTouched;
+      const hasChanged = changed.size || !watch.isNotified || watch.isTouched;
       const isDue = isTyping ? watch.isTouched && watch.isShown : hasChanged && state.has(name);
       if (!isDue || !this.#watches.has(watch)) continue;
       watch.changed = new Set();
@@ -250,7 +250,7 @@ export class Watches {
       safely(() => watch.show?.(changed));
       this.#isTelling = false;
     }
-    if (!isTyping) this.#onTold();
+    if (!isTyping) this.#onNotified();
   }
 
   /** Call `onError` of the watches that the node has refused, unless the same kind of error was
@@ -298,7 +298,7 @@ export class Watches {
       queueMicrotask(() => this.#watches.delete(watch) && watch.onError?.(ended));
     } else {
       this.#state.watch(name, { ...source });
-      this.tellSoon();
+      this.notifySoon();
     }
     return () => {
       this.#refused.delete(watch);
@@ -307,10 +307,10 @@ export class Watches {
     };
   }
 
-  /** Make the function that passes a key's or pattern's values to `tell`. It copies only changed
+  /** Make the function that passes a key's or pattern's values to `callback`. It copies only changed
    * ones.
-   * @param {string} pattern @param {Function} tell @returns {Watch["show"]} */
-  #showKeys(pattern, tell) {
+   * @param {string} pattern @param {Function} callback @returns {Watch["show"]} */
+  #showKeys(pattern, callback) {
     /** @param {string} key */
     const valueOf = (key) => cloneOf(this.#pending.valueOf(key));
     if (!pattern.endsWith("*")) {
@@ -318,7 +318,7 @@ export class Watches {
       let value;
       return (changed) => {
         if (changed.size || value === undefined) value = valueOf(pattern);
-        tell(value, changed);
+        callback(value, changed);
       };
     }
     /** @type {SortedKeys | undefined} */
@@ -326,15 +326,15 @@ export class Watches {
     return (changed) => {
       const keys = all ? changed : this.#pending.keys().filter((key) => matches(pattern, key));
       all ??= new SortedKeys();
-      tell(all.update(keys, valueOf), changed);
+      callback(all.update(keys, valueOf), changed);
     };
   }
 
-  /** Make the function that passes a live query's result to `tell`. It compares the result with
+  /** Make the function that passes a live query's result to `callback`. It compares the result with
    * the last one, so that a write which the node confirms as predicted is not a second change.
-   * @param {Watch} watch @param {boolean} isBackwards @param {Function} tell
+   * @param {Watch} watch @param {boolean} isBackwards @param {Function} callback
    * @returns {Watch["show"]} */
-  #showWindow(watch, isBackwards, tell) {
+  #showWindow(watch, isBackwards, callback) {
     const { name, pattern, source } = watch;
     /** The last result: the value of each key, and the count of each sub-prefix.
      * @type {Map<string, any>} */
@@ -350,7 +350,7 @@ export class Watches {
       const prefixes = new Map();
       const changed = new Set(before.keys());
       shape = window.count ?? keys.join(" ");
-      watch.isTold &&= shape === shapeBefore;
+      watch.isNotified &&= shape === shapeBefore;
       rows = new Map();
       for (const key of isBackwards ? keys.reverse() : keys) {
         const count = window.prefixes.get(key);
@@ -362,7 +362,7 @@ export class Watches {
         (count ? prefixes : values).set(key, value);
       }
       const isOne = !pattern.endsWith("*");
-      tell(window.count ?? (isOne ? values.get(pattern) : values), changed, prefixes);
+      callback(window.count ?? (isOne ? values.get(pattern) : values), changed, prefixes);
     };
   }
 

@@ -25,8 +25,6 @@ MODULES: Final = {
 
 _IMPORT: Final = re.compile(rb'^import (?:type )?\{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
-_PRIVATE_ACCESS: Final = re.compile(rb"\.(#\w+)")
-_PRIVATE_NAME: Final = re.compile(rb"#\w+")
 
 
 def _joined(template: str, entry: str = "nuntwist") -> bytes:
@@ -55,17 +53,6 @@ def _joined(template: str, entry: str = "nuntwist") -> bytes:
     return b"".join(_EXPORT.sub(b"", part) for part in parts) + module
 
 
-def _minified(source: bytes) -> bytes:
-    """Remove comments and white space, and shorten the private names of classes (``#name``).
-
-    Renaming is safe because no code outside a class can refer to its private names.
-    """
-    text: bytes = jsmin(source)
-    names = dict.fromkeys(_PRIVATE_ACCESS.findall(text))
-    short_names = {name: b"#_%x" % number for number, name in enumerate(names)}
-    return _PRIVATE_NAME.sub(lambda match: short_names.get(match[0], match[0]), text)
-
-
 @functools.cache
 def module_response(path: bytes) -> tuple[bytes, Headers]:
     """Return the body and headers for a path in :data:`MODULES`; any origin may load it."""
@@ -73,11 +60,11 @@ def module_response(path: bytes) -> tuple[bytes, Headers]:
     if path == b"/nuntwist.js":
         # Import the cache module under a prefixed name, so that an application can serve its own
         # ``/cache.js`` from the public directory.
-        text = _minified(_joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
+        text = jsmin(_joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
     elif path == b"/nuntwist-cache.js":
-        text = _minified(_joined("{}.js", "cache"))
+        text = jsmin(_joined("{}.js", "cache"))
     elif path == b"/nuntwist-accounts.js":
-        text = _minified(files("nuntwist.web").joinpath("accounts.js").read_bytes())
+        text = jsmin(files("nuntwist.web").joinpath("accounts.js").read_bytes())
     else:
         text = _joined("types/{}.d.ts")
     headers = (

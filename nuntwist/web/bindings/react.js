@@ -161,8 +161,8 @@ export function useWatch(db, pattern, options) {
     // oxlint-disable-next-line react/exhaustive-deps
   }, [result]);
   const { shown } = history;
-  const isKept = keepPreviousData && result.loading && shown && shown.session === session;
-  const previous = isKept ? shown.result : undefined;
+  const showsPrevious = keepPreviousData && result.loading && shown && shown.session === session;
+  const previous = showsPrevious ? shown.result : undefined;
   return useMemo(
     () =>
       previous ? { ...previous, error: undefined, loading: true, retry: result.retry } : result,

@@ -21,19 +21,6 @@ export const newToken = () =>
     byte.toString(16).padStart(2, "0"),
   ).join("");
 
-/** Delete the unsent writes that `sessionStorage` holds for a user name. The client would replay
- * them as the admin, and any other page that the node serves could have planted them. The console
- * itself stores none. @param {string} user */
-function dropStoredWrites(user) {
-  try {
-    for (const name of Object.keys(sessionStorage)) {
-      if (name.includes(`${JSON.stringify(user)}]`)) sessionStorage.removeItem(name);
-    }
-  } catch {
-    // The browser forbids storage, so the client cannot replay anything either.
-  }
-}
-
 export class Session {
   /** The databases of the node, as of the last `refresh`. @type {DatabaseInfo[]} */
   databases = [];
@@ -54,7 +41,6 @@ export class Session {
 
   /** Open a connection as the admin. @param {string} database */
   connect(database) {
-    dropStoredWrites(this.user);
     const db = connect({
       url: NODE_URL,
       database,

@@ -251,124 +251,124 @@ export declare class Database {
      * @param {string} key @param {any} value @returns {void} */
     publish(key: string, value: any): void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
-     * pending writes applied. `tell` is called with a Map sorted by key, now and after each change.
+     * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} tell @param {OnError} [onError]
+     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} tell @param {OnError} [onError]
+     * @param {Tell<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `tell` gets the result as a Map in the query's sort order, with at most 1,000
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
+     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
-    watch<T = any>(pattern: `${string}*`, tell: Tell<Map<string, T>>, onError?: OnError): () => void;
+    watch<T = any>(pattern: `${string}*`, callback: Tell<Map<string, T>>, onError?: OnError): () => void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
-     * pending writes applied. `tell` is called with a Map sorted by key, now and after each change.
+     * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} tell @param {OnError} [onError]
+     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} tell @param {OnError} [onError]
+     * @param {Tell<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `tell` gets the result as a Map in the query's sort order, with at most 1,000
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
+     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
-    watch<T = any>(key: string, tell: Tell<T | undefined>, onError?: OnError): () => void;
+    watch<T = any>(key: string, callback: Tell<T | undefined>, onError?: OnError): () => void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
-     * pending writes applied. `tell` is called with a Map sorted by key, now and after each change.
+     * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} tell @param {OnError} [onError]
+     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} tell @param {OnError} [onError]
+     * @param {Tell<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `tell` gets the result as a Map in the query's sort order, with at most 1,000
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
+     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
     watch(pattern: string, query: Query & {
         count: true;
-    }, tell: Tell<number>, onError?: OnError): () => void;
+    }, callback: Tell<number>, onError?: OnError): () => void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
-     * pending writes applied. `tell` is called with a Map sorted by key, now and after each change.
+     * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} tell @param {OnError} [onError]
+     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} tell @param {OnError} [onError]
+     * @param {Tell<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `tell` gets the result as a Map in the query's sort order, with at most 1,000
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
+     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
-    watch<T = any>(pattern: string, query: Query, tell: Tell<Map<string, T>>, onError?: OnError): () => void;
+    watch<T = any>(pattern: string, query: Query, callback: Tell<Map<string, T>>, onError?: OnError): () => void;
     /** Receive the messages that other clients publish to a key or pattern. If the server refuses
      * the subscription, now or later, `onError` is called, and a subscription that lacked permission
      * is tried again after each login. Returns a function that unsubscribes.
      * @template [T=any]
-     * @param {string} pattern @param {(key: string, value: T, from: string) => void} tell
+     * @param {string} pattern @param {(key: string, value: T, from: string) => void} callback
      * @param {OnError} [onError] @returns {() => void} */
-    listen<T = any>(pattern: string, tell: (key: string, value: T, from: string) => void, onError?: OnError): () => void;
+    listen<T = any>(pattern: string, callback: (key: string, value: T, from: string) => void, onError?: OnError): () => void;
 }

@@ -7,7 +7,7 @@ export type Watch = {
     pattern: string;
     source: Source;
     changed: Set<string>;
-    isTold?: boolean;
+    isNotified?: boolean;
     isTouched?: boolean;
     isShown?: boolean;
     show?: (changed: Set<string>) => void;
@@ -20,18 +20,18 @@ export type Watch = {
 export declare class Watches {
     #private;
     /** No watch may begin before the first `restart`.
-     * @param {() => void} onTold Called when the watches have been notified of all received changes.
+     * @param {() => void} onNotified Called when the watches have been notified of all received changes.
      */
-    constructor(onTold: () => void);
+    constructor(onNotified: () => void);
     /** Empty all results, and watch again in a new session.
      * @param {State} state @param {Pending} pending */
     restart(state: State, pending: Pending): void;
     /** Try the refused watches again, because a login may have brought other rights. */
     retry(): void;
     /** Begin a watch; returns a function that ends it.
-     * @param {string} pattern @param {Query} options @param {Function} tell
+     * @param {string} pattern @param {Query} options @param {Function} callback
      * @param {OnError} [onError] */
-    watch(pattern: string, options: Query, tell: Function, onError?: OnError): () => void;
+    watch(pattern: string, options: Query, callback: Function, onError?: OnError): () => void;
     /** Begin to listen; returns a function that ends it.
      * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
     listen(pattern: string, hear: Function, onError?: OnError): () => void;
@@ -47,12 +47,12 @@ export declare class Watches {
     /** Note that the result of a live query may have changed. @param {Window} window */
     markWindow(window: Window): void;
     /** Call the watches before the next frame. */
-    tellSoon(): void;
+    notifySoon(): void;
     /** Call the watches whose keys have changed, unless a batch of changes is still arriving.
      * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
      *   are then called, and they are called even during a batch, because a keystroke that is not
      *   shown would be overwritten by the next one. */
-    tell(isTyping?: boolean): void;
+    notify(isTyping?: boolean): void;
     /** Call `onError` of the watches that the node has refused, unless the same kind of error was
      * already reported. A watch is retried after the next login if that can help, and ends otherwise.
      * @param {string | undefined} name of their subscription; undefined for all

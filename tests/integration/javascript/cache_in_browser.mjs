@@ -66,11 +66,11 @@ const setAll = (values) =>
 /** Start a watch, and return an object that records its latest result and all its calls. */
 const follow = (db, pattern, options = {}) => {
   const seen = { calls: [], errors: [] };
-  const tell = (state, _, prefixes, { pending, fromCache }) => {
+  const callback = (state, _, prefixes, { pending, fromCache }) => {
     Object.assign(seen, { state, prefixes, pending, fromCache, isLive: !fromCache });
     seen.calls.push([state, fromCache]);
   };
-  seen.stop = db.watch(pattern, options, tell, (error) => seen.errors.push(error.kind));
+  seen.stop = db.watch(pattern, options, callback, (error) => seen.errors.push(error.kind));
   return seen;
 };
 

@@ -713,12 +713,12 @@ test("ready is rejected after a refusal, from which signing out recovers", async
 
 test("request calls any method, in order with the surrounding writes", async () => {
   const page = open();
-  const [, answer] = await Promise.all([
+  const [, response] = await Promise.all([
     page.set("plain", 1),
     page.request("command", { text: "get plain" }),
     page.set("plain", 2),
   ]);
-  assert.deepEqual(answer, { messages: ["value 1"] });
+  assert.deepEqual(response, { messages: ["value 1"] });
   await fails(page.request("no_such_method"), "invalid");
 });
 
@@ -746,7 +746,7 @@ test("onchanges gets the changes of a listener's pattern, and not its stored key
 });
 
 test("an invalid argument or option causes an error that names it, and nothing is sent", async (t) => {
-  const db = open(), tell = () => {}, same = (value) => value;
+  const db = open(), callback = () => {}, same = (value) => value;
   await online(db);
   const send = t.mock.method(sockets[0], "send");
   const cases = [
@@ -775,12 +775,12 @@ test("an invalid argument or option causes an error that names it, and nothing i
     ["count", () => db.query("k/*", { count: true })],
     ["last", () => db.query("k/*", { last: 1 })],
     ["limit", () => db.count("k/*", { limit: 1 })],
-    ["last", () => db.watch("k/*", { last: 1, limit: 2 }, tell)],
-    ["limit", () => db.watch("k/*", { limit: false }, tell)],
-    ["signal", () => db.watch("k/*", { signal: AbortSignal.abort() }, tell)],
-    ["tell", () => db.watch("k/*", { limit: 1 })],
-    ["onError", () => db.watch("k/*", tell, { limit: 1 })],
-    ["tell", () => db.listen("k/*", { limit: 1 }, tell)],
+    ["last", () => db.watch("k/*", { last: 1, limit: 2 }, callback)],
+    ["limit", () => db.watch("k/*", { limit: false }, callback)],
+    ["signal", () => db.watch("k/*", { signal: AbortSignal.abort() }, callback)],
+    ["callback", () => db.watch("k/*", { limit: 1 })],
+    ["onError", () => db.watch("k/*", callback, { limit: 1 })],
+    ["callback", () => db.listen("k/*", { limit: 1 }, callback)],
     ["params", () => db.request("get", "k")],
     ["operations", () => db.transaction({ key: "k", value: 1 })],
     ["op", () => db.transaction([{ op: "delete", key: "k" }])],
@@ -793,7 +793,7 @@ test("an invalid argument or option causes an error that names it, and nothing i
   for (const name of ["from", "to", "equal"]) {
     const query = { order_by: "owner", [name]: undefined };
     for (const method of ["query", "count", "watch"]) {
-      cases.push([name, () => db[method]("k/*", query, tell)]);
+      cases.push([name, () => db[method]("k/*", query, callback)]);
     }
   }
   /** Pairs of a name, such as "key" or "pattern", and a client method whose first argument has that
@@ -807,7 +807,7 @@ test("an invalid argument or option causes an error that names it, and nothing i
     ["key", (key, options) => db.transaction([{ key, value: 1 }], options)],
     ["prefix", (prefix, options) => db.add(prefix, 1, options)],
     ["method", (method, options) => db.request(method, {}, options)],
-    ["pattern", (pattern, options) => db.watch(pattern, options, tell)],
+    ["pattern", (pattern, options) => db.watch(pattern, options, callback)],
   ];
   for (const [first, call] of calls) {
     for (const wrong of [undefined, null, 7, ["k"], new Date()]) cases.push([first, () => call(wrong)]);

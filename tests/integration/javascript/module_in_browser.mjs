@@ -35,10 +35,10 @@ globalThis.WebSocket = class extends WebSocket {
     sockets.push(this);
   }
   send(text) {
-    const request = JSON.parse(text), answer = intercept(request, this);
+    const request = JSON.parse(text), response = intercept(request, this);
     sent.push(request);
-    if (!answer) super.send(text);
-    else if (answer !== "drop") setTimeout(() => this.receive({ id: request.id, ...answer }));
+    if (!response) super.send(text);
+    else if (response !== "drop") setTimeout(() => this.receive({ id: request.id, ...response }));
   }
   receive(message) {
     this.onmessage?.({ data: JSON.stringify(message) });
@@ -60,8 +60,8 @@ const online = async (db) => {
 /** Start a watch, and return an object with its latest state and the kinds of its errors. */
 const follow = (db, pattern, ...options) => {
   const seen = { calls: 0, state: undefined, errors: [] };
-  const tell = (state) => Object.assign(seen, { state, calls: seen.calls + 1 });
-  db.watch(pattern, ...options, tell, (error) => seen.errors.push(error.kind));
+  const callback = (state) => Object.assign(seen, { state, calls: seen.calls + 1 });
+  db.watch(pattern, ...options, callback, (error) => seen.errors.push(error.kind));
   return seen;
 };
 const classic = (command) => admin("use-db board board-token", command);
@@ -286,20 +286,20 @@ test("an ephemeral key is restored although its first renewals fail", async () =
 
 test("a watch gets an error when it is refused or loses its permission", async () => {
   const allow = (list) => admin("use-db limited limited-token", `set-permissions all rw ${list}`);
-  await allow("kept/*,taken/*");
+  await allow("allowed/*,taken/*");
   const db = open({ database: "limited", token: "limited-token" }), errors = [];
-  const [kept, taken, never] = ["kept/*", "taken/*", "never"].map((one) => follow(db, one));
+  const [allowed, taken, never] = ["allowed/*", "taken/*", "never"].map((one) => follow(db, one));
   const last = follow(db, "never/*", { last: 1 });
   db.listen("taken/*", () => {}, (error) => errors.push(error.kind));
   await online(db);
   equal([never.errors, last.errors, taken.errors], [["forbidden"], ["forbidden"], []]);
-  await allow("kept/*");
+  await allow("allowed/*");
   await until(() => taken.errors.length);
-  await db.set("kept/1", 1);
+  await db.set("allowed/1", 1);
   equal([taken.errors, errors, never.errors], Array(3).fill(["forbidden"]));
-  equal([[...kept.state], kept.errors, never.calls], [[["kept/1", 1]], [], 0]);
+  equal([[...allowed.state], allowed.errors, never.calls], [[["allowed/1", 1]], [], 0]);
   db.close();
-  equal(kept.errors, []);
+  equal(allowed.errors, []);
 });
 
 test("a watch gets an error when the login is refused", async () => {

@@ -5,16 +5,16 @@ import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 Math.random = () => 0.5;
 
-/** Connect to nodes whose WebSockets all fail. `page.answer` returns the response to a probe. */
-function outage(t, answer, { userAgent = "Firefox/140.0", url = "https://a/prefix" } = {}) {
-  const page = { answer, dialled: [], probed: [] };
+/** Connect to nodes whose WebSockets all fail. `page.respond` returns the response to a probe. */
+function outage(t, respond, { userAgent = "Firefox/140.0", url = "https://a/prefix" } = {}) {
+  const page = { respond, dialled: [], probed: [] };
   let now = 0;
   t.mock.timers.enable({ apis: ["setTimeout"] });
   t.mock.method(performance, "now", () => now);
   Object.defineProperty(globalThis, "navigator", { value: { userAgent }, configurable: true });
   globalThis.fetch = async (address) => {
     page.probed.push(address);
-    return page.answer();
+    return page.respond();
   };
   globalThis.WebSocket = class {
     constructor(address) {
@@ -39,12 +39,12 @@ function outage(t, answer, { userAgent = "Firefox/140.0", url = "https://a/prefi
 
 const blocked = () => Promise.reject(new TypeError("NetworkError"));
 
-for (const [name, answer] of Object.entries({ node: blocked, proxy: () => ({ status: 502 }) })) {
+for (const [name, respond] of Object.entries({ node: blocked, proxy: () => ({ status: 502 }) })) {
   test(`few WebSockets are tried while the ${name} fails, and one follows a successful probe`, async (t) => {
-    const page = outage(t, answer);
+    const page = outage(t, respond);
     assert.ok((await page.wait(180)).length <= 8);
     assert.equal(page.probed[0], "https://a/prefix/nuntwist.js");
-    page.answer = () => ({ status: 200 });
+    page.respond = () => ({ status: 200 });
     assert.deepEqual(await page.wait(8), ["a"]);
   });
 }

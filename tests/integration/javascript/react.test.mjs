@@ -176,15 +176,15 @@ test("a write is shown before the node responds, and rolled back if it is refuse
 
 test("useStatus works in several components and leaves the application's onstatus intact", async (t) => {
   const db = open(t);
-  const told = [];
-  db.onstatus = (status) => told.push(status);
+  const statuses = [];
+  db.onstatus = (status) => statuses.push(status);
   const [one, two] = [mount(useStatus, db), mount(useStatus, db)];
   assert.equal(one.last, "connecting");
   await until(() => one.last === "online" && two.last === "online");
   one.unmount();
   db.close();
   await until(() => two.last === "closed");
-  assert.deepEqual(told, ["online", "closed"]);
+  assert.deepEqual(statuses, ["online", "closed"]);
 });
 
 test("server-side rendering starts no watch, and its HTML is hydrated without a mismatch", async (t) => {

@@ -5,7 +5,7 @@ import { createInterface } from "node:readline";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 let events = [];
-let db, socket, now, slept, answerProbe;
+let db, socket, now, slept, resolveProbe;
 /** The HTTP probes so far, each with the function that responds to it. */
 let probes = [];
 const timers = new Set();
@@ -29,7 +29,7 @@ globalThis.setTimeout = (call, delay) => {
 globalThis.clearTimeout = (timer) => timers.delete(timer);
 globalThis.fetch = (url) =>
   new Promise((resolve) => {
-    answerProbe = resolve;
+    resolveProbe = resolve;
     probes.push([url.replace("http://", ""), resolve]);
   });
 globalThis.WebSocket = class {
@@ -87,7 +87,7 @@ const actions = {
     socket.onclose();
   },
   receive: (message) => socket.onmessage({ data: JSON.stringify(message) }),
-  healthy: () => answerProbe({ status: 200 }),
+  healthy: () => resolveProbe({ status: 200 }),
   http: (target, status) => new Map(probes).get(target)({ status }),
   probed: () => report("probes", "are", probes.map(([target]) => target)),
   garbage: () => socket.onmessage({ data: "<html>" }),

@@ -110,12 +110,12 @@ function chart({ title, unit, field }, samples) {
  * @param {Context} context */
 export function charts({ db, signal }) {
   /** @type {Sample[]} */
-  let kept = [];
+  let recent = [];
   const load = async () => {
-    const { samples } = await db.request("figures", { after: kept.at(-1)?.time }, { signal });
-    const all = [...kept, ...samples];
-    kept = all.filter(({ time }) => time > all.at(-1).time - SECONDS);
-    return kept;
+    const { samples } = await db.request("figures", { after: recent.at(-1)?.time }, { signal });
+    const all = [...recent, ...samples];
+    recent = all.filter(({ time }) => time > all.at(-1).time - SECONDS);
+    return recent;
   };
   const draw = (/** @type {Sample[]} */ samples) =>
     h(
