@@ -41,7 +41,7 @@ from tests.fuzz.target import nothing_fails, put, tried
 NAME = segment_name(1)
 FIRST_STAMP = 1767323045678 << 16
 LIMITS = Limits(line=4_000, failed_logins=0)
-_FINAL_LINE = re.compile(r"^(ok|error) ", re.MULTILINE)
+_FINAL_LINE = re.compile(r"ok \n|error .*\n")
 CHEAP = 1
 """The highest scrypt cost that these targets allow, so that hashing stays fast. Higher costs are
 covered by the fuzz target ``secret``."""
@@ -127,12 +127,14 @@ def admin(data: bytes) -> None:
         for line in data.split(b"\n"):
             client.deliver(line + b"\n")
             response = client.received()
+            if not line.strip(b" ;\r"):
+                continue
             if not _FINAL_LINE.search(response):
                 node.clock.advance(10)
                 response += client.received()
             if client.closed:
                 break
-            assert _FINAL_LINE.search(response) or not line.strip(b" ;\r"), (line, response)
+            assert _FINAL_LINE.search(response), (line, response)
         node.clock.advance(10)
         client.taken().decode()
         assert client.closed or client.ask("ping").endswith("pong\nok \n")
@@ -215,10 +217,10 @@ def use(node: MemoryNode) -> None:
     node.clock.advance(1)
 
 
-def _comparable(node: MemoryNode, op: LogEntry) -> tuple[object, ...]:
+def _comparable(op: LogEntry) -> tuple[object, ...]:
     """Leave out the timestamp of a key that lists a database in ``$admin``. A node that finds the
     database in a snapshot derives that key again, without a timestamp."""
-    is_listing = op[DATABASE] == 0 and op[KEY] in node.node.catalogue.by_name
+    is_listing = op[DATABASE] == 0 and op[VALUE] == b"{}"
     return (*op[:STAMP], 0, *op[STAMP + 1 :]) if is_listing else op
 
 
@@ -229,7 +231,7 @@ def content_of(node: MemoryNode) -> list[object]:
             number,
             database.name,
             sorted(
-                _comparable(node, op)
+                _comparable(op)
                 for shard in database.shards
                 for op in shard.values()
                 if op[VALUE] is not None and op[KEY] != CONNECTIONS_KEY

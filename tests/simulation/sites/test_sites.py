@@ -6,6 +6,7 @@ when other changes shift the random choices. Rarer bugs have a script in ``test_
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from functools import cache
 from typing import Final
@@ -70,6 +71,8 @@ def test_a_planted_fault_is_found(fault: Callable[[Patch], None]) -> None:
             return sites_in_campaign(seed, plan).failure
 
     seed = find_seed(SEEDS, failure_of, pattern)
+    # A failed Deferred logs its error when it is collected, which must not fail the next run.
+    gc.collect()
     assert without_a_fault(seed, plan).failure is None
 
 
