@@ -125,7 +125,8 @@ class Operation:
                 output = _EMPTY if value is None else value.decode("utf-8", "replace")
                 if self.response.word == "value-version":
                     output += f" at version {self.response.version}"
-        return f"client {self.client}, {self.called:g} to {self.closed:g}: {self.command()} -> {output}"
+        interval = f"{self.called:g} to {self.closed:g}"
+        return f"client {self.client}, {interval}: {self.command()} -> {output}"
 
 
 class History:
