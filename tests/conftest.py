@@ -55,14 +55,23 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection() -> Generator[None]:
     """Keep the garbage collector from scanning modules and collected tests, which all stay alive.
 
-    The scans would take a third of the time of the collection.
+    The scans would take a third of the time of the collection. Young objects are collected less
+    often too, because each in-memory node creates thousands.
     """
+    gc.set_threshold(20_000, 10, 10)
     gc.disable()
     try:
         return (yield)
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_survivors() -> None:
+    """Keep the garbage collector from scanning the reports and libraries of earlier test files."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)
