@@ -13,8 +13,7 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``codes``      sign-in with a mailed code
 - ``sign_in``    sign-in with GitHub and Google; ``providers`` reads their users' e-mail addresses
 - ``sessions``   how long sessions last, and the deletion of expired data
-- ``limits``     counts events and running requests; ``guards`` defines and enforces the limits
-- ``logs``       logs each kind of problem at most once a minute
+- ``limits``     counts events, running requests and log records; ``guards`` enforces the limits
 - ``appearance`` the application's name and style sheet
 - ``server``     runs the server
 """

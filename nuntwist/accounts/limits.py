@@ -7,6 +7,7 @@ report how long to wait. The e-mail limits need all three.
 from __future__ import annotations
 
 import ipaddress
+import logging
 import threading
 import time
 from collections import Counter, OrderedDict
@@ -19,6 +20,9 @@ MAX_KEYS = 50_000
 """The maximum number of keys (such as client addresses) that one rate limit tracks. Beyond that, it
 evicts the key that has been idle the longest."""
 _lock = threading.Lock()
+
+QUIET_SECONDS = 60
+"""The time between two log records of the same kind."""
 
 
 def client_of(ip_address: str) -> str:
@@ -132,3 +136,36 @@ class Slots:
             if is_free:
                 with _lock:
                     self._running -= Counter([key])
+
+
+class OnceAMinute(logging.Filter):
+    """Logs each kind of record at most once a minute, with the number of suppressed records."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._lock = threading.Lock()
+        self._passed_at: dict[object, float] = {}
+        self._left_out: Counter[object] = Counter()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Return whether to log a record."""
+        if record.name == "django.request" and not record.exc_info:
+            # Drop Django's line about an error status, because the cause has already been logged.
+            return False
+        # A library's message can contain text that a client chose, so group those records by their
+        # exception type instead.
+        is_own = record.name.startswith("nuntwist.")
+        kind = (record.name, record.msg if is_own else record.exc_info and record.exc_info[0])
+        now = time.time()
+        with self._lock:
+            if 0 <= now - self._passed_at.get(kind, 0) < QUIET_SECONDS:
+                self._left_out[kind] += 1
+                return False
+            self._passed_at[kind] = now
+            left_out = self._left_out.pop(kind, 0)
+        if record.name.startswith("django.security."):
+            # The request is at fault, so a traceback would not help.
+            record.exc_info = None
+        if left_out:
+            record.msg = f"{record.msg} ({left_out} more since the last such line.)"
+        return True

@@ -58,7 +58,7 @@ TEMPLATES = [
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,
-    "filters": {"once": {"()": "nuntwist.accounts.logs.OnceAMinute"}},
+    "filters": {"once": {"()": "nuntwist.accounts.limits.OnceAMinute"}},
     "handlers": {"stderr": {"class": "logging.StreamHandler", "filters": ["once"]}},
     "loggers": {
         name: {"handlers": ["stderr"], "level": level, "propagate": False}

@@ -41,7 +41,7 @@ from nuntwist.pipeline import fast_path
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.state_machine import StateMachine
 
-SAVED: Final = 20_000
+MAX_BUFFERED: Final = 20_000
 """The maximum number of uncommitted entries that are kept in memory. Any others are read from the
 log when they are committed."""
 
@@ -229,7 +229,7 @@ class Replica:
         except Exception as error:
             self.journal.interrupted(error)
             raise
-        if len(self._waiting) + len(entries) > SAVED:
+        if len(self._waiting) + len(entries) > MAX_BUFFERED:
             # Bound the memory: the dropped entries are read from the log when they are committed.
             self._waiting.clear()
         self._waiting.extend(entries)

@@ -197,9 +197,8 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
     grown = created = 0
     expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
-    index = answered = journal.index
-    # All writes of a batch share one timestamp object. A separate int for each write would take a
-    # seventh of the memory of a small key.
+    index = responded = journal.index
+    # The writes of a batch share one timestamp object, which saves a seventh of a small key.
     stamp = journal.stamps.last if entries else 0
     for line in lines:
         try:
@@ -212,8 +211,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
         if (old := shard.get(key)) is not None and (version := old[VERSION] + 1) > 0:
             # Reuse the stored key object in the new entry, which saves memory and cache misses.
             key = old[KEY]
-            # The old value is not None here: only the entry of a removed key has no value, and its
-            # version is negative.
+            # The old value is not None here, because a removed key has a negative version.
             after = grown + len(value) - len(old[VALUE])  # type: ignore[arg-type]
         elif (old is None or old[:2] == _REMOVED) and 0 < len(key) <= pipeline.limits.key:
             version = 0
@@ -231,8 +229,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
                 created += 1
         else:
             is_watched = database.pattern_lengths or key in watchers or key_index.followers
-            # Notifying a key's watchers can be slow, as there may be thousands. So stop here if the
-            # session's output is full, or this reactor iteration has used up its time.
+            # A key may have thousands of watchers, so stop if the output is full or time is up.
             if is_watched and (session.output.room < 0 or pipeline.scheduler.turn_is_over()):
                 break
             if not _store(database, shard, old, entry):
@@ -240,11 +237,10 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
             created += not version
             if is_watched:
                 # If the writer watches this key, its earlier responses must precede the event.
-                calls = index - answered
-                session.output.add_responses(
-                    "response", encoding.ok * calls, calls, index, len(value)
-                )
-                answered = index
+                calls = index - responded
+                responses = encoding.ok * calls
+                session.output.add_responses("response", responses, calls, index, len(value))
+                responded = index
                 pipeline.subscriptions.notify(database, entry)
         entries.append(entry)
         index = entry[INDEX]
@@ -252,7 +248,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
     if (grown or created) and not must_store:
         usage.grow(created, grown)
     if count := index - journal.index:
-        calls = index - answered
+        calls = index - responded
         session.output.add_responses("response", encoding.ok * calls, calls, index, 0)
         journal.index = database.last_index = index
         pipeline.counters.sets += count

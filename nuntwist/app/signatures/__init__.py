@@ -4,5 +4,5 @@
 - ``arguments``        checks arguments by their type hints
 - ``function``         a declared function; read this first
 - ``results``          drops the fields that the type of a result lacks
-- ``shapes``           reduces a type hint to the JSON that it describes
+- ``json_types``       reduces a type hint to the JSON that it describes
 """

@@ -15,8 +15,8 @@ from typing import Any, Final
 from msgspec import UNSET, Raw, Struct, json, structs
 from twisted.logger import Logger
 
-from nuntwist.app.signatures import shapes as declared
-from nuntwist.app.signatures.shapes import (
+from nuntwist.app.signatures import json_types as declared
+from nuntwist.app.signatures.json_types import (
     ANYTHING,
     Array,
     Map,

@@ -536,7 +536,7 @@ class HttpSite(Site):
         reactor: Any,
         body_limit: int,
         pipeline: Pipeline,
-        route_limit: Callable[[bytes], int | None] = lambda target: None,
+        route_limit: Callable[[bytes], int | None] | None = None,
     ) -> None:
         super().__init__(
             resource,
@@ -556,7 +556,7 @@ class HttpSite(Site):
 
     def body_limit_of(self, target: bytes) -> int:
         """Return the maximum body size for a request to the given URL path and query."""
-        limit = self._route_limit(target)
+        limit = self._route_limit(target) if self._route_limit else None
         return self.body_limit if limit is None else limit
 
     def log(self, request: Any) -> None:

@@ -19,7 +19,7 @@ from nuntwist.protocol.classic.commands import TABLE
 from nuntwist.sessions.session import Session
 
 SAMPLE_SECONDS: Final = 5.0
-SAVED: Final = 120
+MAX_SAMPLES: Final = 120
 """The number of samples that are kept, which covers ten minutes."""
 _WRITES: Final = ("json-write", *(command.word for command in TABLE if command.kind))
 """The request names whose counters are added up to obtain the rate of writes."""
@@ -40,7 +40,7 @@ class Sampler:
     def __init__(self, pipeline: Pipeline, clock: IClock) -> None:
         self._pipeline = pipeline
         self._clock = clock
-        self._samples: deque[Sample] = deque(maxlen=SAVED)
+        self._samples: deque[Sample] = deque(maxlen=MAX_SAMPLES)
         self._last = self._read()
 
     @operation(Needs.ADMIN, reads=False)

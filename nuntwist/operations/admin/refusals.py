@@ -25,7 +25,7 @@ from nuntwist.protocol.calls.requests import Credentials, Transaction, Write
 from nuntwist.protocol.calls.results import Refusal, RefusalList
 from nuntwist.sessions.session import Session
 
-SAVED: Final = 100
+MAX_REFUSALS: Final = 100
 """The number of distinct refusals that are kept."""
 MAX_REASON: Final = 500
 MAX_ROLES: Final = 10
@@ -107,7 +107,7 @@ class Refusals:
         )
         count, _ = self._latest.pop(refusal, (0, 0.0))
         self._latest[refusal] = count + 1, self.clock.wall()
-        if len(self._latest) > SAVED:
+        if len(self._latest) > MAX_REFUSALS:
             del self._latest[next(iter(self._latest))]
 
     def _login(self, call: Call) -> tuple[bytes | None, bytes | None, bytes]:

@@ -62,7 +62,7 @@ class LocalDriver:
         clock: IClock,
         charged_address: str = "",
         job_run: JobRun | None = None,
-        is_open: Callable[[], bool] = lambda: True,
+        is_open: Callable[[], bool] | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
         self.status: Status = "online"
@@ -205,7 +205,7 @@ class LocalDriver:
         :param make: builds the call; it may raise ``CommandError``.
         :raise nuntwist.client.NuntwistError: if the call fails; the ``CommandError`` is its cause.
         """
-        while self._closed_because is None and self._is_open():
+        while self._closed_because is None and (self._is_open is None or self._is_open()):
             try:
                 if (requests := self._requests()) is None:
                     raise CommandError(NOT_RUNNING)

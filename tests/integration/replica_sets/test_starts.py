@@ -43,7 +43,7 @@ SLOW_SECONDS = 60.0 if CAMPAIGN else 8.0
 """The seconds for which the nodes run on the slow network."""
 DELAY = 0.4
 TRANSITION = re.compile(
-    r"^\d+\.\d{3} [A-Z]+ -> [A-Z]+, as [a-z ,]+; epoch \d+, log ends at \d+:\d+, runs since \S+"
+    r"^\d+\.\d{3} \w+ -> \w+, as [a-z ,]+; epoch \d+, log ends at \d+:\d+, runs since \S+"
     r"(, \S+ log ends at \d+:\d+, runs since \S+)?$"
 )
 ROLE = re.compile("PRIMARY|FOLLOWING")

@@ -14,7 +14,7 @@ import requests
 from django.conf import settings
 
 from nuntwist.accounts import limits
-from nuntwist.accounts.logs import OnceAMinute
+from nuntwist.accounts.limits import OnceAMinute
 from tests.support.accounts_server import CODE, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 

@@ -146,7 +146,7 @@ def test_nothing_is_visible_on_the_secondary_before_it_is_committed(pair: Pair) 
 def test_uncommitted_entries_beyond_the_memory_limit_are_read_back_from_the_log(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nuntwist.cluster.replica.KEPT", 10)
+    monkeypatch.setattr("nuntwist.cluster.replica.MAX_BUFFERED", 10)
     pair.commits = False
     for number in range(25):
         pair.admin.send(f"set k{number % 7} {number}")

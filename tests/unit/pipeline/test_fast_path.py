@@ -138,7 +138,7 @@ def test_single_commands_use_the_fast_path_even_after_the_turn_deadline(framed: 
     client.send("watch b")
     pipeline = node.node.pipeline
     pipeline.scheduler.open_turn()
-    pipeline.scheduler.deadline = -1.0
+    pipeline.scheduler.deadline = node.clock.seconds() - 0.001
     for text in (b"set a 1", b"get a", b"get none", b"set b 2"):
         client.protocol.dataReceived(client_frame(text) if framed else text + b"\n")
     assert (pipeline.counters.sets, pipeline.counters.gets) == (1, 2)

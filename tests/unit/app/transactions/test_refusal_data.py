@@ -138,7 +138,7 @@ def test_a_forwarded_call_has_the_claims_that_the_rules_list() -> None:
 def test_the_primary_saves_a_limited_amount_of_data_for_a_secondary(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("nuntwist.cluster.forwarding.executor.KEPT_REFUSAL_BYTES", 200)
+    monkeypatch.setattr("nuntwist.cluster.forwarding.executor.SAVED_REFUSAL_BYTES", 200)
     nodes, page = visitor_of_a_secondary()
     requests = [
         {"jsonrpc": "2.0", "id": number, "method": "call", "params": {"name": name}}

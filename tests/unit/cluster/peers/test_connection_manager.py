@@ -58,10 +58,10 @@ class There:
         self.pending.append(created)
         self.factories.append(factory)
         if self.responds:
-            self.response()
+            self.respond()
         return created
 
-    def response(self) -> None:
+    def respond(self) -> None:
         """Accept the most recent connection attempt."""
         created, factory = self.pending.pop(), self.factories.pop()
         protocol, transport = factory.buildProtocol(None), MemoryTransport()
@@ -221,7 +221,7 @@ def test_retries_back_off_with_jitter_up_to_the_maximum_delay(
 
 def test_an_attempt_that_timed_out_is_retried_without_a_long_back_off(world: World) -> None:
     """A firewall drops all packets. The node must reconnect soon after the firewall opens."""
-    there = world.to("a:1", responses=False)
+    there = world.to("a:1", responds=False)
     for _ in range(20):
         world.run(2.0)
         there.factories.clear()
@@ -460,7 +460,7 @@ def test_a_slow_attempt_is_dropped_if_the_peer_has_connected_meanwhile(
     world.run(0.5)
     # The peer connects to this node while the attempt is pending.
     world.theirs.add(2)
-    there.response()
+    there.respond()
     world.run(0.02)
     assert there.open == []
     assert world.connections == set()

@@ -168,9 +168,9 @@ def test_refusals_are_bounded_and_repeats_share_one_entry(site: Site) -> None:
     for key in ("a", "b", "a", "k" * 500):
         ann.call("get", key=key)
     assert refused(site, "key", "count") == [("b", 1), ("a", 2), ("k" * 200 + "...", 1)]
-    for number in range(refusals.SAVED):
+    for number in range(refusals.MAX_REFUSALS):
         ann.call("get", key=str(number))
-    assert refused(site, "key") == [(str(number),) for number in range(refusals.SAVED)]
+    assert refused(site, "key") == [(str(number),) for number in range(refusals.MAX_REFUSALS)]
 
 
 def test_a_secondary_lists_the_refusal_of_a_write_that_it_has_forwarded() -> None:
@@ -215,7 +215,7 @@ def test_figures_show_the_latency_of_each_sample_and_forget_old_ones() -> None:
     admin = node.page("$admin", PASSWORD, user=USER)
     (first,) = admin.call("figures")["samples"]
     assert (first["latency_ms"], first["latency_p99_ms"]) == (4.9, 50.0)
-    for _ in range(figures.SAVED):
+    for _ in range(figures.MAX_SAMPLES):
         sample(node)
     series = admin.call("figures")["samples"]
-    assert (len(series), first in series) == (figures.SAVED, False)
+    assert (len(series), first in series) == (figures.MAX_SAMPLES, False)

@@ -250,7 +250,7 @@ def test_each_transition_is_recorded_with_its_cause_epoch_and_ranks() -> None:
     nodes.run(5.0)
     lines = [line for member in nodes.members.values() for line in member.voter.transitions]
     mine = re.compile(
-        r"[\d.]+ [A-Z]+ -> [A-Z]+, as [a-z ,-]+; epoch \d+, log ends at \d+:\d+, runs since [\d.]+"
+        r"[\d.]+ \w+ -> \w+, as [a-z ,-]+; epoch \d+, log ends at \d+:\d+, runs since [\d.]+"
         r"(, node-\d:3014 log ends at \d+:\d+, runs since [\d.]+)?"
     )
     assert [line for line in lines if not mine.fullmatch(line)] == []

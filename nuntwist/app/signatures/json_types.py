@@ -96,7 +96,7 @@ class ShapeBuilder:
         """
         origin = get_origin(hint) or hint
         arguments = get_args(hint)
-        if arguments and (origin is Annotated or getattr(origin, "_name", "") in _QUALIFIERS):
+        if arguments and (origin is Annotated or getattr(origin, "__name__", "") in _QUALIFIERS):
             return self.build(arguments[0], variables)
         if isinstance(hint, TypeVar):
             return variables[hint] if hint in variables else self.build(hint.__bound__ or Any, {})
