@@ -179,3 +179,7 @@ def test_a_start_logs_a_repeating_job_whose_function_is_gone() -> None:
     assert ask(node, "discard_job", id=jobs(node)[0]["id"]) == {}
     node = start(app, killed(files))
     assert "the job repeats" in ask(node, "discard_job", id=jobs(node)[0]["id"])["message"]
+
+
+def test_an_application_without_stored_jobs_reports_zeros() -> None:
+    assert set(gauge(start(shop()), "jobs_by_state", "state").values()) == {0}

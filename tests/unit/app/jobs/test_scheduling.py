@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.app import App, Context, JobDatabase
 from nuntwist.app.execution.queue import JobQueue, QueuedJob
 from nuntwist.app.jobs.cron import Cron
+from nuntwist.app.jobs.records import storage_key
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states
@@ -70,6 +71,12 @@ def test_a_job_replaces_the_waiting_job_with_its_key() -> None:
     node.clock.advance(30)
     assert worker.started == ["other", "second"]
     assert worker.db.job_id == second
+
+
+@pytest.mark.parametrize("key", [7, b"k", "", "k" * 1_001], ids=["int", "bytes", "empty", "long"])
+def test_an_unsuitable_key_is_refused(key: Any) -> None:
+    with pytest.raises(ValueError, match="a string of 1 to 1,000"):
+        storage_key(key)
 
 
 def test_cancel_removes_a_waiting_job() -> None:
@@ -274,6 +281,24 @@ def test_a_crash_after_the_end_of_a_run_does_not_count_for_its_successor(key: st
         node = start(worker.app, files := killed(files))
         node.clock.advance(60)
         assert (states(node), worker.db.attempt) == (["running"], 1)
+
+
+def test_a_run_can_end_after_its_successor_was_cancelled() -> None:
+    worker = Worker()
+    node = start(worker.app)
+    work(node, "")
+    with_successor(node, worker, "next", after=30)
+    assert cancel(node, "next")
+    worker.finish(node)
+    assert jobs(node) == []
+
+
+def test_crashes_between_the_runs_of_a_repeating_job_do_not_count() -> None:
+    files = MemoryFiles()
+    for _ in range(5):
+        node = start(Worker(cron="0 0 29 2 *").app, files := killed(files))
+        node.clock.advance(1)
+        assert states(node) == ["scheduled"]
 
 
 def test_a_clean_stop_stores_outcomes_and_does_not_penalise_unfinished_runs() -> None:

@@ -127,3 +127,9 @@ def test_a_trusted_write_for_a_visitor_has_no_rate_limit_once_the_rules_are_remo
         author, node.node.catalogue.by_name[b"d"], [Write("json", "set", b"a", b"1")]
     )
     assert page.call("get", key="a")["value"] == 1
+
+
+def test_a_small_request_is_checked_for_its_rights_before_its_rate() -> None:
+    page = Site('[keys.n]\nread = "anyone"\ncreate = "anyone"\nrate = "1/hour"').visitor("ann")
+    assert "version" in page.call("increment", key="n")
+    assert page.call("increment", key="n")["data"]["kind"] == "forbidden"
