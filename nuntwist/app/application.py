@@ -31,7 +31,7 @@ class App:
         give for the application's folder, or else ``app``.
     :ivar transactions: the functions that clients can call, by name.
     :ivar jobs: the jobs, by name.
-    :ivar routes: the HTTP routes, by path.
+    :ivar routes: the HTTP routes, by their ``key``.
     """
 
     def __init__(self, database: str | None = None) -> None:
@@ -103,9 +103,10 @@ class App:
         check_fields(RouteOptions, options, "@app.route")
 
         def declare(function: _Route) -> _Route:
-            if path in self.routes:
+            if any(route.path == path for route in self.routes.values()):
                 raise ValueError(f"the application has two routes with the path {path}")
-            self.routes[path] = Route(function, path, options)
+            route = Route(function, path, options)
+            self.routes[route.key] = route
             return function
 
         return declare

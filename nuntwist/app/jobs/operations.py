@@ -318,7 +318,8 @@ def _views_of(app: App) -> Iterator[FunctionView]:
     for name, job in app.jobs.items():
         cron = job.cron.text if job.cron else None
         yield FunctionView(name=name, kind="job", every=job.every, cron=cron)
-    for path, route in app.routes.items():
+    for route in app.routes.values():
+        path = route.path
         yield FunctionView(name=route.name, kind="route", path=path, methods=route.methods)
 
 

@@ -9,6 +9,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypedDict
 
 from nuntwist.access.rules.parser import parse_rate
+from nuntwist.app.execution.database import Database
+from nuntwist.app.routes.messages import Request, Response
+from nuntwist.operations.plugin_types import Refused
 
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 RESERVED: Final = (
@@ -27,6 +30,8 @@ DEFAULT_TIMEOUT: Final = 30.0
 DEFAULT_RATE: Final = "600/minute"
 DEFAULT_MAX_BYTES: Final = 1 << 20
 HIGHEST_MAX_BYTES: Final = 8 << 20
+_STATUSES: Final = {"forbidden": 403, "not_found": 404, "conflict": 409, "rate_limited": 429}
+"""The HTTP status for each kind of ``Refused``, except for ``invalid``."""
 _PATH: Final = re.compile(r"(/[A-Za-z0-9._~-]+)+(/|/\*)?")
 
 
@@ -52,6 +57,7 @@ class Route:
     :param path: a path, or a prefix that ends in ``/*``.
     :raise TypeError: if the function is not suitable.
     :raise ValueError: if the path is invalid or belongs to the node, or an option is out of range.
+    :ivar key: identifies the route among those of a node, such as ``POST /hooks/stripe``.
     """
 
     def __init__(self, function: Callable[..., Any], path: str, options: RouteOptions) -> None:
@@ -59,6 +65,7 @@ class Route:
         self.name = function.__name__
         self.path = path
         self.methods = _methods_of(self.name, options.get("methods", ["GET"]))
+        self.key = f"{','.join(self.methods)} {path}"
         self.timeout = options.get("timeout", DEFAULT_TIMEOUT)
         self.max_bytes = options.get("max_bytes", DEFAULT_MAX_BYTES)
         _check_function(function)
@@ -71,6 +78,23 @@ class Route:
             self.rate = parse_rate(options.get("rate", DEFAULT_RATE))
         except ValueError as error:
             raise ValueError(f"`rate` of {self.name}: {error}") from None
+
+    def invoke(self, db: Database, request: Request) -> Response:
+        """Call the function, and turn a refusal into a response. This runs in the route's thread.
+
+        :raise Exception: whatever else the function raises.
+        """
+        try:
+            response = self.function(db, request)
+        except Refused as refusal:
+            error = refusal.error
+            return Response(error.text + "\n", status=_STATUSES.get(error.kind.value, 400))
+        if not isinstance(response, Response):
+            kind = type(response).__name__
+            raise TypeError(
+                f"a route must return a Response, such as Response(status=204), not {kind}"
+            )
+        return response
 
 
 def _methods_of(name: str, given: Sequence[str]) -> tuple[str, ...]:

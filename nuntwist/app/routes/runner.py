@@ -39,7 +39,6 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import StartError
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
-from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
 
 MAX_WAITING: Final = 2_000
@@ -56,8 +55,6 @@ GRACE_SECONDS: Final = 2.0
 CHECK_SECONDS: Final = 0.02
 MAX_COMPARED: Final = 64
 """The number of characters of a mistyped path that are compared with the paths of the routes."""
-_STATUSES: Final = {"forbidden": 403, "not_found": 404, "conflict": 409, "rate_limited": 429}
-"""The HTTP status for each kind of ``Refused``, except for ``invalid``."""
 _Key = TypeVar("_Key")
 
 
@@ -138,7 +135,8 @@ class Routes(NodePart):
         self.has_application = bool(apps)
         self._endpoints: dict[str, Endpoint] = {}
         for database, app in apps.items():
-            for path, route in app.routes.items():
+            for route in app.routes.values():
+                path = route.path
                 if path in self._endpoints:
                     raise StartError(f"Two applications have a route with the path {path}.")
                 self._endpoints[path] = Endpoint(route, database)
@@ -271,11 +269,6 @@ class Routes(NodePart):
             self._start_next()
         elif failure is None and call.response is not None:
             self._end(call, call.response)
-        elif failure is not None and isinstance(failure.value, Refused):
-            error = failure.value.error
-            self._end(
-                call, Response(error.text + "\n", status=_STATUSES.get(error.kind.value, 400))
-            )
         elif failure is not None:
             self._report(call.endpoint, failure, "its client got 500")
             self._end(call, Response("internal server error\n", status=500))
@@ -327,13 +320,9 @@ class Routes(NodePart):
 def _call_function(call: _Call, db: Database) -> None:
     """Call the function of a route. This runs in the route's thread."""
     try:
-        response = call.endpoint.route.function(db, call.request)
+        call.response = call.endpoint.route.invoke(db, call.request)
     finally:
         call.cpu_seconds = time.thread_time()
-    if not isinstance(response, Response):
-        kind = type(response).__name__
-        raise TypeError(f"a route must return a Response, such as Response(status=204), not {kind}")
-    call.response = response
 
 
 def _decrement(counter: Counter[_Key], key: _Key) -> None:
