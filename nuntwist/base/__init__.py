@@ -11,6 +11,7 @@ In reading order:
 - ``recent``: a cache with a limited number of entries.
 - ``log_throttle``: limits how often a repeated event is written to the server log.
 - ``metrics``: the counters and the identity of a node.
+- ``error_reports``: passes an application's exceptions to ``logging`` and to Sentry.
 - ``time_limit``: interrupts the code of an application that blocks the reactor.
 - ``settings``: the declarations behind :mod:`nuntwist.config`; ``addresses`` parses their
   addresses.

@@ -5,7 +5,8 @@ As text an event is one line::
     2026-11-23T14:00:00.123Z info  nuntwist.net.tcp: listening on 127.0.0.1:3014
 
 An exception adds its traceback, indented, below the line, except at the levels info and warn. The
-field ``log_traceback`` adds one at any level. As JSON an event is always one line.
+field ``log_traceback`` adds one at any level, and the dictionary ``log_extra`` adds ``name=value``
+pairs. As JSON an event is always one line.
 
 Clients cannot forge lines, because control characters are escaped. A field whose name says that it
 is a secret (password, token, …) is written as ``<hidden>``. A secret within a text cannot be
@@ -320,6 +321,8 @@ def render_text(event: LogEvent) -> str:
     parts = [part for part in record["logger"].split(".") if part[:1].islower()]
     name = ".".join(parts) or record["logger"]
     message = record["message"]
+    for field, value in record.get("extra", {}).items():
+        message += f" {field}={json.dumps(value, ensure_ascii=False)}"
     failure = record.get("failure", "")
     below = ""
     if "traceback" in record:
@@ -371,6 +374,8 @@ def _record(event: LogEvent) -> dict[str, Any]:
     fields = {} if older else _fields(event)
     if fields:
         record["fields"] = fields
+    if event.get("log_extra"):
+        record["extra"] = _fields(event["log_extra"])
     if isinstance(failure, Failure):
         name = getattr(failure.type, "__name__", str(failure.type))
         text = failure.getErrorMessage()

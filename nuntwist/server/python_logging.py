@@ -12,9 +12,13 @@ from typing import Final
 from twisted.logger import ILogObserver, LogEvent, LogLevel
 from twisted.python.failure import Failure
 
+from nuntwist.base.error_reports import LOGGER_NAME
+
 CHATTY_LIBRARIES: Final = ("azure", "botocore", "httpx", "httpx2", "stripe")
 """Libraries that log routine work at ``INFO``, often with request URLs that may contain API keys.
 Only their warnings and errors are logged, unless the application sets their level."""
+_STANDARD_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
+"""All other attributes of a record come from the argument ``extra``."""
 _LEVELS: Final = {
     logging.CRITICAL: LogLevel.critical,
     logging.ERROR: LogLevel.error,
@@ -35,9 +39,9 @@ class ServerLogHandler(logging.Handler):
         self._observer = observer
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a record to the server log. Skip records forwarded from Twisted's logger, because
-        the server log already has those."""
-        if record.name == "twisted":
+        """Write a record to the server log. Skip records forwarded from Twisted's logger and the
+        reports of uncaught exceptions, because the server log already has those."""
+        if record.name in ("twisted", LOGGER_NAME):
             return
         try:
             event = _event_of(record)
@@ -64,6 +68,13 @@ def _event_of(record: logging.LogRecord) -> LogEvent:
         "log_message": message,
         "log_kind": f"{record.name} in {record.filename}, line {record.lineno}",
     }
+    extra = {
+        str(name): value if isinstance(value, str | int | float | None) else str(value)
+        for name, value in vars(record).items()
+        if name not in _STANDARD_ATTRIBUTES
+    }
+    if extra:
+        event["log_extra"] = extra
     if record.exc_info and record.exc_info[1] is not None:
         event["log_failure"] = Failure(record.exc_info[1])
         event["log_traceback"] = logging.Formatter().formatException(record.exc_info)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from traceback import extract_tb
 from typing import Any, TypeVar
 
@@ -13,6 +14,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
 from nuntwist.base.clock import IClock
+from nuntwist.base.error_reports import report_exception
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import Interrupted, TimeLimit
@@ -85,6 +87,12 @@ class PluginCalls:
         same exception from the same line is logged at most once a minute, and otherwise at the
         level debug."""
         self._counters.plugin_errors += 1
+        error = failure.value
+        # An exception without a traceback is a copy, which the application process has reported.
+        if error is not None and error.__traceback__ and not isinstance(error, CommandError):
+            # The handlers of ``logging`` belong to the application, and may block.
+            with suppress(Interrupted):
+                self.time_limit.run("logging", report_exception, error, kind, name)
         lines = [(frame.filename, frame.lineno) for frame in extract_tb(failure.tb)]
         place = name, failure.type, *lines[-1:]
         text = "the " + kind + " {name} has failed, so {effect}"
@@ -93,7 +101,11 @@ class PluginCalls:
             if failure.check(CommandError):
                 logger.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))
             else:
-                logger.failure(text, failure, LogLevel.error, name=name, effect=effect)
+                # With its own kind, a rare error is not dropped among those of other functions.
+                log_kind = f"the {kind} {name} has failed"
+                logger.failure(
+                    text, failure, LogLevel.error, name=name, effect=effect, log_kind=log_kind
+                )
         else:
             logger.failure(text, failure, LogLevel.debug, name=name, effect=effect)
 

@@ -211,18 +211,20 @@ class WorkerProcess(ProcessProtocol):
             logger = Logger(event["logger"])
             text = event["message"]
             traceback = event.get("traceback")
+            extra = event.get("extra")
         except (ValueError, KeyError, TypeError):
             # The line is not a JSON log event: the interpreter or a plugin has printed it directly.
             level = LogLevel.error
             logger = _logger
             text = line
-            traceback = None
+            traceback = extra = None
         logger.emit(
             level,
             "worker {worker}: {text}",
             worker=self.number,
             text=text,
             log_traceback=traceback,
+            log_extra=extra,
             log_kind=f"{level.name} {logger.namespace} in a worker",
         )
 

@@ -14,7 +14,7 @@ app = App()
 logging.basicConfig(level=logging.DEBUG)
 logging.getLogger("httpx").info("GET with a key")
 logging.debug("a detail")
-logging.getLogger("shop").info("opened")
+logging.getLogger("shop").info("opened", extra={"till": 7, "api_token": "sk"})
 logging.getLogger("shop").warning("no stamps", exc_info=ValueError("sold out"))
 """
 
@@ -29,6 +29,6 @@ def test_each_process_logs_once_with_level_and_name(tmp_path: Path) -> None:
         assert "info  shop: opened" in node.log
         assert "info  shop: worker 1: opened" in node.log
         assert "warn  shop: no stamps" in node.log
-        assert node.log.count("opened") == 2
+        assert node.log.count('opened till=7 api_token="<hidden>"\n') == 2
         assert "with a key" not in node.log
         assert "a detail" not in node.log
