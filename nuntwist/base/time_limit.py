@@ -13,10 +13,16 @@ that checks values against type hints is interrupted directly, because it has no
 A client can repeat a call that was interrupted, and the repeated steps must not block the node for
 long enough to cause an election. So after a step has used the whole limit, a much shorter limit
 applies for a while.
+
+A C function that checks no signals cannot be interrupted, and neither can some loops with a bare
+``except``. So a second timer counts CPU time, and its SIGPROF ends the process with a traceback. It
+needs neither the GIL nor Python code, and does not advance while the process is suspended.
 """
 
 from __future__ import annotations
 
+import ctypes
+import faulthandler
 import math
 import os
 import signal
@@ -43,6 +49,13 @@ so that the node can send heartbeats."""
 CLEANUP_SECONDS: Final = 0.1
 """How long interrupted application code may run its ``finally`` blocks before it is interrupted
 again."""
+FATAL_FACTOR: Final = 5
+"""The process exits when one step has used this multiple of its time limit in CPU time."""
+MIN_FATAL_SECONDS: Final = 1.0
+"""This lower bound leaves time for the interruption, even if the time limit is very short."""
+STUCK_STATUS: Final = int(signal.SIGPROF)
+"""The exit status of a process whose step could not be interrupted."""
+_STANDARD_ERROR: Final = 2
 _PROTECTED: Final = ("nuntwist", "twisted")
 _BLOCKING_CLIENT: Final = "nuntwist.client.blocking"
 """A module of nuntwist that may be interrupted. An application uses it like any other
@@ -134,21 +147,30 @@ class TimeLimit:
 
     def __init__(self) -> None:
         self._seconds = 0.0
+        self._fatal_seconds = 0.0
         self._needs_timer = False
         self._name: str | None = None
         self._long_step: _LongStep | None = None
         self._used_up_at: dict[str, float] = {}
 
     def start(self, seconds: float) -> None:
-        """Install a handler for SIGALRM, and limit each call of application code to ``seconds``.
+        """Handle SIGALRM and SIGPROF, and limit each call of application code to ``seconds``.
         Call this in the main thread."""
         signal.signal(signal.SIGALRM, self._tick)
+        # After the traceback, faulthandler calls the earlier handler. That is C's `_exit`, because
+        # the default action would not end a process with the id 1, as in a container.
+        libc = ctypes.CDLL(None)
+        libc.signal(signal.SIGPROF, libc._exit)
+        faulthandler.register(signal.SIGPROF, _STANDARD_ERROR, chain=True)
         self._seconds = seconds
+        self._fatal_seconds = max(FATAL_FACTOR * seconds, MIN_FATAL_SECONDS)
         self._needs_timer = True
 
     def stop(self) -> None:
         """Stop the timer, whose signal would kill a process that is exiting."""
+        faulthandler.unregister(signal.SIGPROF)
         self._seconds = 0.0
+        self._fatal_seconds = 0.0
         self._needs_timer = False
         signal.setitimer(signal.ITIMER_REAL, 0.0)
 
@@ -165,9 +187,14 @@ class TimeLimit:
         if self._needs_timer:
             self._needs_timer = False
             signal.setitimer(signal.ITIMER_REAL, TICK_SECONDS, TICK_SECONDS)
+        is_watched = self._fatal_seconds > 0.0 and outer_name is None
+        if is_watched:
+            signal.setitimer(signal.ITIMER_PROF, self._fatal_seconds)
         try:
             return function(*arguments)
         finally:
+            if is_watched:
+                signal.setitimer(signal.ITIMER_PROF, 0.0)
             step = self._long_step
             self._long_step = outer_step
             self._name = outer_name

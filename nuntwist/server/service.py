@@ -534,6 +534,10 @@ class NodeService(MultiService):
         if self._owns_process and self.config.function_timeout:
             self._time_limit.start(self.config.function_timeout)
             self._closing.callback(self._time_limit.stop)
+        functions = self.node.functions
+        if self._owns_process and functions.apps:
+            functions.fatal_calls.open(self.config.dbs_dir, self.config.function_timeout)
+            self._closing.callback(functions.fatal_calls.close)
         self.node.start()
         super().startService()
         self._ready_notice = ReadyNotice(

@@ -15,6 +15,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.app.application import App
 from nuntwist.app.signatures.function import Function
 from nuntwist.app.transactions.context import Context
+from nuntwist.app.transactions.fatal_calls import FatalCalls
 from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.client.values import encode
@@ -44,6 +45,7 @@ class Functions:
         self, apps: Iterable[App], reads: Reads, writer: Writer, calls: PluginCalls
     ) -> None:
         self.apps = {app.name.encode(): app for app in apps}
+        self.fatal_calls = FatalCalls()
         self._reads = reads
         self._writer = writer
         self._calls = calls
@@ -109,6 +111,7 @@ class Functions:
         database = selected(session).name
         jobs = self.apps[database].jobs
         context = Context(self._reads, session, staged, jobs=jobs)
+        self.fatal_calls.begin(database, function.name, arguments)
         try:
             returned = self._calls.call(
                 function.name,
@@ -125,6 +128,7 @@ class Functions:
         except CommandError as error:
             return staged.failure or error.error
         finally:
+            self.fatal_calls.end()
             self._log_if_slow(function, began)
 
     def _log_if_slow(self, function: Function, began: float) -> None:

@@ -213,6 +213,10 @@ class _DevServer:
         if self._accounts_were_running and not self._accounts.is_running:
             remark(f"The accounts server has exited. Save {RULES_FILE} to start it.")
             self._accounts_were_running = False
+        if self._was_running and self._node.was_stuck:
+            remark("A function could not be interrupted, so the node has exited and starts again.")
+            self._was_running = False
+            self.reload(set())
         if not self._node.is_running:
             if self._was_running:
                 remark(f"The node has exited. Save {RULES_FILE} or a Python file to start it.")

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, flush, remark, say
 from nuntwist.client.env_file import env_file_variables
@@ -63,6 +64,11 @@ class NodeProcess:
     def is_running(self) -> bool:
         """Whether the node has been started and has not exited."""
         return self._child is not None and self._child.poll() is None
+
+    @property
+    def was_stuck(self) -> bool:
+        """Whether the node has exited because a function could not be interrupted."""
+        return self._child is not None and self._child.poll() == STUCK_STATUS
 
     def restart(self, accounts_url: str | None) -> None:
         """Stop the node if it runs, start it, and wait until it is ready.
