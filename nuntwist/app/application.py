@@ -73,8 +73,8 @@ class App:
         :param function: takes the database, and arguments with type hints. A plain function runs in
             a thread, and gets a ``Database``. An ``async`` one runs in Twisted's reactor, and gets
             a ``JobDatabase``.
-        :param options: ``timeout``, ``concurrency``, ``every``, ``cron`` and ``timezone``; see
-            :class:`JobOptions`.
+        :param options: ``timeout``, ``attempts``, ``concurrency``, ``every``, ``cron`` and
+            ``timezone``; see :class:`JobOptions`.
         :raise TypeError: if its parameters are not suitable, or an option is unknown.
         :raise ValueError: if its name is taken, or an option is out of range.
         """

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Final
@@ -50,6 +50,20 @@ class Histogram:
         """Count a duration."""
         self.buckets[bisect_left(BOUNDS, seconds)] += 1
         self.sum += seconds
+
+
+@dataclass(slots=True)
+class FunctionTotals:
+    """The totals of one transaction, job or route.
+
+    :ivar calls: the calls that have ended, with any outcome.
+    :ivar errors: those that have ended with an exception or a timeout.
+    :ivar seconds: the time that the calls have taken.
+    """
+
+    calls: int = 0
+    errors: int = 0
+    seconds: float = 0.0
 
 
 def _event(metric: str, help: str = "", reason: str = "") -> int:
@@ -149,6 +163,11 @@ class Counters:
     # kind of error.
     refusals: Counter[tuple[str, str, str, str]] = field(default_factory=Counter)
 
+    # By database, kind and name. Only declared functions are counted, which bounds the size.
+    functions: dict[tuple[bytes, str, str], FunctionTotals] = field(
+        default_factory=lambda: defaultdict(FunctionTotals)
+    )
+
     # When the last snapshots were completed (seconds since 1970), and how long they took.
     snapshot_at: float = 0.0
     snapshot_seconds: float = 0.0
@@ -163,6 +182,12 @@ class Counters:
         template = str(details["template"] or "")
         action = str(details["action"])
         self.refusals[database.decode(), template, action, kind] += 1
+
+    def note_call(self, database: bytes, kind: str, name: str, seconds: float) -> None:
+        """Count a call of a ``transaction``, a ``job`` or a ``route`` that has ended."""
+        totals = self.functions[database, kind, name]
+        totals.calls += 1
+        totals.seconds += max(0.0, seconds)
 
     def note_command(self, word: str) -> None:
         """Count a command."""

@@ -55,10 +55,11 @@ def connect(
 
 
 def _connect(settings: Settings, wait: bool) -> database.Database:
-    return _run(database.Database.start(_Driver(settings), wait))
+    return run_blocking(database.Database.start(_Driver(settings), wait))
 
 
-def _run(call: Coroutine[Any, Any, _Result]) -> _Result:
+def run_blocking(call: Coroutine[Any, Any, _Result]) -> _Result:
+    """Return the result of a coroutine whose driver blocks, so that it never yields."""
     try:
         call.send(None)
     except StopIteration as stop:
@@ -72,7 +73,7 @@ def _blocking(
 ) -> Callable[Concatenate[Wrapper[_Inner], _Params], _Result]:
     @wraps(method)
     def call(self: Wrapper[_Inner], /, *args: _Params.args, **kwargs: _Params.kwargs) -> _Result:
-        return _run(method(self.inner, *args, **kwargs))
+        return run_blocking(method(self.inner, *args, **kwargs))
 
     return call
 
@@ -104,7 +105,7 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
         :raise Timeout: if no item arrives in time; the stream can still be read.
         :raise Closed: if the stream has ended.
         """
-        return _run(self.inner.next(timeout))
+        return run_blocking(self.inner.next(timeout))
 
     def close(self) -> None:
         """Unsubscribe, which also ends a loop over this stream. Any thread may call this."""
@@ -120,7 +121,7 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
             raise StopIteration from None
 
     def __enter__(self) -> Self:
-        _run(self.inner.begun())
+        run_blocking(self.inner.begun())
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 import twisted
 from nuntwist.base.clock import IClock
+from nuntwist.base.metrics import Counters
 from nuntwist.errors import shorten
 from nuntwist.protocol.calls.results import FunctionError
 
@@ -38,7 +39,8 @@ class RecentErrors:
     """Stores the recent exceptions of application code in this process. Only their text is stored,
     so that they keep no objects of the failed call alive."""
 
-    def __init__(self, clock: IClock) -> None:
+    def __init__(self, clock: IClock, counters: Counters) -> None:
+        self._counters = counters
         self._clock = clock
         self._errors: dict[tuple[bytes, str, str], dict[object, FunctionError]] = {}
 
@@ -49,6 +51,7 @@ class RecentErrors:
         :param name: the name of a declared function. It must not come from a client, because this
             class does not limit the number of names.
         """
+        self._counters.functions[database, kind, name].errors += 1
         frames = _frames_of(failure)
         type_name = type(failure.value).__name__
         errors = self._errors.setdefault((database, kind, name), {})

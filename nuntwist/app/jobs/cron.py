@@ -3,9 +3,20 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, tzinfo
+from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
+
+_ALIASES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class Cron:
@@ -21,7 +32,12 @@ class Cron:
 
     def __init__(self, expression: str, timezone: str | None) -> None:
         self.text = f"{expression} {timezone or 'UTC'}"
-        self._expression = expression
+        self._expression = _ALIASES.get(expression, expression)
+        if self._expression.startswith("@"):
+            raise ValueError(
+                f"the cron expression {expression!r} is invalid: use {', '.join(_ALIASES)} or five"
+                " fields"
+            )
         self._zone: tzinfo = UTC
         try:
             if timezone not in (None, "UTC"):

@@ -15,19 +15,27 @@ from nuntwist.app.signatures.function import Function
 
 DEFAULT_TIMEOUT: Final = 60.0
 """The seconds after which a running job is cancelled, unless it declares its own ``timeout``."""
+DEFAULT_ATTEMPTS: Final = 10
+"""The delays between this many attempts total 17 minutes."""
+MAX_ATTEMPTS: Final = 1_000
+MAX_RETRY_DELAY: Final = 3_600
+"""The longest delay between two attempts, in seconds."""
 
 
 class JobOptions(TypedDict, total=False):
     """The options of :meth:`App.job`.
 
     :ivar timeout: the seconds after which a run is cancelled; 60 by default.
+    :ivar attempts: the number of failed runs after which the job is ``failed``; 10 by default.
     :ivar concurrency: the maximum number of simultaneous runs of this function.
     :ivar every: the job repeats this many seconds after each run has ended.
-    :ivar cron: the job repeats at the times of this cron expression, such as ``0 9 * * 1-5``.
+    :ivar cron: the job repeats at the times of this cron expression, such as ``0 9 * * 1-5`` or
+        ``@daily``.
     :ivar timezone: the time zone of ``cron``, such as ``Europe/Berlin``; UTC by default.
     """
 
     timeout: float
+    attempts: int
     concurrency: int | None
     every: float | None
     cron: str | None
@@ -47,6 +55,7 @@ class Job(Function):
             raise TypeError(f"the job {self.name} must not be a generator")
         self.is_async = inspect.iscoroutinefunction(function)
         self.timeout = options.get("timeout", DEFAULT_TIMEOUT)
+        self.attempts = options.get("attempts", DEFAULT_ATTEMPTS)
         self.concurrency = options.get("concurrency")
         self.every = options.get("every")
         self.cron = _cron_of(self.name, options)
@@ -55,9 +64,21 @@ class Job(Function):
             raise ValueError(f"`every` and `timeout` of {self.name} must be seconds above 0")
         if self.concurrency is not None and not 1 <= self.concurrency <= MAX_RUNNING:
             raise ValueError(f"`concurrency` of {self.name} must be from 1 to {MAX_RUNNING}")
+        if not 1 <= self.attempts <= MAX_ATTEMPTS:
+            raise ValueError(f"`attempts` of {self.name} must be from 1 to {MAX_ATTEMPTS:,}")
+        if self.repeats and "attempts" in options:
+            raise ValueError(
+                f"the job {self.name} repeats, so it cannot have `attempts`: let it schedule a job"
+                " that has them"
+            )
         fields = structs.fields(self.arguments.struct)
         if self.repeats and any(field.required for field in fields):
             raise TypeError(f"the job {self.name} repeats, so it cannot require arguments")
+
+
+def retry_delay(failed_attempts: int) -> int:
+    """Return the seconds until the next attempt. The delay begins at 2 seconds and doubles."""
+    return min(1 << failed_attempts, MAX_RETRY_DELAY)
 
 
 def _cron_of(name: str, options: JobOptions) -> Cron | None:

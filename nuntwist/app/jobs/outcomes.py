@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.queue import SLICE_JOBS
 from nuntwist.app.jobs import records
-from nuntwist.app.jobs.definitions import Job
+from nuntwist.app.jobs.definitions import Job, retry_delay
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
@@ -20,9 +20,6 @@ from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 
-MAX_ATTEMPTS: Final = 10
-"""The number of attempts after which a job fails permanently. The delay between attempts begins at
-2 seconds and doubles, so the delays total 17 minutes."""
 MAX_INTERRUPTIONS: Final = 3
 """A job fails permanently when this many of its runs in a row were interrupted, as by a crash of
 the primary. A graceful shutdown does not count."""
@@ -163,11 +160,11 @@ class Outcomes:
             self._writer.decide(database, entry[KEY], None)
         elif failure.check(Refused):
             self._fail(database, entry, header, f"it has raised {header.error}")
-        elif header.attempts >= MAX_ATTEMPTS:
+        elif header.attempts >= job.attempts:
             self._fail(database, entry, header, f"all {header.attempts} attempts have failed")
         else:
             self._log(header, failure, "it will run again")
-            self._store(database, entry, header.due_in(2**header.attempts, self.now()))
+            self._store(database, entry, header.due_in(retry_delay(header.attempts), self.now()))
 
     def expire_failed(self, database: StoredDatabase) -> None:
         """Remove up to ``SLICE_JOBS`` of the jobs that failed over ``FAILED_DAYS`` ago. A repeating

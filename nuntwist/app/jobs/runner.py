@@ -297,6 +297,10 @@ class Runner:
         if self.running.get(key) is not run:
             return
         del self.running[key]
+        if run.stage is not Stage.STORED:
+            remaining = max(0.0, run.deadline - self._clock.seconds())
+            seconds = run.job.timeout - remaining
+            self._writer.counters.note_call(self._name, "job", run.job.name, seconds)
         run.cancel()
         self._release_successors(run)
         if self._database is not None and (entry := self._database.jobs.get(key)) is not None:

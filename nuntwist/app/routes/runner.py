@@ -98,6 +98,7 @@ class _Call:
     thread: ApplicationThread | None = None
     response: Response | None = None
     cpu_seconds: float = 0.0
+    started_at: float = 0.0
 
     @property
     def name(self) -> str:
@@ -256,6 +257,7 @@ class Routes(NodePart):
             call.respond(Overloaded("the system has no room for another thread"))
             return
         self._running[call.key] = call
+        call.started_at = self._clock.seconds()
         call.timer = self._clock.callLater(call.endpoint.route.timeout, self._timed_out, call.key)
 
     def _returned(self, call: _Call, failure: Failure | None) -> None:
@@ -292,6 +294,9 @@ class Routes(NodePart):
 
     def _end(self, call: _Call, response: Response) -> None:
         del self._running[call.key]
+        endpoint = call.endpoint
+        seconds = self._clock.seconds() - call.started_at
+        self._calls.counters.note_call(endpoint.database, "route", endpoint.route.name, seconds)
         if call.driver is not None:
             call.driver.close("this request has ended")
         call.respond(response)

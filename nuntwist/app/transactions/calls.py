@@ -1,11 +1,12 @@
-"""The operation ``call``, which runs a transaction of an application."""
+"""The operation ``call``, which runs a transaction of an application, and the built-in transactions
+``schedule_job`` and ``cancel_job``."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
-from msgspec import structs
+from msgspec import Raw, json, structs
 from twisted.logger import Logger
 
 from nuntwist.access.policy import UNRESTRICTED
@@ -13,14 +14,16 @@ from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.value_checks import Meter
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.app.application import App
+from nuntwist.app.jobs import records
 from nuntwist.app.signatures.function import Function
 from nuntwist.app.transactions.context import Context
 from nuntwist.app.transactions.fatal_calls import FatalCalls
 from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.base.metrics import FunctionTotals
 from nuntwist.client.values import encode
 from nuntwist.database.json_values import to_text
-from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+from nuntwist.errors import CommandError, Error, ErrorKind, UsageError, shorten, wrong_parameters
 from nuntwist.operations.common import selected
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.plan import Author
@@ -50,6 +53,13 @@ class Functions:
         self._writer = writer
         self._calls = calls
         self._slow_log = LogThrottle()
+        # Export zeros from the start, or Prometheus would miss the first error of each function.
+        for database, app in self.apps.items():
+            routes = [route.name for route in app.routes.values()]
+            kinds = {"transaction": list(app.transactions), "job": list(app.jobs), "route": routes}
+            for kind, names in kinds.items():
+                for name in names:
+                    calls.counters.functions[database, kind, name] = FunctionTotals()
 
     @operation(Needs.DATABASE, writes=True)
     def call(self, session: Session, name: bytes, value: bytes) -> Written | Error:
@@ -67,6 +77,53 @@ class Functions:
             text = b"a client with a permission list cannot call functions"
             raise CommandError(text, ErrorKind.FORBIDDEN)
         return self._run(session, self._find(session, name.decode()), value)
+
+    @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
+    def schedule_job(
+        self, session: Session, name: bytes, value: bytes, after_ms: int, job_key: bytes | None
+    ) -> Written | Error:
+        """Store a job, as :meth:`Context.schedule` does, and return its id.
+
+        :param value: its arguments, as a JSON object.
+        """
+        app = self.apps.get(selected(session).name)
+        job = app.jobs.get(name.decode()) if app else None
+        if job is None:
+            return Error(ErrorKind.NOT_FOUND, b"the primary has no such job: " + shorten(name))
+        if len(value) > records.MAX_ARGUMENT_BYTES:
+            return records.ARGUMENTS_TOO_LONG
+
+        def schedule(context: Context) -> str:
+            # A route may pass on what a visitor has sent, so the limits for visitors apply to it.
+            job.arguments.decode(value, is_limited=bool(session.identity.charged_address))
+            arguments = json.decode(value, type=dict[str, Raw])
+            key = None if job_key is None else job_key.decode()
+            return context.schedule(job.name, arguments, after=after_ms / 1000, key=key)
+
+        return self._run_built_in(session, f"schedule({job.name})", schedule)
+
+    @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
+    def cancel_job(self, session: Session, job_key: bytes) -> Written | Error:
+        """Remove a job, as :meth:`Context.cancel` does, and return whether there was one."""
+        key = job_key.decode()
+        return self._run_built_in(session, "cancel()", lambda context: context.cancel(key))
+
+    def _run_built_in(
+        self, session: Session, name: str, function: Callable[[Context], object]
+    ) -> Written | Error:
+        app = self.apps.get(selected(session).name)
+        staged = StagedWrites(self._reads, session, Author.of(session))
+        context = Context(self._reads, session, staged, jobs=app.jobs if app else {})
+
+        def invoke() -> object:
+            try:
+                return function(context)
+            except UsageError as error:
+                raise wrong_parameters(error.reason) from None
+
+        # The check of a job's arguments can run the application's validators.
+        returned = self._calls.call(name, invoke, kind="function")
+        return staged.apply(self._writer, to_text(json.encode(returned)))
 
     def _call_for_visitor(
         self, session: Session, policy: VisitorPolicy, rule: KeyRule, arguments: bytes
@@ -129,10 +186,11 @@ class Functions:
             return staged.failure or error.error
         finally:
             self.fatal_calls.end()
-            self._log_if_slow(function, began)
+            self._note_call(database, function, began)
 
-    def _log_if_slow(self, function: Function, began: float) -> None:
+    def _note_call(self, database: bytes, function: Function, began: float) -> None:
         now = self._reads.clock.seconds()
+        self._calls.counters.note_call(database, "transaction", function.name, now - began)
         if now - began > SLOW_SECONDS and self._slow_log.add(now, function):
             _logger.warn(
                 "the function {name} took {milliseconds} ms, while all clients waited; read fewer"

@@ -40,7 +40,7 @@ from nuntwist import __version__
 from nuntwist.app.jobs.inspection import JobSummary
 from nuntwist.base.addresses import in_short, is_loopback
 from nuntwist.base.log_entry import stamp_milliseconds
-from nuntwist.base.metrics import BOUNDS, EVENTS
+from nuntwist.base.metrics import BOUNDS, EVENTS, FunctionTotals
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.net.http.responses import PLAIN_TEXT, send_response
@@ -198,6 +198,7 @@ class Monitoring(Resource):
         yield _labelled(GaugeMetricFamily, "replica_connected", reached, "replica", connected)
         yield from _of_links(self.links())
         yield from _of_jobs(self.jobs())
+        yield from _of_functions(counters.functions)
         yield from self.host()
 
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
@@ -317,6 +318,19 @@ def _refusals(counts: Mapping[tuple[str, str, str, str], int]) -> Metric:
     for values, count in sorted(counts.items()):
         family.add_metric(values, count)
     return family
+
+
+def _of_functions(functions: Mapping[tuple[bytes, str, str], FunctionTotals]) -> Iterator[Metric]:
+    for field, text in (
+        ("calls", "Calls of a transaction, a job or a route that have ended, with any outcome."),
+        ("errors", "Calls of a function that have ended with an exception or a timeout."),
+        ("seconds", "Time that the calls of a function have taken."),
+    ):
+        labels = ["database", "kind", "function"]
+        family = CounterMetricFamily(f"nuntwist_function_{field}", text, labels=labels)
+        for (database, kind, name), totals in functions.items():
+            family.add_metric([database.decode(), kind, name], getattr(totals, field))
+        yield family
 
 
 def _of_jobs(summaries: Sequence[JobSummary]) -> list[Metric]:

@@ -28,6 +28,8 @@ from nuntwist.sessions.identity import JobRun
 
 MAX_WAITING: Final = 10_000
 """The maximum number of pending requests of one session."""
+_OTHER_METHODS: Final = ("get", "schedule_job", "cancel_job")
+"""The methods that code inside the process has in addition to those that REST offers."""
 
 
 @dataclass(eq=False)
@@ -50,7 +52,7 @@ class LocalRequests(NodePart):
     def parse(self, name: str, params: bytes) -> Call:
         """Build the call for a JSON-dialect method; raise CommandError if it is invalid."""
         method = self.registry.methods.get(name)
-        if method is None or not (method.over_http or name == "get"):
+        if method is None or not (method.over_http or name in _OTHER_METHODS):
             raise CommandError(f"there is no method {name!r} inside the process".encode())
         if len(params) > self.longest:
             text = b"request too long: the limit is %d bytes" % self.longest

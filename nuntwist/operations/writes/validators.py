@@ -39,8 +39,8 @@ class PluginCalls:
 
     def __init__(self, counters: Counters, clock: IClock, time_limit: TimeLimit) -> None:
         self.time_limit = time_limit
-        self.recent_errors = RecentErrors(clock)
-        self._counters = counters
+        self.recent_errors = RecentErrors(clock, counters)
+        self.counters = counters
         self._clock = clock
         self._failure_log = LogThrottle()
 
@@ -86,7 +86,7 @@ class PluginCalls:
         """Count and log an exception of a plugin; a CommandError is logged without a traceback. The
         same exception from the same line is logged at most once a minute, and otherwise at the
         level debug."""
-        self._counters.plugin_errors += 1
+        self.counters.plugin_errors += 1
         error = failure.value
         # An exception without a traceback is a copy, which the application process has reported.
         if error is not None and error.__traceback__ and not isinstance(error, CommandError):

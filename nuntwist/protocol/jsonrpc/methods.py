@@ -152,6 +152,19 @@ class CallParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     args: Raw = Raw(b"{}")
 
 
+class ScheduleParams(CallParams, kw_only=True, forbid_unknown_fields=True):
+    """The parameters of ``schedule_job``; ``after`` is in seconds."""
+
+    after: Annotated[float, Meta(ge=0, le=1e12)] = 0
+    key: str | None = None
+
+
+class CancelParams(Numbered, kw_only=True, forbid_unknown_fields=True):
+    """The parameters of ``cancel_job``: the key with which a job was scheduled."""
+
+    key: str
+
+
 class GetParams(QueryParams):
     """The parameters of ``get``, which reads a key or runs a query."""
 
@@ -429,6 +442,17 @@ def _call(params: CallParams) -> Call:
     return Call("call", arguments, "json-call", _returned, numbering=numbering_of(params))
 
 
+def _schedule_job(params: ScheduleParams) -> Call:
+    key = None if params.key is None else params.key.encode()
+    arguments = *_call(params).arguments, round(params.after * 1000), key
+    return Call("schedule_job", arguments, "json-call", _returned, numbering=numbering_of(params))
+
+
+def _cancel_job(params: CancelParams) -> Call:
+    arguments = (params.key.encode(),)
+    return Call("cancel_job", arguments, "json-call", _returned, numbering=numbering_of(params))
+
+
 def _set_rules(params: RulesParams) -> Call:
     if params.text is None:
         return Call("remove_rules", (), "json-rules")
@@ -631,6 +655,14 @@ METHODS: Final = {
         JobsParams, lambda params: _report("jobs", params.state, params.after, params.full_args),
         "[state] [after] [full_args]", "total jobs next",
         "For admins: lists up to 100 stored jobs. `full_args` keeps long arguments whole.",
+    ),
+    "schedule_job": Method(
+        ScheduleParams, _schedule_job, "name [args] [after] [key]", "value",
+        "For admins: stores a job, and returns its id.",
+    ),
+    "cancel_job": Method(
+        CancelParams, _cancel_job, "key", "value",
+        "For admins: removes the job with a key, and returns whether there was one.",
     ),
     "retry_job": Method(
         JobParams, lambda params: params.call("retry_job"), "id", "",

@@ -19,9 +19,7 @@ from tests.support.processes.harness import Process
 
 FUNCTIONS = """
 from nuntwist.app import App
-from nuntwist.app.jobs import outcomes
 
-outcomes.MAX_ATTEMPTS = 1
 app = App()
 
 @app.transaction
@@ -38,7 +36,7 @@ def divide(context, total: int, parts: int = 1) -> dict[str, int]:
 def payment_hook(db, request):
     raise LookupError("<b>no such customer</b>")
 
-@app.job
+@app.job(attempts=1)
 async def send_mail(db, to: str) -> None:
     if not await db.get("mended"):
         raise ConnectionError("no answer from https://mail.example.com/" + "x" * 150)

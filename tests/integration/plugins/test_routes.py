@@ -19,9 +19,14 @@ from nuntwist.app import App, Response
 
 app = App()
 
+@app.job
+def remind(db, number: int) -> None:
+    pass
+
 @app.route("/count", methods=["POST"])
 def count(db, request):
-    db.increment("n")
+    db.schedule(remind, {"number": db.increment("n")}, after=3600, key="reminder")
+    assert [db.cancel("reminder"), db.cancel("reminder")] == [True, False]
     return Response(json=[os.getpid(), db.get("n"), request.body.decode()])
 """
 

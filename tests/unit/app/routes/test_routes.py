@@ -324,6 +324,21 @@ def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: threading.Event)
     assert (slow.status, finished.called) == (503, True)
 
 
+def test_the_calls_errors_and_time_of_a_route_are_counted(gate: threading.Event) -> None:
+    app = new_app()
+
+    @app.route("/slow", timeout=3)
+    def slow(db: Database, request: Request) -> Response:
+        gate.wait(LIMIT)
+        return Response()
+
+    node = start(app)
+    Client(node, "GET /slow")
+    node.clock.advance(4)
+    totals = node.node.counters.functions[b"shop", "route", "slow"]
+    assert (totals.calls, totals.errors, totals.seconds) == (1, 1, pytest.approx(3))
+
+
 def test_a_route_on_a_secondary_writes_through_the_primary() -> None:
     app = new_app()
 
