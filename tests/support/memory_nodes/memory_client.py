@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from nuntwist.client import Admin, Database, admin, database
-from nuntwist.client.blocking import _run
+from nuntwist.client.blocking import run_blocking
 from nuntwist.client.connection import Connection, Settings, Start
 from nuntwist.client.network.health import HealthCheck
 from nuntwist.client.requests import Reply
@@ -125,7 +125,7 @@ class MemoryDatabase(Database):
 
     def __init__(self, node: MemoryNode, name: str = "board", **settings: Any) -> None:
         self.driver = MemoryDriver(node, Settings(URL, name, **{"token": "tok", **settings}))
-        super().__init__(_run(database.Database.start(self.driver, wait=True)))
+        super().__init__(run_blocking(database.Database.start(self.driver, wait=True)))
 
 
 def memory_admin(node: MemoryNode, password: str = PASSWORD) -> Admin:
