@@ -1,19 +1,12 @@
 import react from "@vitejs/plugin-react";
-import process from "node:process";
 import { defineConfig } from "vite";
 
-// `nun-db dev` starts Vite, and passes the address of its node.
-const node = process.env.NUN_URL ?? "http://127.0.0.1:3013";
-
+// `nun-db dev` starts Vite, and makes it forward /v1/, /accounts/ and the routes to the node.
 export default defineConfig({
   plugins: [react()],
   base: "./",
   publicDir: "static",
   server: {
-    proxy: {
-      "/v1/ws": { target: node, ws: true },
-      "/accounts/": { target: node },
-    },
     watch: { ignored: ["**/.nuntwist/**"] },
   },
   build: {

@@ -93,6 +93,7 @@ class App:
         a thread. Anybody can reach it, so it must check who has sent the request.
 
         :param path: such as ``/hooks/stripe``, or ``/files/*`` for all paths with that prefix.
+            A segment such as ``{invoice}`` is passed by name, and checked by its type hint.
         :param options: ``methods``, ``timeout``, ``max_bytes`` and ``rate``; see
             :class:`RouteOptions`.
         :raise TypeError: if the function is not suitable, or an option is unknown.
@@ -103,9 +104,10 @@ class App:
         check_fields(RouteOptions, options, "@app.route")
 
         def declare(function: _Route) -> _Route:
-            if any(route.path == path for route in self.routes.values()):
-                raise ValueError(f"the application has two routes with the path {path}")
             route = Route(function, path, options)
+            for other in self.routes.values():
+                if other.rule == route.rule and (shared := {*other.methods} & {*route.methods}):
+                    raise ValueError(f"the application has two routes for {min(shared)} {path}")
             self.routes[route.key] = route
             return function
 

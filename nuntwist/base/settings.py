@@ -187,6 +187,14 @@ def names(text: str) -> tuple[str, ...]:
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
+def host_names(text: str) -> tuple[str, ...]:
+    """Read host names, separated by commas."""
+    hosts = names(text.lower())
+    if not all(re.fullmatch(r"[a-z0-9_.-]+", host) for host in hosts):
+        raise ValueError("must be host names such as example.com, without a scheme or a port")
+    return hosts
+
+
 def election_kind(text: str) -> str:
     """Read the kind of election, or the address of the only node that may be primary."""
     if ":" in text:
@@ -360,6 +368,10 @@ class Settings:
         "NUN_ALLOWED_ORIGINS", origins, "",
         "Origins of the pages that may connect, separated by commas, such as `https://example.com`."
         " `null` is a page from a file. The console needs one under a host name without TLS",
+    )
+    route_hosts: tuple[str, ...] = setting(
+        "NUN_ROUTE_HOSTS", host_names, "",
+        "If set, HTTP routes respond only to these host names, to `localhost` and to IP addresses",
     )
     websocket_compression: str = setting(
         "NUN_WS_COMPRESSION", one_of("on", "off"), "on",

@@ -17,30 +17,35 @@ from dotenv.parser import parse_stream
 from nuntwist.client.errors import Invalid
 
 ENV_FILE: Final = ".env"
-_SETTINGS_PREFIX: Final = "NUN_"
+_DEVELOPMENT_SETTINGS: Final = ("NUN_FUNCTION_TIMEOUT", "NUN_PLUGINS")
+
+
+def is_ignored(name: str) -> bool:
+    """Whether a variable is withheld from a test or development node. Most settings are, because
+    they may be those of a production replica set, which such a node must not join."""
+    return name.startswith("NUN_") and name not in _DEVELOPMENT_SETTINGS
 
 
 def env_file_variables(folder: Path) -> dict[str, str]:
     """Return the variables that a folder's ``.env`` adds to the environment of this process.
 
-    The environment takes precedence over the file. ``NUN_`` variables are left out, because they
-    may be the settings of a production replica set, which a developer's node must not join.
+    The environment takes precedence over the file. See also :func:`is_ignored`.
 
     :raise Invalid: if the file cannot be read or parsed. The message quotes nothing from it.
     """
     return {
         name: value
         for name, value in _read(folder / ENV_FILE).items()
-        if name not in os.environ and not name.startswith(_SETTINGS_PREFIX)
+        if name not in os.environ and not is_ignored(name)
     }
 
 
 def ignored_settings(folder: Path) -> set[str]:
-    """Return the names of the ``NUN_`` variables in a folder's ``.env``.
+    """Return the names of the ignored ``NUN_`` variables in a folder's ``.env``.
 
     :raise Invalid: if the file cannot be read or parsed.
     """
-    return {name for name in _read(folder / ENV_FILE) if name.startswith(_SETTINGS_PREFIX)}
+    return {name for name in _read(folder / ENV_FILE) if is_ignored(name)}
 
 
 def _read(file: Path) -> dict[str, str]:

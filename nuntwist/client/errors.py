@@ -12,9 +12,12 @@ class NuntwistError(Exception):
     :ivar data: the details that the node has sent with the message, such as the ``index`` of the
         operation for which a transaction was refused, or the fields that a function, a validator
         or a command has passed to ``Refused``.
+    :ivar is_refused: in a job or a route, whether the cause is a ``Refused``, and not a mistake
+        such as the misspelt name of a function.
     """
 
     kind: ClassVar[str] = "internal"
+    is_refused = False
 
     def __init__(self, message: str, data: dict[str, Any] | None = None) -> None:
         super().__init__(message)

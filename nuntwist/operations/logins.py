@@ -52,6 +52,7 @@ MAX_CREDENTIALS: Final = MAX_TOKEN + (8 << 10)
 """The maximum total bytes of a login's token and names, which stay in memory while the login
 waits."""
 _CLOSED: Final = Error(ErrorKind.UNAVAILABLE, b"the connection is closed")
+_Refuse = Callable[[Session, StoredDatabase, bytes, Callable[[], str]], Deferred[None]]
 _logger = Logger()
 
 
@@ -161,8 +162,14 @@ class Logins:
             database = named(self.catalogue, given.database)
             admit = self.visitors.admit_anonymous
             return succeed(logged_in(admit(session, database, token, given.may_be_new)))
-        if user == SIGNED and (signing_in := self._sign_in(session, given.database, token)):
+        refuse = self._refuse_foreign if given.is_optional else self._refuse_forged
+        if user == SIGNED and (signing_in := self._sign_in(session, given.database, token, refuse)):
             return signing_in.addCallback(logged_in)
+        if given.is_optional:
+            if self.journal.staleness is Staleness.STARTING:
+                raise CommandError(NOT_CAUGHT_UP)
+            database = named(self.catalogue, given.database)
+            return self._use_signed(session, database, token, refuse).addCallback(logged_in)
         if user and hmac.compare_digest(user, self.info.user):
             sent = (b"use-db", given.database, user, token)
             return self._throttled(session, self._use_as_admin, sent).addCallback(logged_in)
@@ -288,7 +295,7 @@ class Logins:
             raise CommandError(INVALID_TOKEN)
         third = third.partition(b" ")[0]
         if second == SIGNED and third:
-            return self._use_signed(session, database, third)
+            return self._use_signed(session, database, third, self._refuse_forged)
         user, token = (second, third) if third else (None, second)
         stored = database.user_token(user)
         # Check an unknown user against a dummy hash, so that timing does not reveal who exists.
@@ -310,7 +317,7 @@ class Logins:
         return checked.addCallbacks(select, self._unchecked)
 
     def _use_signed(
-        self, session: Session, database: StoredDatabase, token: bytes
+        self, session: Session, database: StoredDatabase, token: bytes, refuse: _Refuse
     ) -> Deferred[None]:
         stored_keys = database.value(SIGNING_KEYS)
 
@@ -318,7 +325,7 @@ class Logins:
             return causes.of_signed_token(token, _providers(database), stored_keys is not None)
 
         if stored_keys is None:
-            return self._refuse_forged(session, database, token, cause)
+            return refuse(session, database, token, cause)
 
         def select(keys: Keys | None) -> Deferred[None] | None:
             refuse_if_dropped(self.catalogue, database)
@@ -339,7 +346,7 @@ class Logins:
             except CommandError as error:
                 raise self._wrong_claims(session, database, error) from None
             if claims is None:
-                return self._refuse_forged(session, database, token, cause)
+                return refuse(session, database, token, cause)
             if rules is not None and claims.permissions is None:
                 user = user_ids.user_id(SIGNED_USER, claims.subject.decode())
                 # The user's roles are sent with every write that is forwarded to the primary, so
@@ -357,7 +364,9 @@ class Logins:
 
         return self.signing_keys.keys(stored_keys, database.name).addCallback(select)
 
-    def _sign_in(self, session: Session, name: bytes, text: bytes) -> Deferred[None] | None:
+    def _sign_in(
+        self, session: Session, name: bytes, text: bytes, refuse: _Refuse
+    ) -> Deferred[None] | None:
         """Log in with an OpenID token; return None if its issuer is not a provider in the rules.
 
         Only the ``login`` operation calls this; the classic ``use-db`` accepts no OpenID tokens.
@@ -381,7 +390,7 @@ class Logins:
                 raise self._wrong_claims(session, database, error) from None
             if found is None:
                 cause = partial(causes.of_provider_token, token, keys)
-                return self._refuse_forged(session, database, text, cause)
+                return refuse(session, database, text, cause)
             user = user_ids.user_id(token.source, found.subject)
             roles = [role for role in found.roles if role.encode() in rules.roles]
             self.visitors.admit_signed_in(
@@ -408,6 +417,13 @@ class Logins:
             raise self._refusal(session, database, cause())
 
         return self._throttled(session, refuse, (SIGNED, token))
+
+    def _refuse_foreign(
+        self, session: Session, database: StoredDatabase, token: bytes, cause: Callable[[], str]
+    ) -> NoReturn:
+        """Refuse a signed token without counting a failed login. A webhook's sender may use its
+        own tokens, which the route verifies, and must not be delayed for them."""
+        raise CommandError(structs.replace(INVALID_TOKEN, cause=cause().encode()))
 
     def _refusal(self, session: Session, database: StoredDatabase, cause: str) -> CommandError:
         """Return the error for an invalid token. Only the admin and the log learn the cause."""

@@ -24,6 +24,8 @@ MAX_REASON = 500
 MAX_DATA = 1024
 """The maximum size of the ``data`` of a ``Refused``, in bytes of JSON. It is limited because the
 node saves the response, in case the client retries the request."""
+REFUSED = "refused"
+"""The ``Error.code`` of a ``Refused``."""
 RESERVED_FIELDS = frozenset(
     {"kind", "retry", "retry_after_ms", "index", "key", "value", "version", "stored"}
     | {"title", "status", "detail"}
@@ -54,7 +56,7 @@ class Refused(CommandError):
         # A line break would end the response early in the line-based classic dialect.
         text = " ".join(reason.split()).encode("utf-8", "replace")
         fields = "" if data is None else _encode_data(data)
-        super().__init__(Error(ErrorKind(kind), shorten(text, MAX_REASON), data=fields))
+        super().__init__(Error(ErrorKind(kind), shorten(text, MAX_REASON), REFUSED, data=fields))
 
 
 def _encode_data(data: object) -> str:

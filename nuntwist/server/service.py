@@ -428,7 +428,13 @@ class NodeService(MultiService):
             jobs=self.node.jobs.summaries,
         )
         responses = HttpResource(
-            pipeline, allowed, monitoring.by_path, config.public_dir, local_only, self.node.routes
+            pipeline,
+            allowed,
+            monitoring.by_path,
+            config.public_dir,
+            local_only,
+            self.node.routes,
+            config.route_hosts,
         )
         self._rest = responses.rest
         self._site = HttpSite(

@@ -34,8 +34,7 @@ const post = async (path, fields = {}) => {
   if (status >= 500) throw new Error(`The accounts server cannot be reached (status ${status}).`);
   throw new Error(
     `The response to ${path} (status ${status}) is not from the accounts server. ` +
-      "In development, add [auth.accounts] to rules.toml and run nun-db dev; " +
-      'with Vite, also add "/accounts/" to server.proxy. ' +
+      "In development, add [auth.accounts] to rules.toml and run nun-db dev. " +
       "In production, the reverse proxy must send /accounts/* to nun-db accounts.",
   );
 };

@@ -87,12 +87,18 @@ export class Connection {
   /** Whether the application has supplied the token. Even if that token is an anonymous one, it is
    * independent of the anonymous user that the browser stores. */
   #isTokenGiven = false;
+  /** The token of the login on this socket: undefined before the login, and empty unless it is a
+   * visitor's. Any other token is a secret that a route does not need.
+   * @type {string | undefined} */
+  #token;
   /** Whether the browser has stopped the page, as in the back/forward cache. */
   #isFrozen = false;
   /** Aborting this controller removes the listeners for browser events. */
   #listening = new AbortController();
   #failures = 0;
   #attempts = 0;
+  /** The address of the latest socket. */
+  #address = "";
   /** The addresses whose last WebSocket has not opened. Each has a period during which, in Firefox,
    * an HTTP probe must succeed before the next WebSocket is tried. @type {Map<string, {since:
    * number, duration: number}>} */
@@ -273,6 +279,7 @@ export class Connection {
 
   /** Open a WebSocket. @param {string} address */
   #dial(address) {
+    this.#address = address;
     const last = this.#unreachable.get(address);
     const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
@@ -353,6 +360,17 @@ export class Connection {
     this.probe().then((response) => response && this.#events.onPosition(response.position));
   }
 
+  /** Send an HTTP request to the current node, with the user's token.
+   * @param {string} path @param {RequestInit} [options] */
+  fetch(path, options) {
+    if (this.ended) throw this.ended;
+    if (this.#token === undefined) throw failure("unavailable", "the client is offline");
+    const root = this.#address.replace(/^ws(.*)\/v1\/ws$/, "http$1");
+    const headers = new Headers(options?.headers);
+    if (this.#token) headers.set("Authorization", `Bearer ${this.#token}`);
+    return fetch(root + path, { ...options, headers });
+  }
+
   /** Log in with the application's token, or else as the anonymous user of the browser.
    * @param {WebSocket} socket */
   async #sendToken(socket) {
@@ -384,6 +402,7 @@ export class Connection {
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
       this.user = login.user;
       this.login = response;
+      this.#token = (response.roles && (response.token ?? token)) ?? "";
       this.#ahead = ahead;
       await this.#events.onUser(login.user, login.roles);
     } finally {
@@ -477,6 +496,7 @@ export class Connection {
     this.socket = undefined;
     this.#retry = undefined;
     this.isReady = false;
+    this.#token = undefined;
     this.#isLoggingIn = false;
     this.#probing = undefined;
     this.#asked.clear();

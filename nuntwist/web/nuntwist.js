@@ -333,6 +333,16 @@ export class Database {
     return (await this.#write("call", checked({ name, args }, options))).value;
   }
 
+  /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
+   * for `ready`, and fails as `unavailable` while the client is offline.
+   * @param {string} path such as `/invoices/7` @param {RequestInit} [options] as for `fetch`
+   * @returns {Promise<Response>} */
+  async fetch(path, options) {
+    if (path?.[0] !== "/") throw invalid("path", "must begin with /");
+    await this.ready;
+    return this.#session.connection.fetch(path, options);
+  }
+
   /** Estimate the time on the node's clock, in whole milliseconds since 1970. It needs no
    * connection. Before the first login in this browser, it is the time of the device.
    * @returns {number} */

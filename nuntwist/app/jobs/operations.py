@@ -319,8 +319,7 @@ def _views_of(app: App) -> Iterator[FunctionView]:
         cron = job.cron.text if job.cron else None
         yield FunctionView(name=name, kind="job", every=job.every, cron=cron)
     for route in app.routes.values():
-        path = route.path
-        yield FunctionView(name=route.name, kind="route", path=path, methods=route.methods)
+        yield FunctionView(name=route.name, kind="route", path=route.path, methods=route.methods)
 
 
 def _parameters_of(function: Function) -> dict[str, bool]:

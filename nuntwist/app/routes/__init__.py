@@ -5,6 +5,8 @@ a job, it runs on whichever node or worker has received the request.
 :mod:`nuntwist.net.http.app_routes` connects it to the HTTP port.
 
 - ``messages``     the ``Request`` that a route gets, and the ``Response`` that it returns
+- ``forms``        parses query strings, forms and uploaded files
 - ``definitions``  a declared route: its path, its methods and its limits
+- ``matching``     finds the route for a path and a method
 - ``runner``       admits requests, and shares the threads among their addresses
 """

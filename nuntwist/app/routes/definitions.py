@@ -6,11 +6,16 @@ import inspect
 import math
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypedDict
+from typing import Any, Final, TypedDict, get_type_hints
+
+from msgspec import json
 
 from nuntwist.access.rules.parser import parse_rate
 from nuntwist.app.execution.database import Database
 from nuntwist.app.routes.messages import Request, Response
+from nuntwist.app.signatures.arguments import Arguments
+from nuntwist.client.errors import NuntwistError
+from nuntwist.errors import CommandError
 from nuntwist.operations.plugin_types import Refused
 
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
@@ -32,7 +37,9 @@ DEFAULT_MAX_BYTES: Final = 1 << 20
 HIGHEST_MAX_BYTES: Final = 8 << 20
 _STATUSES: Final = {"forbidden": 403, "not_found": 404, "conflict": 409, "rate_limited": 429}
 """The HTTP status for each kind of ``Refused``, except for ``invalid``."""
-_PATH: Final = re.compile(r"(/[A-Za-z0-9._~-]+)+(/|/\*)?")
+_LITERAL: Final = r"/[A-Za-z0-9._~-]+"
+_PATH: Final = re.compile(rf"{_LITERAL}({_LITERAL}|/\{{[A-Za-z_]\w*\}})*(/|/\*)?", re.ASCII)
+_JSON_SCALAR: Final = re.compile(r"true|false|-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 
 
 class RouteOptions(TypedDict, total=False):
@@ -54,9 +61,10 @@ class RouteOptions(TypedDict, total=False):
 class Route:
     """A declared route; :class:`RouteOptions` explains its attributes.
 
-    :param path: a path, or a prefix that ends in ``/*``.
+    :param path: a path, which may have segments such as ``{name}``, and may end in ``/*``.
     :raise TypeError: if the function is not suitable.
     :raise ValueError: if the path is invalid or belongs to the node, or an option is out of range.
+    :ivar rule: the path in the syntax of Werkzeug, without the names of its parameters.
     :ivar key: identifies the route among those of a node, such as ``POST /hooks/stripe``.
     """
 
@@ -68,8 +76,13 @@ class Route:
         self.key = f"{','.join(self.methods)} {path}"
         self.timeout = options.get("timeout", DEFAULT_TIMEOUT)
         self.max_bytes = options.get("max_bytes", DEFAULT_MAX_BYTES)
-        _check_function(function)
         _check_path(path)
+        segments = dict(enumerate(path.split("/")))
+        names = {index: text[1:-1] for index, text in segments.items() if text.startswith("{")}
+        _check_function(function, list(names.values()))
+        self._parameters = {index: _Parameter(function, name) for index, name in names.items()}
+        segments |= {index: f"<segment{index}>" for index in names}
+        self.rule = "/".join(segments.values()).replace("*", "<rest:rest>")
         if not 0 < self.timeout < math.inf:
             raise ValueError(f"`timeout` of {self.name} must be seconds above 0")
         if not 0 <= self.max_bytes <= HIGHEST_MAX_BYTES:
@@ -84,17 +97,64 @@ class Route:
 
         :raise Exception: whatever else the function raises.
         """
+        segments = request.path.split("/")
         try:
-            response = self.function(db, request)
+            arguments = {
+                parameter.name: parameter.decode(segments[index])
+                for index, parameter in self._parameters.items()
+            }
+            response = self.function(db, request, **arguments)
         except Refused as refusal:
-            error = refusal.error
-            return Response(error.text + "\n", status=_STATUSES.get(error.kind.value, 400))
+            return _refusal(refusal.error.text, refusal.error.kind.value)
+        except NuntwistError as error:
+            if not error.is_refused:
+                raise
+            return _refusal(str(error), error.kind)
         if not isinstance(response, Response):
             kind = type(response).__name__
             raise TypeError(
                 f"a route must return a Response, such as Response(status=204), not {kind}"
             )
         return response
+
+
+class _Parameter:
+    """A parameter in a path, which is checked by its type hint like a visitor's argument."""
+
+    def __init__(self, function: Callable[..., Any], name: str) -> None:
+        self.name = name
+
+        # Describe a function with only this parameter. The hints of `db` and `request` are not
+        # evaluated, because they may be imported only for type checkers.
+        def declaration() -> None: ...
+
+        first, *others = inspect.signature(function).parameters.values()
+        own = [parameter for parameter in others if parameter.name == name]
+        if not own or own[0].annotation is own[0].empty:
+            raise TypeError(f"the parameter `{name}` of {function.__name__} needs a type hint")
+        declaration.__name__ = function.__name__
+        declaration.__annotations__ = {name: own[0].annotation}
+        vars(declaration)["__signature__"] = inspect.Signature([first, *own])
+        namespace = inspect.unwrap(function).__globals__
+        hints = get_type_hints(declaration, namespace, include_extras=True)
+        self._arguments = Arguments(declaration, hints, by_name=False)
+
+    def decode(self, segment: str) -> object:
+        """Read a segment as a string, or else as the number or the boolean that it spells."""
+        candidates = [json.encode(segment)]
+        if _JSON_SCALAR.fullmatch(segment):
+            candidates.append(segment.encode())
+        for candidate in candidates:
+            text = b'{"%b":%b}' % (self.name.encode(), candidate)
+            try:
+                return self._arguments.decode(text, is_limited=True)[self.name]
+            except CommandError as error:
+                reason = error.error.text
+        raise Refused(reason)
+
+
+def _refusal(reason: str, kind: str) -> Response:
+    return Response(reason + "\n", status=_STATUSES.get(kind, 400))
 
 
 def _methods_of(name: str, given: Sequence[str]) -> tuple[str, ...]:
@@ -106,22 +166,27 @@ def _methods_of(name: str, given: Sequence[str]) -> tuple[str, ...]:
     return tuple(method for method in METHODS if method in methods)
 
 
-def _check_function(function: Callable[..., Any]) -> None:
+def _check_function(function: Callable[..., Any], in_path: list[str]) -> None:
     name = function.__name__
     kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
     if any(is_kind(function) for is_kind in kinds):
         raise TypeError(f"the route {name} runs in a thread, so it must be a plain `def` function")
+    if len(set(in_path)) < len(in_path):
+        raise ValueError(f"the path of the route {name} repeats a parameter")
     try:
-        inspect.signature(function).bind("db", "request")
+        inspect.signature(function).bind("db", "request", **dict.fromkeys(in_path))
     except TypeError:
-        raise TypeError(f"the route {name} needs two parameters: `db` and `request`") from None
+        others = "".join(f", then `{parameter}`" for parameter in in_path)
+        raise TypeError(
+            f"the route {name} needs two parameters: `db` and `request`{others}"
+        ) from None
 
 
 def _check_path(path: str) -> None:
     if not _PATH.fullmatch(path):
         raise ValueError(
-            f"{path!r:.200} cannot be the path of a route: write one such as /hooks/stripe, or"
-            " /files/* for all paths below /files/"
+            f"{path!r:.200} cannot be the path of a route: write one such as /hooks/stripe,"
+            " /invoices/{invoice}, or /files/* for all paths below /files/"
         )
     if path.split("/")[1] in RESERVED:
         raise ValueError(f"the path {path} belongs to the node: choose another, such as /hooks/…")

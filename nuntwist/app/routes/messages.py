@@ -1,12 +1,14 @@
-"""The request that a route gets, and the response that it returns."""
+"""The request that a route gets, and the response that it returns.
+
+A request is parsed on demand, in the thread of its route. Werkzeug is imported only then.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
-from typing import Any, Final
-from urllib.parse import parse_qsl
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_type_hints
 
 from msgspec import MsgspecError, json
 
@@ -14,8 +16,12 @@ from nuntwist.app.signatures.results import ResultFilter
 from nuntwist.client.values import MISSING, encode
 from nuntwist.operations.plugin_types import Refused
 
-MAX_FIELDS: Final = 1_000
-"""The maximum number of fields in a query string or a form."""
+if TYPE_CHECKING:
+    from werkzeug.datastructures import FileStorage
+
+    from nuntwist.app.routes.forms import Form
+
+_Value = TypeVar("_Value")
 MAX_RESPONSE: Final = 8 << 20
 """The size limit of the body of a response, in bytes."""
 WITHOUT_BODY: Final = (204, 304)
@@ -32,27 +38,27 @@ class MissingField(Refused, KeyError):
         return self.error.text
 
 
-class Fields(Mapping[str, str]):
-    """The headers of a request, its query parameters, or the fields of its form.
+class Fields(Mapping[str, _Value]):
+    """The headers of a request, its query parameters, cookies, form fields or files.
 
     A name that occurs several times yields its first value. A missing one raises ``KeyError``,
     which the client gets as the status 400.
     """
 
     def __init__(
-        self, kind: str, pairs: Iterable[tuple[str, str]], normalise: Callable[[str], str] = str
+        self, kind: str, pairs: Iterable[tuple[str, _Value]], normalise: Callable[[str], str] = str
     ) -> None:
         self._kind = kind
         self._normalise = normalise
-        self._values: dict[str, list[str]] = {}
+        self._values: dict[str, list[_Value]] = {}
         for name, value in pairs:
             self._values.setdefault(normalise(name), []).append(value)
 
-    def get_all(self, name: str) -> list[str]:
+    def get_all(self, name: str) -> list[_Value]:
         """Return all values of a name, in their order."""
         return list(self._values.get(self._normalise(name), ()))
 
-    def __getitem__(self, name: str) -> str:
+    def __getitem__(self, name: str) -> _Value:
         values = self._values.get(self._normalise(name))
         if values is None:
             raise MissingField(f"the {self._kind} {name} is missing")
@@ -66,7 +72,7 @@ class Fields(Mapping[str, str]):
 
 
 class Request:
-    """An HTTP request to a route. Nothing in it is authenticated.
+    """An HTTP request to a route. Only ``user``, ``roles`` and ``claims`` are authenticated.
 
     :ivar method: such as ``POST``.
     :ivar path: the path, with percent escapes decoded.
@@ -74,6 +80,10 @@ class Request:
     :ivar headers: the headers; their names are case-insensitive.
     :ivar body: the raw bytes of the body, which are needed to verify a signature.
     :ivar address: the client's IP address; behind a trusted proxy, the one that the proxy reports.
+    :ivar url: the URL that the client has used, with its query and its percent escapes.
+    :ivar user: the id of the visitor whose bearer token the node has verified; otherwise None.
+    :ivar roles: the roles of that visitor.
+    :ivar claims: the claims of that token which ``[auth] claims`` in the rules lists.
     """
 
     def __init__(
@@ -85,6 +95,10 @@ class Request:
         headers: Mapping[str, str] | Iterable[tuple[str, str]] = (),
         body: bytes = b"",
         address: str = "",
+        url: str = "",
+        user: str | None = None,
+        roles: Iterable[str] = (),
+        claims: Mapping[str, Any] | None = None,
     ) -> None:
         self.method = method
         self.path = path
@@ -92,18 +106,48 @@ class Request:
         self.headers = Fields("header", _pairs_of(headers), normalise=str.lower)
         self.body = body
         self.address = address
+        self.url = url
+        self.user = user
+        self.roles = tuple(roles)
+        self.claims: Mapping[str, Any] = claims or {}
 
     @cached_property
-    def query(self) -> Fields:
+    def query(self) -> Fields[str]:
         """The query parameters."""
-        return _parse_fields("query parameter", self.query_string)
+        from nuntwist.app.routes.forms import parse_urlencoded
 
-    def form(self) -> Fields:
-        """Parse the body as ``application/x-www-form-urlencoded``.
+        kind = "query parameter"
+        return Fields(kind, parse_urlencoded(self.query_string.encode(), kind))
 
-        :raise Refused: if it has too many fields; the client then gets 400.
+    @cached_property
+    def cookies(self) -> Fields[str]:
+        """The cookies."""
+        from werkzeug.sansio.http import parse_cookie
+
+        header = "; ".join(self.headers.get_all("cookie"))
+        header = header.encode("latin-1", "replace").decode(errors="replace")
+        return Fields("cookie", parse_cookie(header).items(multi=True))
+
+    def form(self) -> Fields[str]:
+        """Parse the body as a URL-encoded or multipart form, and return its fields without files.
+
+        :raise Refused: if it is malformed or has too many fields; the client then gets 400.
         """
-        return _parse_fields("field", self.body.decode(errors="replace"))
+        return Fields("field", self._form.fields)
+
+    @cached_property
+    def files(self) -> Fields[FileStorage]:
+        """The files of a multipart form. Each has ``filename``, ``content_type`` and ``read()``.
+
+        :raise Refused: as :meth:`form` does.
+        """
+        return Fields("file", self._form.files)
+
+    @cached_property
+    def _form(self) -> Form:
+        from nuntwist.app.routes.forms import parse_form
+
+        return parse_form(self.body, self.headers.get("content-type", ""))
 
     def json(self) -> Any:
         """Parse the body as JSON.
@@ -125,7 +169,8 @@ class Response:
     :param type: the type of ``json``; the fields that it lacks are not sent.
     :param headers: a mapping, or pairs if a name occurs several times.
     :raise ValueError: if the status, a header or the body cannot be sent.
-    :raise TypeError: if ``json`` has an object that cannot be filtered by ``type``.
+    :raise TypeError: if ``json`` has an object that cannot be filtered by ``type``, or if
+        ``type`` has a quoted name.
     """
 
     def __init__(
@@ -176,6 +221,12 @@ class Response:
 
 @lru_cache(256)
 def _filter_of(hint: Any) -> ResultFilter:
+    holder = type("Holder", (), {"__annotations__": {"hint": hint}})
+    try:
+        hint = get_type_hints(holder, {}, {})["hint"]
+    except NameError as error:
+        reason = f"`type` of a response cannot resolve {error.name!r}: write it without quotes"
+        raise TypeError(reason) from None
     return ResultFilter(hint, f"a response of {hint}")
 
 
@@ -202,10 +253,3 @@ def _checked_header(name: str, value: str) -> tuple[str, str]:
 
 def _pairs_of(given: Mapping[str, str] | Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
     return given.items() if isinstance(given, Mapping) else given
-
-
-def _parse_fields(kind: str, text: str) -> Fields:
-    try:
-        return Fields(kind, parse_qsl(text, keep_blank_values=True, max_num_fields=MAX_FIELDS))
-    except ValueError:
-        raise Refused(f"a request may have {MAX_FIELDS:,} {kind}s") from None

@@ -16,7 +16,6 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
-from difflib import get_close_matches
 from functools import partial
 from itertools import count
 from typing import Final, TypeVar
@@ -31,12 +30,11 @@ from nuntwist.app.application import App
 from nuntwist.app.execution.database import Database
 from nuntwist.app.execution.queue import JobQueue, QueuedJob
 from nuntwist.app.execution.threads import ApplicationThread, Threads
-from nuntwist.app.routes.definitions import Route
+from nuntwist.app.routes.matching import Endpoint, RouteTable
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.errors import StartError
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.writes.validators import PluginCalls
@@ -53,8 +51,6 @@ limit."""
 GRACE_SECONDS: Final = 2.0
 """How long a graceful shutdown waits for the requests that are already queued or running."""
 CHECK_SECONDS: Final = 0.02
-MAX_COMPARED: Final = 64
-"""The number of characters of a mistyped path that are compared with the paths of the routes."""
 _Key = TypeVar("_Key")
 
 
@@ -69,14 +65,6 @@ class Overloaded(Exception):
         super().__init__(reason)
         self.status = status
         self.retry_seconds = retry_seconds
-
-
-@dataclass(frozen=True, slots=True)
-class Endpoint:
-    """A route, with the name of its application's database."""
-
-    route: Route
-    database: bytes
 
 
 @dataclass(eq=False)
@@ -120,7 +108,7 @@ class Routes(NodePart):
     """The routes of all applications of a node.
 
     :param apps: the applications, by the name of their database.
-    :raise StartError: if two applications have a route with the same path.
+    :raise StartError: if two applications have a route with the same path and method.
     :ivar has_application: whether the node has an application, with or without routes.
     """
 
@@ -134,15 +122,7 @@ class Routes(NodePart):
         calls: PluginCalls,
     ) -> None:
         self.has_application = bool(apps)
-        self._endpoints: dict[str, Endpoint] = {}
-        for database, app in apps.items():
-            for route in app.routes.values():
-                path = route.path
-                if path in self._endpoints:
-                    raise StartError(f"Two applications have a route with the path {path}.")
-                self._endpoints[path] = Endpoint(route, database)
-        prefixes = (path for path in self._endpoints if path.endswith("*"))
-        self._prefixes = sorted((path[:-1] for path in prefixes), key=len, reverse=True)
+        self.table = RouteTable(apps)
         self._requests = requests
         self._scheduler = scheduler
         self._clock = scheduler.clock
@@ -157,26 +137,10 @@ class Routes(NodePart):
         self._late = Counter[tuple[str, str]]()
         self._is_stopping = False
 
-    def __bool__(self) -> bool:
-        return bool(self._endpoints)
-
     @property
     def unfinished(self) -> int:
         """The number of requests that are waiting or running."""
         return len(self._waiting) + len(self._running)
-
-    def find(self, path: str) -> Endpoint | None:
-        """Return the route with exactly this path, or else the ``/*`` route with the longest
-        matching prefix; None if no route matches."""
-        if (endpoint := self._endpoints.get(path)) is not None:
-            return endpoint
-        prefix = next(filter(path.startswith, self._prefixes), None)
-        return None if prefix is None else self._endpoints[prefix + "*"]
-
-    def most_similar(self, path: str) -> str | None:
-        """Return the path of the route that a sender most likely meant; None without routes."""
-        matches = get_close_matches(path[:MAX_COMPARED], self._endpoints, n=1, cutoff=0.0)
-        return matches[0] if matches else None
 
     def run(self, endpoint: Endpoint, request: Request, address: str) -> Deferred[Response]:
         """Run a route for a request.
@@ -207,7 +171,7 @@ class Routes(NodePart):
             return Overloaded("too many requests from your address are waiting", 429)
         if len(self._waiting) >= MAX_WAITING:
             return Overloaded("too many requests are waiting")
-        if (lack := self._buckets.spend({(route.path, call.address): (route.rate, 1)})) is not None:
+        if (lack := self._buckets.spend({(route.key, call.address): (route.rate, 1)})) is not None:
             reason = f"the rate of {route.path} for one address is {route.rate.text}"
             return Overloaded(reason, 429, retry_seconds=math.ceil(lack[1] / 1000))
         return None

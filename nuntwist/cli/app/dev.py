@@ -16,12 +16,7 @@ import watchfiles
 from nuntwist import client
 from nuntwist.access.rules import parser
 from nuntwist.cli.app.apply import checked_rules, database_option, folder_argument, store_rules
-from nuntwist.cli.app.processes import (
-    AccountsProcess,
-    NodeProcess,
-    page_server,
-    warn_of_missing_proxy,
-)
+from nuntwist.cli.app.processes import AccountsProcess, NodeProcess, PageServer
 from nuntwist.cli.output import CliError, flush, printable, remark, say
 from nuntwist.cli.python_client import client_errors
 from nuntwist.client.env_file import ENV_FILE, ignored_settings
@@ -48,7 +43,14 @@ except NuntwistError as error:
 @folder_argument
 @database_option
 @click.option("--port", default=3013, type=click.IntRange(1, 65_535), help="The node's HTTP port")
-def dev(folder: Path, name: str, port: int) -> None:
+@click.option(
+    "--allow-host",
+    "hosts",
+    multiple=True,
+    metavar="NAME",
+    help="A host name to which routes respond, such as that of a tunnel for webhooks",
+)
+def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...]) -> None:
     """Run the application in DIR on this machine until Ctrl-C, and print each refused request.
 
     Changed rules are applied, a change of Python files or of .env restarts the node, and
@@ -72,20 +74,18 @@ def dev(folder: Path, name: str, port: int) -> None:
         yield_on_timeout=True,
         ignore_permission_denied=True,
     )
-    server = _DevServer(folder=folder, database=name, port=port)
+    server = _DevServer(folder=folder, database=name, port=port, hosts=hosts)
     with suppress(KeyboardInterrupt), closing(batches), closing(server), client_errors():
         # The file watcher starts only when its first batch is requested. Request it now, so that no
         # edit during startup is missed.
         next(batches)
         server.start()
-        say(f"Console: {server.url}/console (user {_DEFAULTS.user}, password {_DEFAULTS.password})")
-        with page_server(folder, server.url):
+        flush()
+        for batch in batches:
+            server.report()
+            if changed := source_files(folder, (path for _, path in batch)):
+                server.reload(changed)
             flush()
-            for batch in batches:
-                server.report()
-                if changed := source_files(folder, (path for _, path in batch)):
-                    server.reload(changed)
-                flush()
 
 
 def source_files(folder: Path, paths: Iterable[str]) -> set[Path]:
@@ -108,11 +108,12 @@ def source_files(folder: Path, paths: Iterable[str]) -> set[Path]:
 class _DevServer:
     """Runs a node with the last valid rules and the last valid functions of an application."""
 
-    def __init__(self, folder: Path, database: str, port: int) -> None:
+    def __init__(self, folder: Path, database: str, port: int, hosts: tuple[str, ...]) -> None:
         self._folder = folder
         self._database = database
-        self._node = NodeProcess(folder=folder, database=database, port=port)
+        self._node = NodeProcess(folder=folder, database=database, port=port, hosts=hosts)
         self.url = self._node.url
+        self._pages = PageServer(folder, self.url)
         self._accounts = AccountsProcess(folder=folder, database=database, node_url=self.url)
         self._accounts_url: str | None = None
         self._accounts_were_running = False
@@ -129,6 +130,14 @@ class _DevServer:
         # Do not print the requests that were refused during startup: the check whether the database
         # exists is itself recorded as a refused login if it does not exist yet.
         self._printed = self._admin.refusals()
+        say(f"Console: {self.url}/console (user {_DEFAULTS.user}, password {_DEFAULTS.password})")
+        self._pages.start()
+        self._forward_routes()
+
+    def _forward_routes(self) -> None:
+        functions = self._admin.functions(self._database)
+        paths = [function["path"] for function in functions if function["kind"] == "route"]
+        self._pages.forward([*paths, "/accounts/*"] if self._accounts_url else paths)
 
     def _load_functions(self) -> None:
         """Check the functions, write the types, and restart the node if it is out of date."""
@@ -165,8 +174,6 @@ class _DevServer:
             return
         self._accounts.ensure_running()
         self._accounts_were_running = True
-        if self._accounts_url is None:
-            warn_of_missing_proxy(self._folder)
         self._accounts_url = self._accounts.url
 
     def _load_rules(self) -> None:
@@ -205,6 +212,8 @@ class _DevServer:
             else:
                 reloaded |= files
         if reloaded and self._node.is_running:
+            with suppress(client.NuntwistError):
+                self._forward_routes()
             say(printable(f"Reloaded {', '.join(sorted(map(str, reloaded)))}."))
 
     def report(self) -> None:
@@ -234,7 +243,8 @@ class _DevServer:
         self._printed = refusals
 
     def close(self) -> None:
-        """Stop the node and the accounts server."""
+        """Stop Vite, the accounts server and the node."""
+        self._pages.stop()
         self._accounts.stop()
         self._node.stop()
 

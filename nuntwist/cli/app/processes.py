@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +34,7 @@ LOG_SECONDS: Final = 2.0
 """How long to wait for the rest of the log of a node that has exited during its start."""
 _NODE_PROGRAM: Final = "from twisted.scripts.twistd import run; run()"
 _NODE_FILE: Final = Path(__file__).with_name("dev_node.tac")
+_VITE_FILE: Final = Path(__file__).with_name("dev_vite.mjs")
 
 
 class NodeProcess:
@@ -40,10 +43,11 @@ class NodeProcess:
     :param folder: the absolute path of the application.
     :param database: the name of the application's database.
     :param port: the HTTP port.
+    :param hosts: the names besides ``localhost`` to which routes respond.
     :ivar accounts_url: the accounts server that the running node trusts; None if it has none.
     """
 
-    def __init__(self, folder: Path, database: str, port: int) -> None:
+    def __init__(self, folder: Path, database: str, port: int, hosts: Sequence[str]) -> None:
         self.url = f"http://127.0.0.1:{port}"
         self.accounts_url: str | None = None
         self._folder = folder
@@ -58,6 +62,7 @@ class NodeProcess:
             "NUN_LOG_LEVEL": "debug",
             "NUN_WS_ADDR": "",
             "NUN_TCP_ADDR": "",
+            "NUN_ROUTE_HOSTS": ",".join(["localhost", *hosts]),
         }
 
     @property
@@ -199,40 +204,45 @@ def _stop(child: subprocess.Popen[str]) -> None:
         child.stdin.close()
 
 
-def warn_of_missing_proxy(folder: Path) -> None:
-    """Warn if Vite's configuration does not proxy ``/accounts/`` to the node."""
-    for file in folder.glob("vite.config.*"):
-        if b"/accounts" not in file.read_bytes():
-            entry = '"/accounts/": { target: process.env.NUN_URL }'
-            remark(f"Accounts need this entry in server.proxy of {file.name}: {entry}")
+class PageServer:
+    """Vite, if the project uses it. It forwards ``/v1/`` and the routes to the node.
 
-
-@contextmanager
-def page_server(folder: Path, url: str) -> Iterator[None]:
-    """Print the URL of the application. In a project that uses Vite, run Vite until the block ends.
-
-    :param url: the node's URL, which Vite gets in ``NUN_URL`` for its proxy.
+    :param node_url: the node's URL, which Vite gets in ``NUN_URL``.
     """
-    # In a workspace, npm installs programs into the folder of the workspace's root.
-    candidates = (parent / "node_modules/.bin/vite" for parent in (folder, *folder.parents))
-    vite = next(filter(os.path.exists, candidates), None)
-    child = None
-    if not any(folder.glob("vite.config.*")):
-        say(f"Page:    {url}/")
-    elif vite is None:
-        say("Page:    Vite is not installed here; run npm install, and start again.")
-    else:
-        say("Page:    at the address that Vite prints below")
-        flush()
-        child = subprocess.Popen(
-            [vite, "--clearScreen", "false"],
-            cwd=folder,
-            env=os.environ | {"NUN_URL": url},
-            stdin=subprocess.PIPE,
-            text=True,
-        )
-    try:
-        yield
-    finally:
-        if child is not None:
-            _stop(child)
+
+    def __init__(self, folder: Path, node_url: str) -> None:
+        self._folder = folder
+        self._node_url = node_url
+        self._child: subprocess.Popen[str] | None = None
+
+    def start(self) -> None:
+        """Print the URL of the application, or start Vite, which prints its own."""
+        folder = self._folder
+        # In a workspace, npm installs packages into the folder of the workspace's root.
+        candidates = (parent / "node_modules/vite" for parent in (folder, *folder.parents))
+        if not any(folder.glob("vite.config.*")):
+            say(f"Page:    {self._node_url}/")
+        elif not any(map(os.path.exists, candidates)) or not shutil.which("node"):
+            say("Page:    Vite is not installed here; run npm install, and start again.")
+        else:
+            say("Page:    at the address that Vite prints below")
+            flush()
+            self._child = subprocess.Popen(
+                ["node", _VITE_FILE],
+                cwd=folder,
+                env=os.environ | {"NUN_URL": self._node_url},
+                stdin=subprocess.PIPE,
+                text=True,
+            )
+
+    def forward(self, paths: Sequence[str]) -> None:
+        """Tell Vite the current paths of the routes."""
+        if self._child is not None and self._child.stdin is not None:
+            # If Vite has exited, it has printed the reason.
+            with suppress(BrokenPipeError):
+                os.write(self._child.stdin.fileno(), json.dumps(paths).encode() + b"\n")
+
+    def stop(self) -> None:
+        """Stop Vite if it runs, and wait for it to exit."""
+        if self._child is not None:
+            _stop(self._child)

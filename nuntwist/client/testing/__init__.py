@@ -23,7 +23,7 @@ from typing import Final
 
 from nuntwist.client.blocking import Admin, Database, connect
 from nuntwist.client.calls.arguments import checked_methods
-from nuntwist.client.env_file import env_file_variables
+from nuntwist.client.env_file import env_file_variables, is_ignored
 from nuntwist.client.errors import Invalid, NotFound, Unavailable
 from nuntwist.client.testing.accounts import FakeAccounts
 from nuntwist.client.testing.child_node import RUN_COMMAND_LINE, ChildNode
@@ -51,13 +51,8 @@ _USER: Final = "admin"
 
 def inherited_environment() -> dict[str, str]:
     """Return the environment variables for a test or development node: those of this process,
-    without the ``NUN_`` settings. ``NUN_FUNCTION_TIMEOUT`` is kept, so that a developer can raise
-    it to pause a function in a debugger."""
-    return {
-        name: text
-        for name, text in os.environ.items()
-        if not name.startswith("NUN_") or name == "NUN_FUNCTION_TIMEOUT"
-    }
+    without the ``NUN_`` settings other than ``NUN_FUNCTION_TIMEOUT`` and ``NUN_PLUGINS``."""
+    return {name: text for name, text in os.environ.items() if not is_ignored(name)}
 
 
 @checked_methods
@@ -183,7 +178,8 @@ class TemporaryNode:
     """Starts a node on free ports of 127.0.0.1. The node never outlives this process.
 
     It has the default settings, whatever ``NUN_`` variables this process has, except for
-    ``NUN_FUNCTION_TIMEOUT``. It logs at the level ``debug``, so that no repeated line is omitted.
+    ``NUN_FUNCTION_TIMEOUT`` and ``NUN_PLUGINS``. It logs at the level ``debug``, so that no
+    repeated line is omitted.
 
     :param directory: an empty directory for the data and for ``node.log``.
     :param app: the folder of an application. The node loads its functions for the database ``app``,

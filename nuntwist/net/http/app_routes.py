@@ -1,57 +1,73 @@
 """Passes an HTTP request to a route of an application, and sends its response.
 
-Routes are public, so neither the host nor the origin of the request is checked.
+Routes are public, so the origin of the request is not checked.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import unquote
 
+from msgspec import json
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET
 
+from nuntwist.access.policy import Principal
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.access.tokens.user_ids import anonymous_secret
+from nuntwist.app.routes.matching import Endpoint
 from nuntwist.app.routes.messages import WITHOUT_BODY, Request, Response
-from nuntwist.app.routes.runner import Endpoint, Overloaded, Routes
+from nuntwist.app.routes.runner import Overloaded, Routes
+from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import PLAIN_TEXT, send_response
+from nuntwist.net.http.rest_session import HttpExchange, Problem
 from nuntwist.net.http.server import HttpRequest
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.jsonrpc import methods
 
 
-def find_endpoint(routes: Routes | None, target: bytes) -> Endpoint | None:
-    """Return the application's route that handles a request's URL path; None if there is none."""
-    return routes.find(_path_of(target)) if routes else None
+def find_endpoints(routes: Routes | None, target: bytes) -> Mapping[str, Endpoint]:
+    """Return the application's routes for a request's URL path, by method."""
+    if routes is None or target.startswith(b"/v1/"):
+        return {}
+    return routes.table.find(_path_of(target))
 
 
 def report_misdirected(routes: Routes, request: HttpRequest, peer: str) -> None:
     """Count and log a request that no route accepts, with the route that it probably meant."""
     path = _path_of(request.target)
-    similar = routes.most_similar(path)
+    similar = routes.table.most_similar(path)
     advice = f"the most similar route is {similar}" if similar else "the application has no routes"
     sender = f"{peer}, with {request.method.decode('latin-1'):.10} {path!r:.100}"
     request.channel.site.policy.report("misdirected", sender, advice)
 
 
-def serve_route(routes: Routes, endpoint: Endpoint, request: HttpRequest, peer: str) -> int:
+def serve_route(
+    routes: Routes, endpoints: Mapping[str, Endpoint], request: HttpRequest, peer: str
+) -> int:
     """Call the application's handler for an HTTP request, and send the response when it returns.
 
     :param peer: the address of the client.
     :return: the value that ``render`` must return.
     """
     method = request.method.decode("latin-1")
-    if method not in endpoint.route.methods:
+    if method not in endpoints:
         report_misdirected(routes, request, peer)
-        allowed = ", ".join(endpoint.route.methods).encode()
+        allowed = ", ".join(endpoints).encode()
         text = b"this path accepts only %b\n" % allowed
         return send_response(request, 405, text, (*PLAIN_TEXT, (b"allow", allowed)))
     path = _path_of(request.target)
-    if "\0" in path or not {".", ".."}.isdisjoint(path.split("/")):
+    if "\0" in path or "//" in path or not {".", ".."}.isdisjoint(path.split("/")):
         # The handler may build a file name or a URL from the path, so the path must not escape from
         # the route's prefix.
         return send_response(
-            request, 400, b"a path may have no dot segment and no NUL\n", PLAIN_TEXT
+            request,
+            400,
+            b"a path may have no empty segment, no dot segment and no NUL\n",
+            PLAIN_TEXT,
         )
     assert request.content is not None
     given = Request(
@@ -65,7 +81,93 @@ def serve_route(routes: Routes, endpoint: Endpoint, request: HttpRequest, peer: 
         ],
         body=request.content.read(),
         address=peer,
+        url=_public_url(request),
     )
+    endpoint = endpoints[method]
+
+    def run_as(principal: Principal) -> None:
+        if principal.is_visitor:
+            given.user = principal.name
+            given.roles = tuple(map(bytes.decode, principal.roles))
+            given.claims = json.decode(principal.claims or b"{}")
+        _run(routes, endpoint, request, given)
+
+    if token := _visitor_token(given):
+        _Authentication(request, peer, run_as).verify(endpoint.database, token)
+    else:
+        run_as(Principal())
+    return NOT_DONE_YET
+
+
+class _Authentication(HttpExchange):
+    """A session that only logs in, to learn whose token a request has.
+
+    :param proceed: gets the principal, which is empty if the token is invalid. It is not called if
+        the node cannot decide that now; the client is then told to retry.
+    """
+
+    def __init__(
+        self, request: HttpRequest, peer: str, proceed: Callable[[Principal], None]
+    ) -> None:
+        super().__init__(request, request.channel.site.pipeline, peer)
+        self._proceed = proceed
+        self._outcome: Principal | Error = Error(ErrorKind.UNAVAILABLE, b"the session was ended")
+
+    def verify(self, database: bytes, token: str) -> None:
+        self.request.notifyFinish().addErrback(self._connection_lost)
+        credentials = methods.LoginParams(database.decode(), token=token)
+        self.send(methods.login(credentials, may_be_new=False, is_optional=True))
+        self.resume_reading()
+
+    def _connection_lost(self, reason: Failure) -> None:
+        if not self.is_over:
+            self.finished()
+
+    def on_response(self, call: Call, result: Any) -> None:
+        if not isinstance(result, Error):
+            self._outcome = self.session.identity.principal
+        elif result.kind in (ErrorKind.UNAVAILABLE, ErrorKind.RATE_LIMITED):
+            self._outcome = result
+        else:
+            self._outcome = Principal()
+
+    def respond(self) -> None:
+        self.finished()
+        channel: Any = self.request.channel
+        channel.session = None
+        if isinstance(self._outcome, Error):
+            Problem(self._outcome).send(self.request)
+        else:
+            self._proceed(self._outcome)
+
+
+def _visitor_token(request: Request) -> str | None:
+    """Return the bearer token if it is a JWT or an anonymous token. Any other is left to the route,
+    because it may be the secret of a webhook."""
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    token = token.strip()
+    is_jwt = token.startswith("ey") and token.count(".") == 2
+    if scheme.lower() == "bearer" and (is_jwt or anonymous_secret(token.encode())):
+        return token
+    return None
+
+
+def _public_url(request: HttpRequest) -> str:
+    """Return the URL as the client has written it, since a signature may cover these bytes."""
+    # A tunnel to a development node is not a trusted proxy, but it must be able to report the
+    # scheme. Like `Host`, the scheme is therefore only what the sender claims.
+    forwarded = request.getHeader(b"x-forwarded-proto") or b""
+    scheme = b"https" if request.isSecure() or forwarded.startswith(b"https") else b"http"
+    host = request.getHeader(b"host") or b"localhost"
+    sender = getattr(request.getClientAddress(), "host", None)
+    if request.channel.site.policy.trusted.includes(sender):
+        host = (request.getHeader(b"x-forwarded-host") or host).partition(b",")[0]
+    url = b"%b://%b%b" % (scheme, host.strip(), request.target)
+    return url.decode(errors="replace")
+
+
+def _run(routes: Routes, endpoint: Endpoint, request: HttpRequest, given: Request) -> None:
+    peer = given.address
     policy: ConnectionPolicy = request.channel.site.policy
     finished = request.notifyFinish()
     done = routes.run(endpoint, given, address_of(peer))
@@ -74,7 +176,6 @@ def serve_route(routes: Routes, endpoint: Endpoint, request: HttpRequest, peer: 
         lambda failure: _refuse(request, failure, policy, peer),
     )
     finished.addErrback(lambda _: done.cancel())
-    return NOT_DONE_YET
 
 
 def _path_of(target: bytes) -> str:

@@ -17,7 +17,7 @@ from nuntwist.app.routes.runner import Routes
 from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.app_routes import find_endpoint, report_misdirected, serve_route
+from nuntwist.net.http.app_routes import find_endpoints, report_misdirected, serve_route
 from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
 from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
@@ -38,6 +38,10 @@ REST_HEADERS: Final = (
 )
 USAGE: Final = b"POST commands, or GET / for a page\n"
 TOO_MANY: Final = b"there are too many requests from your address\n"
+FOREIGN_ROUTE_HOST: Final = (
+    "routes do not respond to this host; name it with nun-db dev --allow-host, or in"
+    " NUN_ROUTE_HOSTS"
+)
 METHODS: Final = b"GET, HEAD, POST"
 """The HTTP methods that are allowed outside the REST API."""
 PREFLIGHT: Final = (
@@ -63,6 +67,7 @@ class HttpResource(Resource):
     :param local_only: whether to accept only web pages from this machine; true for a node without
         admin credentials.
     :param routes: the routes of applications, which take precedence over public files.
+    :param route_hosts: the host names under which routes may be requested; empty for all.
     """
 
     isLeaf = True
@@ -75,6 +80,7 @@ class HttpResource(Resource):
         public: str | None = None,
         local_only: bool = False,
         routes: Routes | None = None,
+        route_hosts: Sequence[str] = (),
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
@@ -83,11 +89,12 @@ class HttpResource(Resource):
         self.origins = Origins(origins, local_only)
         self._others = others or {}
         self._routes = routes
+        self._route_hosts = Origins(route_hosts, local_only=bool(route_hosts))
 
-    def route_limit(self, target: bytes) -> int | None:
+    def route_limit(self, method: bytes, target: bytes) -> int | None:
         """Return the maximum body size of the application's route that handles a URL; None if no
         route handles it."""
-        endpoint = find_endpoint(self._routes, target)
+        endpoint = find_endpoints(self._routes, target).get(method.decode("latin-1"))
         return None if endpoint is None else endpoint.route.max_bytes
 
     @cached_property
@@ -99,13 +106,15 @@ class HttpResource(Resource):
         path = request.path
         if path in self._others:
             return self._others[path](request)
-        if self._routes and (endpoint := find_endpoint(self._routes, request.target)):
+        asked = (request.getHeader(b"host") or b"").decode("latin-1")
+        if self._routes and (endpoints := find_endpoints(self._routes, request.target)):
+            if not self._route_hosts.admit_host(asked):
+                return _refuse_host(request, asked, is_rest=False, reason=FOREIGN_ROUTE_HOST)
             behind, peer = _client_of(request)
             if not count_client(request, behind):
                 return _refuse(request, 429, TOO_MANY)
-            return serve_route(self._routes, endpoint, request, peer)
+            return serve_route(self._routes, endpoints, request, peer)
         is_rest = path.startswith(b"/v1/") and path != OPENAPI
-        asked = (request.getHeader(b"host") or b"").decode("latin-1")
         if not self.origins.admit_host(asked, request.isSecure()):
             return _refuse_host(request, asked, is_rest)
         is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
@@ -209,13 +218,13 @@ def _client_of(request: Request) -> tuple[str | None, str]:
     return behind, behind or host or UNIX
 
 
-def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
+def _refuse_host(request: Request, asked: str, is_rest: bool, reason: str = FOREIGN_HOST) -> int:
     channel: Any = request.channel
     client = f"{_client_of(request)[1]}, for the host {asked:.100}"
-    channel.site.policy.report("pages_refused", client, FOREIGN_HOST)
+    channel.site.policy.report("pages_refused", client, reason)
     if not is_rest:
-        return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
-    Problem.of(ErrorKind.FORBIDDEN, FOREIGN_HOST).send(request)
+        return _refuse(request, 403, reason.encode() + b"\n")
+    Problem.of(ErrorKind.FORBIDDEN, reason).send(request)
     return NOT_DONE_YET
 
 

@@ -112,7 +112,7 @@ class HttpRequest(Request):
         """
         self.content = BytesIO()
         self.target = self.channel.target
-        self._body_limit = self.channel.site.body_limit_of(self.target)
+        self._body_limit = self.channel.site.body_limit_of(self.channel.method, self.target)
         self._check_size(length or 0)
 
     def handleContentChunk(self, data: bytes) -> None:
@@ -233,6 +233,12 @@ class HttpConnection(HTTPChannel):
         return _Endpoints(
             peer=super().getPeer(), host=super().getHost(), is_secure=super().isSecure()
         )
+
+    @property
+    def method(self) -> bytes:
+        """The method of the request that is being received."""
+        method: bytes = self._command
+        return method
 
     @property
     def target(self) -> bytes:
@@ -521,7 +527,7 @@ class HttpSite(Site):
 
     :param body_limit: the maximum size of a request body, in bytes.
     :param pipeline: its scheduler decides when input is parsed.
-    :param route_limit: returns the body limit of the application's route for a URL, or None.
+    :param route_limit: returns the body limit of the route for a method and a URL, or None.
     :ivar frames: the WebSocket factory; None if this port accepts no WebSocket connections.
     """
 
@@ -536,7 +542,7 @@ class HttpSite(Site):
         reactor: Any,
         body_limit: int,
         pipeline: Pipeline,
-        route_limit: Callable[[bytes], int | None] | None = None,
+        route_limit: Callable[[bytes, bytes], int | None] | None = None,
     ) -> None:
         super().__init__(
             resource,
@@ -554,9 +560,9 @@ class HttpSite(Site):
         self.body_limit = body_limit
         self._route_limit = route_limit
 
-    def body_limit_of(self, target: bytes) -> int:
+    def body_limit_of(self, method: bytes, target: bytes) -> int:
         """Return the maximum body size for a request to the given URL path and query."""
-        limit = self._route_limit(target) if self._route_limit else None
+        limit = self._route_limit(method, target) if self._route_limit else None
         return self.body_limit if limit is None else limit
 
     def log(self, request: Any) -> None:

@@ -20,8 +20,9 @@ from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.state import Subscription
 from nuntwist.client.values import Body
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.errors import NOT_RUNNING, CommandError
+from nuntwist.errors import NOT_RUNNING, CommandError, Error
 from nuntwist.operations.in_process.local_requests import LocalRequests
+from nuntwist.operations.plugin_types import REFUSED
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc.encoding import error_fields, result_of
 from nuntwist.sessions.identity import JobRun
@@ -215,8 +216,7 @@ class LocalDriver:
             except CommandError as refusal:
                 error = refusal.error
                 if not error.retry or error.retry_after_ms is None:
-                    details = json.decode(b"{%b}" % error_fields(error))
-                    raise error_of(error.text, details) from refusal
+                    raise _exception_of(error) from refusal
             # The error asks for a retry after a delay. A transaction returns such an error while
             # the index for one of its queries is being built.
             await deferLater(self._clock, error.retry_after_ms / 1000.0)
@@ -259,3 +259,9 @@ def _result_of(outcome: object) -> Any:
     if isinstance(outcome, Exception):
         raise outcome
     return outcome
+
+
+def _exception_of(error: Error) -> Exception:
+    exception = error_of(error.text, json.decode(b"{%b}" % error_fields(error)))
+    exception.is_refused = error.code == REFUSED
+    return exception

@@ -117,6 +117,8 @@ class Credentials(NamedTuple):
     :ivar session: a secret name with which the client resumes its session after a reconnect; empty
         for none.
     :ivar may_be_new: whether an empty token creates a new anonymous user; False over REST.
+    :ivar is_optional: whether the request goes on without a user if its signed token is wrong, as
+        that of an HTTP route does. This does not count as a failed login.
     """
 
     database: bytes
@@ -124,6 +126,7 @@ class Credentials(NamedTuple):
     user: bytes = b""
     session: bytes = b""
     may_be_new: bool = True
+    is_optional: bool = False
 
 
 class Question(NamedTuple):

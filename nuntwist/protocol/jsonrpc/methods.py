@@ -378,14 +378,15 @@ def _struct(result: Struct, *_: object) -> bytes:
 # -- calls -----------------------------------------------------------------------------------------
 
 
-def login(params: LoginParams, may_be_new: bool = True) -> Call:
-    """Build the call of a login. ``may_be_new`` says whether an empty token creates a new anonymous
-    user."""
+def login(params: LoginParams, may_be_new: bool = True, is_optional: bool = False) -> Call:
+    """Build the call of a login. :class:`Credentials` explains the flags."""
     database = params.database.encode()
     token = params.token.encode()
     user = params.user.encode()
     words = (database, user, token) if user else (database, token, b"")
-    credentials = Credentials(database, token, user, params.session.encode(), may_be_new)
+    credentials = Credentials(
+        database, token, user, params.session.encode(), may_be_new, is_optional
+    )
     return Call("login", (credentials,), "json-login", _struct, words)
 
 

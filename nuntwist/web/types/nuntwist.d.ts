@@ -209,6 +209,11 @@ export declare class Database {
     call(name: string, key: string, value?: any, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
+    /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
+     * for `ready`, and fails as `unavailable` while the client is offline.
+     * @param {string} path such as `/invoices/7` @param {RequestInit} [options] as for `fetch`
+     * @returns {Promise<Response>} */
+    fetch(path: string, options?: RequestInit): Promise<Response>;
     /** Estimate the time on the node's clock, in whole milliseconds since 1970. It needs no
      * connection. Before the first login in this browser, it is the time of the device.
      * @returns {number} */

@@ -12,7 +12,9 @@ import psutil
 import pytest
 
 from nuntwist import client
+from nuntwist.client.testing import TemporaryNode
 from tests.support.documents import ROOT, blocks
+from tests.support.npm import link_packages
 from tests.support.processes.command_line import fetch, is_refused, nun_db, url
 from tests.support.processes.dev import Dev
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
@@ -27,6 +29,14 @@ logging.getLogger("nuntwist_shop").info("loaded")
 @app.transaction
 def key(context) -> str:
     return KEY
+"""
+ROUTE = """
+from nuntwist.app import App, Response
+app = App()
+
+@app.route("/first/{number}")
+def echo(db, request, number: int):
+    return Response(request.url)
 """
 ACCOUNT_RULES = """
 [auth]
@@ -109,18 +119,39 @@ def test_apply_stores_the_rules_and_a_node_with_different_rules_only_warns(
         assert client.Admin(url(node), USER, PASSWORD).get_rules("other") == rules
 
 
-@pytest.mark.parametrize("workspace", [".", ".."])
-def test_dev_runs_vite_and_stops_its_children(folder: Path, workspace: str) -> None:
-    (folder / "vite.config.ts").touch()
-    vite = folder / workspace / "node_modules/.bin/vite"
-    vite.parent.mkdir(parents=True)
-    vite.write_text('#!/bin/sh\necho "proxy to $NUN_URL"\nexec sleep 600\n')
-    vite.chmod(0o755)
-    with Dev(folder) as dev:
-        dev.wait_for(f"proxy to {dev.url}")
+def test_dev_serves_routes_through_vite_and_tunnels_and_stops_its_children(folder: Path) -> None:
+    # The packages are in the root of a workspace.
+    link_packages(folder.parent)
+    (folder / "vite.config.mjs").write_text("export default {}")
+    (folder / "index.html").write_text("<p>")
+    (folder / "functions.py").write_text(ROUTE)
+    with (
+        Dev(folder, options=["--allow-host=t.example"]) as dev,
+        httpx.Client(trust_env=False) as http,
+    ):
+        dev.wait_for(r"Local.*\n")
+        vite = re.findall(r"Local: +(\S+)/", re.sub(r"\x1b\[\d+m", "", dev.printed()))[0]
+        assert http.get(f"{vite}/first/1?a").text == f"{vite}/first/1?a"
+        assert http.get(f"{vite}/v1/db/app/keys/die").json()["kind"] == "not_found"
+        assert "@vite/client" in http.get(f"{vite}/second/1").text
+        dev.edit("functions.py", "first", "second", prints="Reloaded")
+        wait_until(lambda: http.get(f"{vite}/second/x").status_code == 400, "the new route")
+        tunnel = {"Host": "t.example", "X-Forwarded-Proto": "https"}
+        assert http.get(f"{dev.url}/second/1", headers=tunnel).text == "https://t.example/second/1"
+        assert http.get(f"{dev.url}/console", headers=tunnel).status_code == 403
+        assert "--allow-host" in http.get(f"{dev.url}/second/1", headers={"Host": "a.example"}).text
         children = psutil.Process(dev.child.pid).children()
     assert dev.child.returncode == 0
     assert [child.is_running() for child in children] == [False, False]
+
+
+def test_dev_and_the_node_of_a_test_look_for_the_plugins_in_env(
+    folder: Path, tmp_path: Path
+) -> None:
+    (folder / ".env").write_text("NUN_PLUGINS=absent")
+    assert "There is no plugin 'absent'" in nun_db("dev", str(folder)).stderr
+    with pytest.raises(client.Unavailable, match="There is no plugin 'absent'"):
+        TemporaryNode(tmp_path, folder)
 
 
 def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder: Path) -> None:
@@ -148,9 +179,7 @@ def test_dev_runs_the_accounts_server_only_while_the_rules_use_it(folder: Path) 
     with Dev(folder) as dev, httpx.Client(base_url=dev.url, trust_env=False) as browser:
         browser.headers["Origin"] = dev.url
         assert browser.get("/accounts/keys").status_code == 404
-        (folder / "vite.config.js").write_text("export default {}")
         dev.edit("rules.toml", "[keys.die]", "[auth.accounts]\n[keys.die]", prints="Reloaded")
-        assert "server.proxy of vite.config.js" in dev.printed()
         guest = browser.post("/accounts/token").raise_for_status().json()
         # A restart of the node keeps the user, and its token stays valid.
         dev.edit("functions.py", "return number", "return 7", prints="Reloaded")

@@ -63,6 +63,21 @@ test("the first call of a watch reports keys that another watch has loaded as ch
   }
 });
 
+test("fetch sends a visitor's token to a route, but not the database's", async () => {
+  const page = open({ database: "site", token: undefined });
+  const request = async () => (await page.fetch("/me", { method: "POST", headers: { a: "b" } })).json();
+  const seen = await request();
+  assert.match(seen.user, /^anon:/);
+  assert.deepEqual([seen.user, seen.a], [page.user, "b"]);
+  page.signIn(() => tokenOf("fay"));
+  assert.equal((await request()).user, "signed:fay");
+  page.signIn("site-token");
+  assert.equal((await request()).authorization, undefined);
+  await fails(page.fetch("https://elsewhere.example/"), "invalid");
+  page.close();
+  await fails(request(), "closed");
+});
+
 test("a published message carries the id of the client that sent it", async () => {
   const listener = open(), senders = [open(), open(), open()], heard = new Map();
   const ids = senders.map((page) => page.id);

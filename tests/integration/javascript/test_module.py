@@ -52,7 +52,8 @@ def test_each_javascript_test_script_passes_against_a_real_node(
     plugins = (
         "from nuntwist.server import service;"
         "from tests.support.memory_nodes.plugins import Commands;"
-        " service.find_plugins = lambda names: [Commands()]"
+        "from tests.support.memory_nodes.routes import user_app;"
+        " service.find_plugins = lambda names: [Commands(), user_app()]"
     )
     with Process(tmp_path / "node", setup=plugins) as node:
         node.create("board", "board-token")

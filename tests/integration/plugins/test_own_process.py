@@ -162,10 +162,11 @@ def test_a_segmentation_fault_names_the_function(tmp_path: Path) -> None:
         assert node.stop() == -signal.SIGSEGV
 
 
-def test_the_function_timeout_is_the_only_setting_inherited_from_a_developer(
+def test_only_the_function_timeout_and_the_plugins_are_inherited_from_a_developer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("NUN_FUNCTION_TIMEOUT", "0")
+    monkeypatch.setenv("NUN_PLUGINS", "uploads")
     monkeypatch.setenv("NUN_REPLICATE_ADDR", "production:3014")
     settings = [name for name in inherited_environment() if name.startswith("NUN_")]
-    assert settings == ["NUN_FUNCTION_TIMEOUT"]
+    assert settings == ["NUN_FUNCTION_TIMEOUT", "NUN_PLUGINS"]

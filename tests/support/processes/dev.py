@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
@@ -20,7 +21,13 @@ class Dev:
     :param programs: the directory that contains ``nun-db``.
     """
 
-    def __init__(self, folder: Path, programs: Path = PROGRAMS, port: int | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        programs: Path = PROGRAMS,
+        port: int | None = None,
+        options: Sequence[str] = (),
+    ) -> None:
         self.port = port or free_ports(1)[0]
         self.url = f"http://127.0.0.1:{self.port}"
         self._folder = folder
@@ -31,7 +38,7 @@ class Dev:
         environment.pop("PYTHONPATH", None)
         with self._output.open("ab") as output:
             self.child = subprocess.Popen(
-                [programs / "nun-db", "dev", f"--port={self.port}"],
+                [programs / "nun-db", "dev", f"--port={self.port}", *options],
                 cwd=folder,
                 env=environment,
                 stdout=output,

@@ -18,43 +18,13 @@ from nuntwist.net.http.console import console_paths
 from nuntwist.net.http.monitoring import ROUTES
 from nuntwist.net.http.nuntwist_js import MODULES
 from nuntwist.net.http.openapi import OPENAPI
-from nuntwist.net.proxy import TrustedProxies
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.jobs import ask, new_app, schedule
+from tests.support.memory_nodes.routes import Client, start
 from tests.support.memory_nodes.threads import LIMIT, application_threads
 from tests.support.memory_nodes.threads import gate as gate
 from tests.support.memory_sets.memory_set import MemorySet
-
-
-def start(app: App) -> MemoryNode:
-    node = MemoryNode(plugins=[app])
-    node.policy.trusted = TrustedProxies(["192.168.1.1"])
-    node.admin("create-db shop tok")
-    node.clock.advance(1)
-    return node
-
-
-class Client(Connection):
-    """A client behind a proxy that sends one request."""
-
-    def __init__(
-        self, node: MemoryNode, line: str, body: bytes = b"", *headers: str, address: int = 1
-    ) -> None:
-        super().__init__(node, node.site)
-        lines = [f"{line} HTTP/1.1", "Host: a.example", f"X-Forwarded-For: 203.0.113.{address}"]
-        lines += [f"Content-Length: {len(body)}", *headers]
-        self.deliver("\r\n".join([*lines, "", ""]).encode() + body)
-
-    @property
-    def status(self) -> int | None:
-        response = self.transport.value()
-        return int(response.split()[1]) if response else None
-
-    def wait(self) -> tuple[int | None, str, bytes]:
-        self.node.run_threads(until=lambda: self.status)
-        head, _, body = self.transport.value().partition(b"\r\n\r\n")
-        return self.status, head.decode().lower(), body
 
 
 def test_a_route_gets_the_raw_request_and_uses_the_database() -> None:
@@ -386,7 +356,10 @@ async def waits(db: Database, request: Request) -> Any: ...
 @pytest.mark.parametrize(
     ("path", "options", "function", "message"),
     [
-        ("/users/{id}", {}, None, "cannot be the path"),
+        ("/{id}", {}, None, "cannot be the path"),
+        ("/users/{id}", {}, None, "then `id`"),
+        ("/users/{id}/{id}", {}, None, "repeats"),
+        ("/users/{id}", {}, lambda db, request, id: None, "needs a type hint"),
         ("/a", {"methods": "POST"}, None, "methods"),
         ("/a", {"method": ["POST"]}, None, "has no option 'method'"),
         ("/a", {"rate": "fast"}, None, "must be a rate"),
