@@ -133,9 +133,9 @@ def storage_unavailable(why: object, retry: bool = False) -> Error:
     return Error(ErrorKind.UNAVAILABLE, f"storage unavailable: {why}".encode(), retry=retry)
 
 
-def wrong_parameters(why: str) -> CommandError:
+def wrong_parameters(why: str, details: Details | None = None) -> CommandError:
     """Return the error for parameters that a method of the JSON dialect does not take."""
-    return CommandError(Error(ErrorKind.INVALID, why.encode(), "invalid_params"))
+    return CommandError(Error(ErrorKind.INVALID, why.encode(), "invalid_params", details=details))
 
 
 def shorten(text: bytes, longest: int = SHOWN) -> bytes:

@@ -219,8 +219,13 @@ class NewKeys:
     def next(self, prefix: str) -> str:
         """Return a key that begins with a prefix, and sorts after the earlier ones."""
         self._last_ms = time = max(self._now(), self._last_ms + 1)
-        digits = "".join(_DIGITS[time // 36**place % 36] for place in reversed(range(9)))
-        return f"{prefix}{digits}{self._rng.getrandbits(32):08x}"
+        return format_key(prefix, time, self._rng.getrandbits(32))
+
+
+def format_key(prefix: str, time: int, suffix: int) -> str:
+    """Return a generated key, given its time in milliseconds and a suffix of 32 bits."""
+    digits = "".join(_DIGITS[time // 36**place % 36] for place in reversed(range(9)))
+    return f"{prefix}{digits}{suffix:08x}"
 
 
 class Connection:

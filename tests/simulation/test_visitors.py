@@ -8,16 +8,21 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
+from nuntwist.database.database import RECOUNT_KEY
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.writes.plan import NODE
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.idempotency import SavedResponses
 from nuntwist.sessions.guards import Guard
+from nuntwist.testing import PASSWORD, USER
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
 from tests.support.cases import find_seed
+from tests.support.memory_nodes.plugins import result, set_with
+from tests.support.memory_nodes.rules import QA
 
 pytestmark = pytest.mark.many_cases
 
@@ -78,7 +83,6 @@ def run_writes_in_any_order(patch: Patch) -> None:
     [
         (count_no_expiries, "has a wrong count", QUIET),
         (recount_nothing, "has a wrong count", QUIET),
-        (forget_a_recount, "a recount is not finished", DEPOSED),
         (overlook_a_removal, "after its removal", QUIET),
         (run_writes_in_any_order, "out of order", DEPOSED),
     ],
@@ -91,3 +95,24 @@ def test_a_planted_fault_is_found(fault: Callable[[Patch], None], failure: str, 
 
     seed = find_seed(range(1, 201), failure_of, failure)
     assert simulate(seed, plan).failure is None
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_new_primary_finishes_a_recount(monkeypatch: Patch, is_planted: bool) -> None:
+    """Random faults rarely hit a recount, so this scenario kills the primary during one."""
+    if is_planted:
+        forget_a_recount(monkeypatch)
+    nodes = set_with(lambda place: [])
+    old = nodes.nodes[nodes.primary()]
+    values = {"questions/1": {"text": "Why?", "votes": 7}, "votes/1/ann": True}
+    result(nodes.clock, old.database("d").set_many(values), 1)
+    # The scan of the first primary waits for ever.
+    monkeypatch.setattr(old.node.rules, "_scan", lambda *_: iter([Deferred()]))
+    old.page("d", PASSWORD, user=USER).call("set_rules", text=QA)
+    nodes.run(1)
+    nodes.kill(nodes.primary())
+    nodes.run(10)
+    new = nodes.nodes[nodes.primary()]
+    votes = result(nodes.clock, new.database("d").get("questions/1"), 1)["votes"]
+    is_finished = new.node.catalogue.by_name[b"d"].value(RECOUNT_KEY) is None
+    assert (votes, is_finished) == ((7, False) if is_planted else (1, True))

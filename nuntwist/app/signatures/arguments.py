@@ -30,6 +30,7 @@ from msgspec import (
 from msgspec.inspect import type_info
 
 from nuntwist.access.rules.templates import MAX_SEGMENT
+from nuntwist.app.signatures.argument_errors import locate
 from nuntwist.app.signatures.argument_limits import ArgumentMeter, LimitExceeded
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
@@ -96,9 +97,9 @@ class Arguments:
             reason = f"the arguments of {self._name} are too large: {error}"
             raise CommandError(reason.encode(), ErrorKind.TOO_LARGE) from None
         except (MsgspecError, ValueError, RecursionError) as error:
-            reason = str(error).replace(f"`str` matching regex {_ID_PATTERN!r}", _AN_ID)
-            reason = shorten(reason.encode(), _MAX_REASON).decode()
-            raise wrong_parameters(f"wrong arguments for {self._name}: {reason}") from None
+            message = f"wrong arguments for {self._name}: {_for_caller(str(error))}"
+            path, reason = map(_for_caller, locate(error))
+            raise wrong_parameters(message, {"path": path, "reason": reason}) from None
         return arguments
 
     def encode(self, arguments: Mapping[str, object], is_limited: bool = False) -> bytes:
@@ -170,7 +171,7 @@ class Arguments:
         try:
             return self.adapters[name].decode(text)
         except ValueError as error:
-            raise ValueError(f"{error} - at `$.{name}`") from None
+            raise ValueError(f"{error} - at `$.{name}`") from error
 
     def _decode_nested(self, kind: type, value: object) -> object:
         """Decode a model within a type that msgspec decodes, such as a struct."""
@@ -224,6 +225,11 @@ class Arguments:
             json.schema(hint, schema_hook=add_nested)
         except TypeError as error:
             raise TypeError(f"{about} has a type that msgspec cannot decode") from error
+
+
+def _for_caller(text: str) -> str:
+    text = text.replace(f"`str` matching regex {_ID_PATTERN!r}", _AN_ID)
+    return shorten(text.encode(), _MAX_REASON).decode()
 
 
 def _checked_survey(hint: Any, default: Any) -> Survey:

@@ -27,6 +27,7 @@ from nuntwist.app.signatures.json_types import (
 )
 from nuntwist.client.values import decode_exactly, dump_model, plain_scalar
 from nuntwist.client.values.models import is_model
+from nuntwist.client.values.table_models import load_fields
 
 _ARRAYS: Final = (list, tuple, set, frozenset)
 _PLAIN: Final = frozenset([str, int, float, bool, NoneType])
@@ -235,6 +236,7 @@ def _narrowed(kind: Any, model: Any) -> Any:
     """Return a model as an instance of one of its base classes, without running validators."""
     if type(model) is kind:
         return model
+    load_fields(model)
     narrowed = copy(model)
     object.__setattr__(narrowed, "__class__", kind)
     for name in vars(model).keys() - kind.model_fields.keys():

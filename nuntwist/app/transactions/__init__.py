@@ -7,5 +7,6 @@ retried like any other write.
 - ``calls``          the operation ``call``: who may call, the limits, and the result
 - ``context``        what a transaction can read and write
 - ``fatal_calls``    refuses the retry of a call that has ended the process
+- ``generated_keys`` the keys of ``context.add``
 - ``staged_writes``  the writes of a context that are not applied yet
 """

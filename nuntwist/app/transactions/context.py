@@ -15,9 +15,10 @@ from twisted.internet.defer import Deferred
 from nuntwist.access.policy import Action
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
+from nuntwist.app.transactions.generated_keys import GENERATOR
 from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
 from nuntwist.base.log_entry import VALUE
-from nuntwist.client.calls.arguments import check_fields
+from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.calls.options import Query, Range, params_of, require_object
 from nuntwist.client.database import Entries
 from nuntwist.client.values import decode, encode
@@ -206,6 +207,21 @@ class Context:
         if options:
             self._check_options(name, WriteOptions, options)
         self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))
+
+    def add(
+        self,
+        prefix: str,
+        value: object,
+        *,
+        ttl_ms: int | None = None,
+        ephemeral: bool | None = None,
+    ) -> str:
+        """Store a value under a new key that begins with ``prefix``, and return the key. The keys
+        sort by time, also among those of the clients' ``add``. The options are those of ``set``."""
+        check_value("prefix", str, prefix)
+        key = GENERATOR.next(prefix, self.now)
+        self.set(key, value, ttl_ms, ephemeral=ephemeral)
+        return key
 
     def merge(self, key: str, members: object, **options: Unpack[WriteOptions]) -> None:
         """Merge fields into an existing object; a field set to None is removed."""

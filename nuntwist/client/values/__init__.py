@@ -1,9 +1,10 @@
 """The messages of a node as structs, and the encoding of values.
 
-Two modules help to decode a value into the type that an application asks for:
+Three modules help to decode a value into the type that an application asks for:
 
 - ``hints``   finds the constraints in a type hint, and the library that enforces them
 - ``models``  lets Pydantic validate and describe its own types
+- ``table_models``  validates the classes of SQLModel that would skip their validation
 
 ``unset`` encodes patches and arguments, which omit the unset fields of Pydantic models.
 """
@@ -24,6 +25,7 @@ from msgspec import MsgspecError, Raw, Struct, convert, field, json, to_builtins
 from nuntwist.client.errors import Invalid, NotJSON, WrongType
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
+from nuntwist.client.values.table_models import load_fields
 
 MISSING: Final = Raw()
 """Stands for an absent value. It is falsy, unlike the ``Raw`` of JSON's null."""
@@ -189,6 +191,7 @@ def dump_model(model: Any, by_alias: bool = True, **options: Any) -> Any:
 
     :param options: those of ``model_dump``.
     """
+    load_fields(model)
     dump = partial(model.model_dump, by_alias=by_alias, round_trip=True, **options)
     return _restored(dump(mode="json"), dump(warnings=False))
 

@@ -290,6 +290,8 @@ class Survey:
             item is None
             or isinstance(item, str | int | float | Enum)
             or kind.__name__ in _DOCUMENTATION
+            # This describes a column in SQL, not the value.
+            or (package, kind.__name__) == ("sqlmodel", "FieldInfoMetadata")
         ):
             pass
         elif kind is not item and hasattr(item, "__is_annotated_types_grouped_metadata__"):

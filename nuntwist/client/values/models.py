@@ -5,16 +5,32 @@ from __future__ import annotations
 
 import inspect
 import sys
+from collections.abc import Sequence
 from importlib import import_module
 from typing import Annotated, Any, Final
 
-from msgspec import Meta, ValidationError, convert
+from msgspec import Meta, MsgspecError, ValidationError, convert, json
+
+from nuntwist.client.values.table_models import DECODING, validate_tables_in
 
 MAX_ERRORS: Final = 1_000
 """If a value has more validation errors than this, only their number is reported. Describing the
 first error would be expensive, because Pydantic can only describe all errors at once."""
 _MAX_MESSAGE: Final = 160
 _MAX_PATH: Final = 80
+
+
+class InvalidValue(ValueError):
+    """Pydantic has refused a value.
+
+    :ivar reason: the message without the place.
+    :ivar path: the fields and positions that lead to the invalid part.
+    """
+
+    def __init__(self, reason: str, place: str = "", path: Sequence[str] = ()) -> None:
+        super().__init__(f"`{place}`: {reason}" if place else reason)
+        self.reason = reason
+        self.path = path
 
 
 def is_pydantic_type(kind: Any) -> bool:
@@ -81,6 +97,7 @@ class Adapter:
             # Build the validator now; otherwise a type with an undefined reference would fail only
             # at its first use.
             self._adapter.validator.title  # noqa: B018
+            validate_tables_in(self._adapter.core_schema)
         except (self._pydantic.PydanticUserError, NameError) as error:
             raise TypeError(str(error).splitlines()[0].partition(". Set `")[0]) from None
         has_option = "by_name" in inspect.signature(self._adapter.validate_json).parameters
@@ -94,12 +111,15 @@ class Adapter:
     def decode(self, text: Any) -> Any:
         """Return the value of a JSON text.
 
-        :raise ValueError: with a short description of the first error, without the value.
+        :raise InvalidValue: with a short description of the first error, without the value.
         """
+        token = DECODING.set(self._options)
         try:
             return self._adapter.validate_json(b"[%b]" % bytes(text), **self._options)[0]
         except self._pydantic.ValidationError as error:
-            raise ValueError(_first_error(error)) from None
+            raise _first_error(error, text) from None
+        finally:
+            DECODING.reset(token)
 
     def schema(self, **options: Any) -> dict[str, Any]:
         """Return the JSON Schema of the type, or an empty one if Pydantic cannot describe it.
@@ -113,13 +133,31 @@ class Adapter:
         return {"allOf": wrapped["prefixItems"], "$defs": wrapped.get("$defs", {})}
 
 
-def _first_error(error: Any) -> str:
+def _first_error(error: Any, text: Any) -> InvalidValue:
     if error.error_count() > MAX_ERRORS:
-        return f"{error.error_count():,} values are invalid"
+        return InvalidValue(f"{error.error_count():,} values are invalid")
     first = error.errors(include_url=False, include_context=False, include_input=False)[0]
     message = _cut(first["msg"], _MAX_MESSAGE)
-    path = _cut(".".join(map(str, first["loc"][1:])), _MAX_PATH)
-    return f"`{path}`: {message}" if path else message
+    place = _cut(".".join(map(str, first["loc"][1:])), _MAX_PATH)
+    return InvalidValue(message, place, _path_of(first, text))
+
+
+def _path_of(error: Any, text: Any) -> list[str]:
+    """Return the steps of an error's location that exist in the JSON text, and the name of a
+    missing field. Pydantic's location also has the names of a union's members."""
+    try:
+        value = json.decode(text)
+    except (MsgspecError, RecursionError):
+        return []
+    steps = list(error["loc"][1:])
+    missing = [steps.pop()] if steps and error["type"].startswith("missing") else []
+    path = []
+    for step in steps:
+        is_item = isinstance(value, list) and isinstance(step, int) and 0 <= step < len(value)
+        if is_item or (isinstance(value, dict) and step in value):
+            value = value[step]
+            path.append(step)
+    return [str(step) for step in path + missing]
 
 
 def _cut(text: str, length: int) -> str:

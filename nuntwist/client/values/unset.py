@@ -88,7 +88,9 @@ class _Encoder:
         if is_model(type(value)):
             if value.__pydantic_root_model__:
                 return self._excluded(value.root)
-            children = (vars(value) | (value.model_extra or {})).items()
+            # Other attributes, such as the relationships of SQLModel, may form a cycle.
+            fields = {name: vars(value).get(name) for name in type(value).model_fields}
+            children = (fields | (value.model_extra or {})).items()
             if value is not self._complete:
                 unset = type(value).model_fields.keys() - value.model_fields_set
                 omitted = [name for name in unset if self._may_omit(value, name)]

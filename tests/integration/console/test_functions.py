@@ -15,7 +15,7 @@ from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.console import Console, check_accessible
 from tests.support.browsers.console import console as console  # a fixture
-from tests.support.processes.harness import Process
+from tests.support.processes.harness import Process, wait_until
 
 FUNCTIONS = """
 from nuntwist.app import App
@@ -48,7 +48,7 @@ async def clean_up(db) -> None:
 
 @app.job(cron="0 9 29 2 *", timezone="UTC")
 async def digest(db) -> None:
-    pass
+    await db.increment("digests")
 """
 
 
@@ -106,6 +106,9 @@ def test_failed_jobs_are_listed_retried_and_discarded(console: Console) -> None:
         page.get_by_role("heading", name="Jobs").evaluate("heading => heading.scrollIntoView()")
         expect(page.get_by_role("button", name="Retry").first).to_be_in_viewport()
         check_accessible(page)
+
+        jobs.filter(has_text="digest").get_by_role("button", name="Run now").click()
+        wait_until(lambda: db.get("digests") == 1, "the early run")
 
         page.get_by_label("State of the jobs").select_option("failed")
         expect(jobs).to_have_count(2)

@@ -1,4 +1,4 @@
-// A table to page through the stored jobs of a database, and to retry or discard them.
+// A table to page through the stored jobs of a database, and to run, retry or discard them.
 
 import { h } from "../ui/dom.js";
 import { below, panel, records, withId } from "../admin/panels.js";
@@ -12,23 +12,24 @@ import { badge, button, card, clipped, confirm, counted, empty, number, toast } 
 
 const REFRESH_MS = 3_000;
 const COLUMNS = ["Job", "State", "Last error", "Actions"];
-/** @type {Record<string, {title: string, tone?: "info" | "warn" | "bad"}>} */
+/** @type {Record<string, {title: string, tone?: "info" | "warn" | "bad", action?: string}>} */
 const STATES = {
-  failed: { title: "Failed", tone: "bad" },
-  held: { title: "Held after a restore", tone: "warn" },
+  failed: { title: "Failed", tone: "bad", action: "Retry" },
+  held: { title: "Held after a restore", tone: "warn", action: "Release" },
   missing: { title: "Function missing", tone: "warn" },
   running: { title: "Running", tone: "info" },
-  scheduled: { title: "Scheduled" },
+  scheduled: { title: "Scheduled", action: "Run now" },
 };
 
 /** Make the buttons of a job. @param {Job} job @param {Database} db
  * @param {() => Promise<void>} refresh */
 function jobActions({ id, name, state }, db, refresh) {
-  const retry = button(state === "held" ? "Release" : "Retry", async () => {
+  const { action } = STATES[state];
+  const retry = async () => {
     await db.request("retry_job", { id });
-    toast("The job is scheduled.");
+    toast(state === "held" ? "The job is scheduled." : "The job is due now.");
     await refresh();
-  });
+  };
   const discard = button("Discard", async () => {
     const text = ["This job of ", h("code", {}, name), " will never be completed."];
     if (!(await confirm("Discard this job?", text, "Discard"))) return;
@@ -36,11 +37,10 @@ function jobActions({ id, name, state }, db, refresh) {
     toast("The job was discarded.");
     await refresh();
   });
-  const waitsForAdmin = state === "failed" || state === "held";
   return h(
     "div",
     { class: "line" },
-    waitsForAdmin && withId(`retry-${id}`, retry),
+    action ? withId(`retry-${id}`, button(action, retry)) : null,
     withId(`discard-${id}`, discard),
   );
 }
