@@ -110,6 +110,7 @@ def test_the_calls_of_a_closed_tab_run_once_and_in_order(
     assert second.evaluate("db.call('append', { word: 'c' })") == ["a", "b", "c"]
     assert second.evaluate("errors") == [["append", "The word is empty."]]
     second.wait_for("(await stored()) === 0")
+    assert second.evaluate("db.call('append', { word: 1 }).catch((e) => e.data.path)") == "/word"
 
 
 def test_a_pending_write_shows_the_time_of_the_node(open_tab: Callable[[], Tab]) -> None:

@@ -106,6 +106,6 @@ export function jobsCard({ db, signal }) {
         next !== null && pageButton("Next", [...visited, next]),
       ),
   ]);
-  const text = "A failed job stays until you retry or discard it.";
+  const text = "A failed job is removed after 14 days, unless it repeats.";
   return card({ title: "Jobs", text, actions: [filter] }, listed.element);
 }
