@@ -113,7 +113,7 @@ def test_the_end_of_a_run_is_stored_and_reported(
     if is_cancelled:
         store.jobs.clear()
     failure = Failure(OSError("no")) if fails else None
-    store.outcomes.ended(store, store.entry, Mock(every=9, cron=None), failure)
+    store.outcomes.ended(store, store.entry, Mock(every=9, cron=None, attempts=10), failure)
     assert store.headers() == ([] if is_cancelled else expected)
     assert (store.counters.job_runs, store.counters.job_errors) == (1, fails)
     assert store.calls.failed.called == store.calls.recent_errors.add.called == fails
