@@ -506,5 +506,20 @@ tests:
             exp_annotations:
               summary: "Threads of an application on a outlive their runs."
               description: >-
-                Give the network calls of the function a timeout. It is not started again while 16
-                of its threads are blocked.
+                Give the network calls of the function a timeout. Each such thread makes the node
+                replace its application process.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_application_crashes_total{job="nuntwist", instance="a"}'
+        values: 0+1x30
+      - series: 'nuntwist_application_crashes_total{job="nuntwist", instance="b"}'
+        values: 0x10 1x20
+    alert_rule_test:
+      - alertname: NuntwistApplicationCrashing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The application process on a keeps exiting."
+              description: The server log has the reason, and names the functions that were running.

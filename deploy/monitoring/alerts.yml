@@ -269,6 +269,14 @@ groups:
             Look for slow runs with nun-db jobs list --state running, for a low concurrency, and for
             blocked threads in the server log.
 
+      - alert: NuntwistApplicationCrashing
+        expr: sum by (job, instance) (increase(nuntwist_application_crashes_total[15m])) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "The application process on {{ $labels.instance }} keeps exiting."
+          description: The server log has the reason, and names the functions that were running.
+
       - alert: NuntwistThreadsAbandoned
         expr: sum by (job, instance) (increase(nuntwist_threads_abandoned_total[15m])) > 3
         labels:
@@ -276,5 +284,5 @@ groups:
         annotations:
           summary: "Threads of an application on {{ $labels.instance }} outlive their runs."
           description: >-
-            Give the network calls of the function a timeout. It is not started again while 16 of
-            its threads are blocked.
+            Give the network calls of the function a timeout. Each such thread makes the node
+            replace its application process.

@@ -127,6 +127,9 @@ class Counters:
         "jobs_expired", "Failed jobs that were removed because of their age."
     )
     threads_abandoned: int = _event("threads_abandoned", "Threads that have outlived their run.")
+    application_crashes: int = _event(
+        "application_crashes", "Unexpected exits of the application process."
+    )
     orders_refused: int = _event("orders_refused", "Queries refused at a limit on indexes.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
     growth_refusals: int = _event("growth_refusals", "Writes refused because of [auth] growth.")
@@ -207,6 +210,7 @@ class NodeInfo:
     :ivar process_id: when it started, in milliseconds since 1970; NunDB ranks nodes by it.
     :ivar user: the name of the admin.
     :ivar password: the password of the admin; never shown.
+    :ivar node_id: identifies the node across restarts.
     """
 
     address: str
@@ -214,3 +218,4 @@ class NodeInfo:
     password: bytes = field(repr=False)
     process_id: int
     role: str = "StartingUp"
+    node_id: int = 0

@@ -342,6 +342,11 @@ class Settings:
     app_database: str = setting(
         "NUN_APP_DB", str, "app", "Database of the application's functions", option="db",
     )
+    app_data: str = setting(
+        "NUN_APP_DATA", path, "",
+        "Folder for the files that the application writes; by default `app-data` in the data"
+        " directory",
+    )
     accounts_url: str = setting(
         "NUN_ACCOUNTS_URL", base_url, ACCOUNTS_URL,
         "Accounts server that signs the tokens for rules with `[auth.accounts]`",

@@ -223,6 +223,10 @@ class TimeLimit:
             try:
                 value = yield awaited
                 resume = coroutine.send
+            except GeneratorExit:
+                # The garbage collector may have closed the coroutine already.
+                self.run(name, coroutine.close)
+                raise
             except BaseException as error:
                 value = error
                 resume = coroutine.throw

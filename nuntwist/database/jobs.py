@@ -10,6 +10,7 @@ from sortedcontainers import SortedList
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 
+Processes: TypeAlias = tuple[tuple[int, str], ...]
 DueJob: TypeAlias = tuple[int, int, bytes]
 """The due time of a job, the log index of its entry, and its key."""
 
@@ -19,8 +20,8 @@ class Header(Struct, frozen=True, omit_defaults=True, gc=False):
 
     :ivar name: the name of its function.
     :ivar due: when it runs next, in milliseconds since 1970. For a failed job, when it failed.
-    :ivar attempts: the number of runs that have failed or were interrupted. For a repeating job,
-        these are the failures since its last success.
+    :ivar attempts: the number of runs that have failed. For a repeating job, these
+        are the failures since its last success.
     :ivar error: why the last of them failed.
     :ivar has_failed: whether its attempts are used up.
     :ivar repeats: whether it is the next run of a function with ``every`` or ``cron``.
@@ -33,11 +34,14 @@ class Header(Struct, frozen=True, omit_defaults=True, gc=False):
     :ivar nonce: makes the id of a job with a key differ from those of the jobs that it replaces.
     :ivar is_started: whether a run has begun, and its end is not stored.
     :ivar runs: the number of runs that have begun.
-    :ivar interruptions: how many of its latest runs in a row were interrupted by the loss of the
-        primary.
+    :ivar interruptions: how many of its latest runs in a row were interrupted by a crash of
+        their process.
+    :ivar processes: for a job that runs inside the node, the node id and a random id of each
+        process that has started a run and stored no outcome. A node that finds its own id
+        with another random id knows that its process has died.
     :ivar predecessor: if a job of the same function has scheduled this one and has not finished
         yet, the id of that job; otherwise empty. That job's interruptions count against this one
-        too. Otherwise a job that schedules its successor and then crashes the node would crash it
+        too. Otherwise a job that schedules its successor and then crashes its process would do so
         for ever.
     """
 
@@ -56,11 +60,14 @@ class Header(Struct, frozen=True, omit_defaults=True, gc=False):
     runs: int = 0
     interruptions: int = 0
     predecessor: str = ""
+    processes: Processes = ()
 
-    def scheduled_by(self, job_id: str, interruptions: int) -> Header:
+    def scheduled_by(self, job_id: str, interruptions: int, processes: Processes) -> Header:
         """Return a copy that records the running job that has scheduled this one, and inherits that
         job's count of interruptions."""
-        return structs.replace(self, predecessor=job_id, interruptions=interruptions)
+        return structs.replace(
+            self, predecessor=job_id, interruptions=interruptions, processes=processes
+        )
 
     def due_in(self, seconds: float, now: int) -> Header:
         """Return a copy that is due ``seconds`` after ``now``, which is in milliseconds since

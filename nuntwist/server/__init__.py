@@ -26,4 +26,6 @@ In reading order:
 - ``deleted_files`` detects that files of the data directory were deleted.
 - ``slow_steps`` logs what was running when the reactor was blocked.
 - ``workers/`` lets a node use several cores.
+- ``app_process/`` runs an application's jobs and routes in a process of their own.
+- ``children/`` supervises both kinds of child process.
 """

@@ -26,6 +26,8 @@ DARWIN_OPEN_MAX = 10_240
 """The limit of open files that every version of macOS grants."""
 PROCESS_MEMORY = 100 << 20
 """The resident memory of a process without data, in bytes."""
+APP_PROCESS_MEMORY = 128 << 20
+"""The bytes that are left for an application process, which suffice for several large SDKs."""
 PROCESS_RESERVATIONS = {resource.RLIMIT_DATA: 150 << 20, resource.RLIMIT_AS: 750 << 20}
 """The bytes of RLIMIT_DATA and RLIMIT_AS that a node uses before it stores any data. Both limits
 also count the unused part of each thread's stack (8 MiB). RLIMIT_AS also counts the shared
@@ -87,17 +89,22 @@ def _allowed_files(wanted: int, may_raise: bool) -> int:
     return soft
 
 
-def memory_limit(config: NodeConfig, root: Path = Path("/")) -> int:
+def memory_limit(
+    config: NodeConfig, root: Path = Path("/"), *, has_app_process: bool = False
+) -> int:
     """The configured memory limit, or half of the memory that each process has left for data.
 
     The other half is for clients, indexes, snapshots and the fragmentation of the heap.
 
     :param root: the directory that contains ``proc`` and ``sys``.
+    :param has_app_process: whether to leave room for an application process beside each process.
     """
     if config.max_memory is not None:
         return config.max_memory
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     available = min([machine, *_cgroup_limits(root)]) // config.workers - PROCESS_MEMORY
+    if has_app_process:
+        available -= APP_PROCESS_MEMORY
     # A resource limit applies to each process separately, so workers do not share it.
     for kind, reserved in PROCESS_RESERVATIONS.items():
         soft = resource.getrlimit(kind)[0]
@@ -125,7 +132,7 @@ def _cgroup_limits(root: Path) -> Iterator[int]:
                 yield int((root / "sys/fs/cgroup" / controllers / directory / name).read_text())
 
 
-def node_limits(config: NodeConfig) -> Limits:
+def node_limits(config: NodeConfig, *, has_app_process: bool = False) -> Limits:
     """The size limits and quotas that apply to commands, watches and databases."""
     return Limits(
         line=config.max_line,
@@ -138,7 +145,7 @@ def node_limits(config: NodeConfig) -> Limits:
         replay=config.max_oplog_bytes // 4,
         partitions=config.s3_number_of_partitions,
         quota=Quota(config.max_keys, config.max_database_size),
-        memory=memory_limit(config),
+        memory=memory_limit(config, has_app_process=has_app_process),
         jobs=config.max_jobs,
     )
 

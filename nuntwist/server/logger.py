@@ -314,7 +314,7 @@ class _FloodLimit:
 
 def render_text(event: LogEvent) -> str:
     """Render an event as a line, with a traceback after an error; empty if it has no message."""
-    record = _record(event)
+    record = record_of(event)
     if not record:
         return ""
     # Leave classes and private modules out of the logger's name.
@@ -335,7 +335,7 @@ def render_text(event: LogEvent) -> str:
 
 def render_json(event: LogEvent) -> str:
     """Render an event as one JSON object on one line; empty if it has no message."""
-    record = _record(event)
+    record = record_of(event)
     # json.dumps escapes non-ASCII characters. That matters, because some programs treat U+2028 as
     # the end of a line.
     return json.dumps(record) + "\n" if record else ""
@@ -346,7 +346,7 @@ def clean(text: str) -> str:
     return _UNSAFE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
-def _record(event: LogEvent) -> dict[str, Any]:
+def record_of(event: LogEvent) -> dict[str, Any]:
     """Return the parts of an event that are written; empty if it has no message."""
     # Events from Twisted's legacy API (twisted.python.log) include the traceback in their text, so
     # use only their "why" field as the message of a failure.

@@ -6,7 +6,7 @@ Time, files and the reactor are arguments. A test builds a node on a Clock with 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -17,6 +17,7 @@ from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
 from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.app.execution.executor import Executor
 from nuntwist.app.execution.threads import Threads, no_threads
 from nuntwist.app.jobs.operations import Jobs
 from nuntwist.app.plugins.commands import PluginCommands
@@ -101,6 +102,8 @@ class Node:
         when keys and tokens expire and which write wins between linked sites.
     :param call_at_end: schedules a call for the end of the reactor's iteration.
     :param call_from_thread: schedules a call in the reactor's thread, for jobs that run in threads.
+    :param executors: run the plain jobs and the routes of applications outside this process, by
+        the name of their database.
     :param is_new: whether this node has never had data; it may then start from snapshots alone.
     :param is_worker: whether this is a worker process, which runs no change listeners.
     :param plugins: objects that provide the interfaces of plugins.
@@ -133,6 +136,8 @@ class Node:
         limits: Limits | None = None,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         call_from_thread: CallFromThread = no_threads,
+        executors: Mapping[bytes, Executor] | None = None,
+        counters: Counters | None = None,
         is_new: bool = False,
         is_worker: bool = False,
         plugins: Sequence[Any] = (),
@@ -152,12 +157,11 @@ class Node:
         self._is_new = is_new
         # Build the databases, and the pipeline that runs, logs and responds to client commands.
         limits = self.limits = limits or Limits()
-        counters = self.counters = Counters()
+        counters = self.counters = counters or Counters()
         catalogue = self.catalogue = Catalogue(limits.quota, limits.memory)
         stamps = self.stamps = StampClock(clock)
         self.foreign_stamps = ForeignStamps(stamps, counters)
         self.registry = Registry()
-        self.threads = Threads(clock, call_from_thread, counters)
         self.plugin_calls = PluginCalls(counters, clock, time_limit or TimeLimit())
         validators = Validators(filter(IWriteValidator.providedBy, plugins), self.plugin_calls)
         journal = self.journal = Journal(oplog, stamps, fatal)
@@ -184,16 +188,15 @@ class Node:
         self._add_monitoring()
         self._add_archives()
         self._add_operations()
-        self._add_local_access()
+        self._add_local_access(call_from_thread, executors or {})
         self.parts = self._list_parts(is_worker)
 
     def _list_parts(self, is_worker: bool) -> list[NodePart]:
         return [
-            # The application's code stops before the threads and sessions that it uses.
+            # The application's code stops before the sessions that it uses.
             *(() if is_worker else self._listening),
             self.jobs,
             self.routes,
-            self.threads,
             self.local_requests,
             # Jobs and links note where an epoch begins, so they precede the other parts that write.
             self.links,
@@ -345,7 +348,9 @@ class Node:
             begin_restore,
         )
 
-    def _add_local_access(self) -> None:
+    def _add_local_access(
+        self, call_from_thread: CallFromThread, outside: Mapping[bytes, Executor]
+    ) -> None:
         """Build the parts that run background jobs and HTTP routes, and that give plugins and an
         embedding program in-process access to the data. Call this after ``_add_operations``."""
         catalogue = self.catalogue
@@ -356,12 +361,17 @@ class Node:
         own = partial(NodeSession, self.pipeline)
         self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
         calls = self.plugin_calls
+        executors = {
+            name: outside.get(name) or Threads(call_from_thread, scheduler, self.counters)
+            for name in self.functions.apps
+        }
         self.jobs = Jobs(
+            info=self.info,
             apps=self.functions.apps,
             writer=self.writer,
             requests=self.local_requests,
             calls=calls,
-            threads=self.threads,
+            executors=executors,
             scheduler=scheduler,
         )
         self.registry.add(self.jobs)
@@ -369,7 +379,7 @@ class Node:
             apps=self.functions.apps,
             requests=self.local_requests,
             scheduler=scheduler,
-            threads=self.threads,
+            executors=executors,
             calls=calls,
         )
         self._listening = [

@@ -37,8 +37,7 @@ from nuntwist.base.addresses import listening_name
 from nuntwist.base.heap import freeze_heap, permanent_objects, tune_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
-from nuntwist.base.metrics import NodeInfo
-from nuntwist.base.time_limit import TimeLimit
+from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.client.connection import Connection, Settings
 from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
@@ -63,6 +62,7 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
+from nuntwist.server.app_process.setup import AppSetup, set_up_app
 from nuntwist.server.application import app_plugins, warn_of_other_rules
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.deleted_files import DeletedFiles
@@ -146,7 +146,6 @@ class NodeService(MultiService):
         self._oplog_factory = oplog_factory or FileOplog
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
-        self._time_limit = TimeLimit()
         self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
         self._is_open = self._started = False
 
@@ -206,11 +205,16 @@ class NodeService(MultiService):
 
     def _build(self) -> None:
         config = self.config
-        plugins = [*find_plugins(config.plugins), *app_plugins(config), *self._plugins]
+        plugins = find_plugins(config.plugins)
         files = self._files = DiskFiles(config.dbs_dir)
         files.ignore_in_git()
         files.lock()
         self._closing.callback(files.unlock)
+        counters = Counters()
+        if self._owns_process and config.app:
+            self._app = set_up_app(config, counters, self._reactor, self._clock)
+        else:
+            self._app = AppSetup(config, app_plugins(config))
         identity = Identity(files, random.SystemRandom())
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
@@ -232,6 +236,7 @@ class NodeService(MultiService):
                 config.user.encode(),
                 config.password.encode(),
                 int(self._clock.wall() * 1000),
+                node_id=identity.node_id,
             ),
             oplog=self._oplog,
             storage=self._storage,
@@ -241,15 +246,17 @@ class NodeService(MultiService):
             clock=self._clock,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
             call_from_thread=self._reactor.callFromThread,
-            limits=node_limits(config),
+            executors=self._app.executors,
+            counters=counters,
+            limits=node_limits(config, has_app_process=self._app.supervisor is not None),
             is_new=identity.epoch == NO_EPOCH,
             is_worker=self._is_worker,
-            plugins=plugins,
+            plugins=[*plugins, *self._app.apps, *self._plugins],
             fetch=self._fetch,
             accounts_url=config.accounts_url,
             dial=self._dial,
             fatal=self._end_after_exception,
-            time_limit=self._time_limit,
+            time_limit=self._app.time_limit,
         )
 
     def _address(self) -> str:
@@ -426,6 +433,7 @@ class NodeService(MultiService):
             self.node.links.reports,
             host=lambda: host_metrics(config.dbs_dir, certificates.expiries()),
             jobs=self.node.jobs.summaries,
+            is_app_starting=self._app.is_starting,
         )
         responses = HttpResource(
             pipeline,
@@ -471,7 +479,7 @@ class NodeService(MultiService):
                         self._logger.info("open http://127.0.0.1:{port}/", port=number)
 
     def _plan_workers(self) -> None:
-        config = self.config
+        config = self._app.config
         node = self.node
         if config.workers == 1:
             return
@@ -538,8 +546,8 @@ class NodeService(MultiService):
             self._fast_loop.install()
             self._closing.callback(self._fast_loop.uninstall)
         if self._owns_process and self.config.function_timeout:
-            self._time_limit.start(self.config.function_timeout)
-            self._closing.callback(self._time_limit.stop)
+            self._app.time_limit.start(self.config.function_timeout)
+            self._closing.callback(self._app.time_limit.stop)
         functions = self.node.functions
         if self._owns_process and functions.apps:
             functions.fatal_calls.open(self.config.dbs_dir, self.config.function_timeout)
@@ -559,7 +567,7 @@ class NodeService(MultiService):
             self._ready_notice.ready.addCallback(
                 lambda _: warn_of_other_rules(self.config, self.node.catalogue)
             )
-            self._add(self._ready_notice)
+            self._app.start().addCallback(lambda _: self._add(self._ready_notice))
 
     def _notify(self, state: bytes) -> None:
         """Do nothing: an embedded node must not notify systemd. ``NodeProgram`` overrides this."""
@@ -590,6 +598,9 @@ class NodeService(MultiService):
         return Deferred.fromCoroutine(self._stop()) if was_running else succeed(None)
 
     async def _stop(self) -> None:
+        supervisor = self._app.supervisor
+        if supervisor is not None:
+            supervisor.stop_spawning()
         # Jobs and child services finish first, while they can still write.
         await self.node.jobs.finish()
         stopped_later = (self._listeners, self._workers, self._schedule)
@@ -603,6 +614,7 @@ class NodeService(MultiService):
         await self._disconnect_clients()
         # Nothing writes once the parts have stopped, so the flush covers the whole log.
         self.node.stop()
+        app_stopped = succeed(None) if supervisor is None else supervisor.stop()
         await self._replicas.flush()
         await self._replicas.stop()
         # Scheduled snapshots run until here, because they make room in a full log.
@@ -613,6 +625,7 @@ class NodeService(MultiService):
             await self._last_snapshot()
         if self._oplog.failed is None:
             self._replicas.record_stopped()
+        await app_stopped
         self._logger.info("stopped")
 
     async def _disconnect_clients(self) -> None:

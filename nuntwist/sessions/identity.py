@@ -36,13 +36,14 @@ class JobRun:
     """One execution of a background job. The job makes its requests through an in-process session.
 
     :ivar name: the name of the job's function.
-    :ivar interruptions: how many runs of the job in a row were interrupted by the loss of the
-        primary.
+    :ivar interruptions: how many runs of the job in a row were interrupted by a crash.
+    :ivar processes: as in the job's ``Header``.
     """
 
     job_id: str
     name: str
     interruptions: int
+    processes: tuple[tuple[int, str], ...] = ()
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -3,5 +3,6 @@
 - ``database``         the ``db`` that a job or a route gets
 - ``queue``            chooses the job or the request that starts next
 - ``scheduling``       ``db.schedule`` and ``db.cancel``
-- ``threads``          runs plain ``def`` functions in threads
+- ``executor``         the interface for running plain ``def`` functions
+- ``threads``          the executor inside the node; ``server/app_process`` has the other one
 """

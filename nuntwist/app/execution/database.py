@@ -1,4 +1,4 @@
-"""The ``db`` of a job: the Python client, with its requests run inside the process."""
+"""The ``db`` of a job: the Python client, with its requests run by its own node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from nuntwist.app.execution.scheduling import (
 )
 from nuntwist.client import blocking, twisted
 from nuntwist.client.calls.options import Timed
-from nuntwist.operations.in_process.local_driver import CallFromThread, LocalDriver, ThreadDriver
+from nuntwist.client.driver import Driver
+from nuntwist.operations.in_process.local_driver import LocalDriver
 
 
 class Database(blocking.Database):
@@ -30,10 +31,8 @@ class Database(blocking.Database):
 
     inner: SchedulingDatabase
 
-    def __init__(
-        self, driver: LocalDriver, call_from_thread: CallFromThread, job_id: str, attempt: int
-    ) -> None:
-        super().__init__(SchedulingDatabase(ThreadDriver(driver, call_from_thread)))
+    def __init__(self, driver: Driver, job_id: str, attempt: int) -> None:
+        super().__init__(SchedulingDatabase(driver))
         self.job_id = job_id
         self.attempt = attempt
 

@@ -4,7 +4,7 @@ starve the others."""
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from itertools import count, islice
 from typing import Final, NamedTuple, TypeAlias
 
@@ -99,7 +99,10 @@ class JobQueue:
         return self._not_due[0].due if self._not_due else None
 
     def choose(
-        self, charged_addresses: Collection[str], may_start: Callable[[str], bool]
+        self,
+        charged_addresses: Collection[str],
+        may_start: Callable[[str], bool],
+        abandoned: Iterable[str] = (),
     ) -> QueuedJob | None:
         """Return the job that should start next; None if none can start. The caller removes it.
 
@@ -110,18 +113,20 @@ class JobQueue:
 
         :param charged_addresses: the address of each running job.
         :param may_start: returns whether the function with a name may have another run.
+        :param abandoned: the address of each thread that has outlived its run. Such a thread counts
+            against the share of its address, but takes no slot from others.
         """
         free_slots = MAX_RUNNING - len(charged_addresses)
         if free_slots <= 0:
             return None
         running = Counter(charged_addresses)
+        running.update(filter(None, abandoned))
         candidates = [
             next(iter(lane.values()))
             for name, lanes in self._lanes.items()
             if lanes and may_start(name)
-            # Fewer than MAX_RUNNING jobs are running, so at least one of the first MAX_RUNNING
-            # addresses has no running job. The later ones therefore need not be examined.
-            for charged_address, lane in islice(lanes.items(), MAX_RUNNING)
+            # At least one of these addresses has no thread, so later ones need not be examined.
+            for charged_address, lane in islice(lanes.items(), MAX_RUNNING + len(running))
             if not charged_address or running[charged_address] < free_slots
         ]
         if not candidates:

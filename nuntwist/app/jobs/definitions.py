@@ -9,6 +9,7 @@ from typing import Any, Final, TypedDict
 
 from msgspec import structs
 
+from nuntwist.app.execution.database import Database
 from nuntwist.app.execution.queue import MAX_RUNNING
 from nuntwist.app.jobs.cron import Cron
 from nuntwist.app.signatures.function import Function
@@ -74,6 +75,13 @@ class Job(Function):
         fields = structs.fields(self.arguments.struct)
         if self.repeats and any(field.required for field in fields):
             raise TypeError(f"the job {self.name} repeats, so it cannot require arguments")
+
+    def invoke(self, db: Database, arguments: bytes) -> None:
+        """Call a plain function with its stored arguments. This runs in the job's thread."""
+        returned = self.function(db, **self.decode(arguments))
+        if inspect.iscoroutine(returned):
+            returned.close()
+            raise TypeError("the job has returned a coroutine: run it with asyncio.run(...)")
 
 
 def retry_delay(failed_attempts: int) -> int:

@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from nuntwist.app.application import App
-from nuntwist.app.execution.threads import Threads
+from nuntwist.app.execution.executor import Executor
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.inspection import (
     JobSummary,
@@ -28,6 +28,7 @@ from nuntwist.app.jobs.runner import Isolation, Runner
 from nuntwist.app.signatures.function import Function
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
@@ -68,7 +69,7 @@ class Jobs(NodePart):
     """Runs and manages the jobs of all applications of a node.
 
     :param apps: the applications, by the name of their database.
-    :param threads: runs the plain ``def`` jobs.
+    :param executors: run the plain ``def`` jobs, by the name of their database.
     """
 
     def __init__(
@@ -78,14 +79,15 @@ class Jobs(NodePart):
         writer: Writer,
         requests: LocalRequests,
         calls: PluginCalls,
-        threads: Threads,
+        executors: Mapping[bytes, Executor],
+        info: NodeInfo,
         scheduler: Scheduler,
     ) -> None:
         self._apps = apps
         self._writer = writer
         self._scheduler = scheduler
         self._errors = calls.recent_errors
-        outcomes = Outcomes(writer, calls)
+        outcomes = Outcomes(writer, calls, info)
         isolation = Isolation()
         self._runners = {
             name: Runner(
@@ -94,7 +96,7 @@ class Jobs(NodePart):
                 writer=writer,
                 requests=requests,
                 outcomes=outcomes,
-                threads=threads,
+                executor=executors[name],
                 time_limit=calls.time_limit,
                 isolation=isolation,
                 scheduler=scheduler,
@@ -198,7 +200,7 @@ class Jobs(NodePart):
 
     def step_down(self) -> None:
         """Cancel all runs, and store that they may start again at once. Call this before the node
-        hands over its role, or the next primary treats the runs as interrupted by a crash."""
+        hands over its role, while it can still write."""
         for runner in self._runners.values():
             runner.release()
 
@@ -275,6 +277,7 @@ class Jobs(NodePart):
             is_started=False,
             runs=0,
             interruptions=0,
+            processes=(),
             predecessor="",
         )
         self._writer.decide(database, entry[KEY], header.encode(records.arguments_of(entry)))

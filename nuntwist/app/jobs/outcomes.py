@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import islice
+from secrets import token_hex
 from typing import Final
 
 from msgspec import structs
@@ -14,20 +15,25 @@ from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job, retry_delay
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.jobs import Header, header_of
+from nuntwist.database.jobs import Header, Processes, header_of
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 
 MAX_INTERRUPTIONS: Final = 3
-"""A job fails permanently when this many of its runs in a row were interrupted, as by a crash of
-the primary. A graceful shutdown does not count."""
+"""A job fails permanently when this many of its runs in a row were interrupted by a crash of
+their process. A shutdown or a change of the primary does not count."""
+LOST_SECONDS: Final = 2
+"""The delay of a job whose run has ended without an outcome, through no fault of its own."""
+MAX_PROCESSES: Final = 9
+"""The maximum length of ``Header.processes``."""
 FAILED_DAYS: Final = 14
 """The number of days for which a failed job stays stored."""
 MAX_ERROR: Final = 300
 """The number of characters of an error that are stored with its job."""
-INTERRUPTED: Final = "its run was interrupted, because the primary crashed, hung or lost its role"
+INTERRUPTED: Final = "its run was interrupted, because its process crashed or hung"
 PREDECESSOR_INTERRUPTED: Final = (
     f"the runs that have led to it were interrupted {MAX_INTERRUPTIONS} times in a row"
 )
@@ -47,7 +53,9 @@ class Outcomes:
     """Updates the stored record of a job when a run starts or ends. The node must be accepting
     writes."""
 
-    def __init__(self, writer: Writer, calls: PluginCalls) -> None:
+    def __init__(self, writer: Writer, calls: PluginCalls, info: NodeInfo) -> None:
+        self._info = info
+        self._process_id = token_hex(4)
         self._writer = writer
         self._counters = writer.counters
         self._calls = calls
@@ -66,13 +74,18 @@ class Outcomes:
             )
         self._writer.decide(database, records.new_key(), header.encode(b"{}"))
 
-    def started(self, database: StoredDatabase, entry: LogEntry) -> LogEntry:
+    def started(
+        self, database: StoredDatabase, entry: LogEntry, is_in_node: bool = False
+    ) -> LogEntry:
         """Record that a run begins, and return the new entry of its job."""
         header = header_of(entry)
         # Jobs stored by release 1.2.0 have no count of runs, only one of failed attempts, so use
         # the larger number.
         earlier = header.runs if header.repeats else max(header.runs, header.attempts)
         header = structs.replace(header, is_started=True, runs=earlier + 1, predecessor="")
+        if is_in_node:
+            processes = (*self._of_other_nodes(header), (self._info.node_id, self._process_id))
+            header = structs.replace(header, processes=processes[-MAX_PROCESSES:])
         self._store(database, entry, header)
         return database.jobs[entry[KEY]]
 
@@ -86,16 +99,51 @@ class Outcomes:
             name=header.name,
             id=records.id_of(entry[KEY], header),
         )
-        self._store(database, entry, structs.replace(header, is_started=False))
+        header = structs.replace(header, is_started=False, processes=self._of_other_nodes(header))
+        self._store(database, entry, header)
+
+    def recover(self, database: StoredDatabase, entry: LogEntry) -> None:
+        """Handle a job whose run, or whose predecessor's run, an earlier primary has not ended.
+
+        Other nodes cannot tell a crash from a network outage. So this counts against the job only
+        if it ran inside an earlier process of this node.
+        """
+        header = header_of(entry)
+        has_died = dict(header.processes).get(self._info.node_id) not in (None, self._process_id)
+        if has_died and header.is_started:
+            self.interrupted(database, entry)
+        elif has_died:
+            self.predecessor_interrupted(database, entry)
+        elif header.is_started:
+            self.lost(database, entry, "the primary has changed or restarted")
+        else:
+            others = self._of_other_nodes(header)
+            self._store(database, entry, structs.replace(header, predecessor="", processes=others))
+
+    def _of_other_nodes(self, header: Header) -> Processes:
+        return tuple(process for process in header.processes if process[0] != self._info.node_id)
+
+    def lost(self, database: StoredDatabase, entry: LogEntry, why: str) -> None:
+        """Record that a run has no outcome, for a reason that does not count against its job."""
+        header = header_of(entry)
+        _logger.warn(
+            "the job {name} ({id}) runs again in {delay} s, because {why}",
+            name=header.name,
+            id=records.id_of(entry[KEY], header),
+            delay=LOST_SECONDS,
+            why=why,
+        )
+        header = structs.replace(header, is_started=False, processes=self._of_other_nodes(header))
+        self._store(database, entry, header.due_in(LOST_SECONDS, self.now()))
 
     def interrupted(self, database: StoredDatabase, entry: LogEntry) -> None:
-        """Record that a run was interrupted: an earlier primary started it, but never stored its
-        outcome."""
+        """Record that the process of a run has crashed. This uses up none of the job's attempts,
+        because another function may be the cause."""
         header = header_of(entry)
         header = structs.replace(
             header,
             is_started=False,
-            attempts=header.attempts + 1,
+            processes=self._of_other_nodes(header),
             interruptions=header.interruptions + 1,
             error=INTERRUPTED,
         )
@@ -106,26 +154,31 @@ class Outcomes:
             return
         delay = 2**header.interruptions
         _logger.warn(
-            "the job {name} ({id}) was interrupted, because the primary crashed, hung or lost its"
-            " role; it runs again in {delay} s{how}",
+            "the job {name} ({id}) was interrupted, because its process crashed or hung;"
+            " it runs again in {delay} s{how}",
             name=header.name,
             id=job_id,
             delay=delay,
-            how=", while all other jobs wait" if runs_alone(header) else "",
+            how=", alone in its process" if runs_alone(header) else "",
         )
         self._store(database, entry, header.due_in(delay, self.now()))
 
     def predecessor_interrupted(self, database: StoredDatabase, entry: LogEntry) -> None:
-        """Record that the run which scheduled a job was interrupted on an earlier primary."""
+        """Record that the run which scheduled a job was interrupted by a crash."""
         header = header_of(entry)
-        header = structs.replace(header, predecessor="", interruptions=header.interruptions + 1)
+        header = structs.replace(
+            header,
+            predecessor="",
+            interruptions=header.interruptions + 1,
+            processes=self._of_other_nodes(header),
+        )
         if header.interruptions >= MAX_INTERRUPTIONS:
             header = structs.replace(header, error=PREDECESSOR_INTERRUPTED)
             self._fail(database, entry, header, PREDECESSOR_INTERRUPTED)
             return
         _logger.warn(
             "the job {name} ({id}) was scheduled by a run of the same function that was"
-            " interrupted, because the primary crashed, hung or lost its role",
+            " interrupted, because its process crashed or hung",
             name=header.name,
             id=records.id_of(entry[KEY], header),
         )
@@ -134,7 +187,7 @@ class Outcomes:
 
     def predecessor_ended(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Record that the run which scheduled a job has ended without a crash."""
-        header = structs.replace(header_of(entry), predecessor="", interruptions=0)
+        header = structs.replace(header_of(entry), predecessor="", interruptions=0, processes=())
         self._store(database, entry, header)
 
     def ended(
@@ -143,7 +196,7 @@ class Outcomes:
         """Store the outcome of a run, unless its job was replaced or cancelled meanwhile."""
         is_current = database.jobs.get(entry[KEY]) is entry
         header = header_of(entry)
-        header = structs.replace(header, is_started=False, interruptions=0)
+        header = structs.replace(header, is_started=False, interruptions=0, processes=())
         self._counters.job_runs += 1
         if failure is None:
             header = structs.replace(header, attempts=0, error=None)

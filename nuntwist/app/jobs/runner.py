@@ -1,7 +1,7 @@
 """Starts the due jobs of one application on the primary, and ends their runs.
 
 The start of a run is committed before its code runs. So the next primary, or this node after a
-crash, knows which runs were interrupted, and a job that kills its node cannot do so for ever.
+crash, knows which runs were interrupted, and a job that kills its process cannot do so for ever.
 
 Every event only sets a timer for :meth:`Runner._review`, which compares the runs with the stored
 jobs. So the code of a job never runs in the middle of a request or of a change of role.
@@ -9,7 +9,6 @@ jobs. So the code of a job never runs in the middle of a request or of a change 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from heapq import merge
@@ -20,8 +19,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from nuntwist.app.execution.queue import SLICE_JOBS, JobQueue, QueuedJob
-from nuntwist.app.execution.threads import Threads
+from nuntwist.app.execution.executor import Executor, NotStarted
+from nuntwist.app.execution.queue import MAX_RUNNING, SLICE_JOBS, JobQueue, QueuedJob
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.jobs.outcomes import Outcomes, runs_alone
@@ -78,7 +77,7 @@ class Runner:
         writer: Writer,
         requests: LocalRequests,
         outcomes: Outcomes,
-        threads: Threads,
+        executor: Executor,
         time_limit: TimeLimit,
         isolation: Isolation,
         scheduler: Scheduler,
@@ -90,7 +89,7 @@ class Runner:
         self._clock = writer.clock
         self._requests = requests
         self._outcomes = outcomes
-        self._threads = threads
+        self._executor = executor
         self._time_limit = time_limit
         self._isolation = isolation
         self._scheduler = scheduler
@@ -110,6 +109,7 @@ class Runner:
         self._may_start = True
         self._has_stopped = False
         isolation.runners.append(self)
+        executor.observers.append(self._wake)
         writer.state.feed.of_keys.append((JOB_PREFIX, self._on_change))
 
     def become_primary(self) -> None:
@@ -220,10 +220,8 @@ class Runner:
                     self._writer.decide(database, key, None)
                     continue
                 unscheduled.remove(job.name)
-            if header.is_started:
-                self._outcomes.interrupted(database, entry)
-            elif header.predecessor:
-                self._outcomes.predecessor_interrupted(database, entry)
+            if header.is_started or header.predecessor:
+                self._outcomes.recover(database, entry)
         for name in sorted(unscheduled):
             self._outcomes.schedule_first(database, self._jobs[name])
         self._database = database
@@ -281,14 +279,22 @@ class Runner:
         if is_obsolete or not self._is_current():
             self._drop(run)
             return
-        remaining = run.deadline - self._clock.seconds()
+        remaining = run.remaining_seconds(self._clock.seconds())
         if run.stage is Stage.RUNNING and remaining > 0:
-            self._wake(max(remaining, 0.001))
+            self._wake(min(max(remaining, 0.001), REVIEW_SECONDS))
         elif run.stage is Stage.RUNNING:
             run.cancel(Failure(TimeoutError(f"the job ran for over {run.job.timeout:g} s")))
         if run.stage is Stage.ENDED and self._database and self._journal.refusal is None:
-            self._outcomes.ended(self._database, run.entry, run.job, run.failure)
+            self._store_end(self._database, run)
             self._drop(run)
+
+    def _store_end(self, database: StoredDatabase, run: Run) -> None:
+        if run.has_crashed and self._is_stored(run):
+            self._outcomes.interrupted(database, run.entry)
+        elif run.failure is not None and run.failure.check(NotStarted) and self._is_stored(run):
+            self._outcomes.lost(database, run.entry, run.failure.getErrorMessage())
+        else:
+            self._outcomes.ended(database, run.entry, run.job, run.failure)
 
     def _drop(self, run: Run) -> None:
         """Cancel a run and stop tracking it. If a job is still stored under the same key, such as a
@@ -298,7 +304,7 @@ class Runner:
             return
         del self.running[key]
         if run.stage is not Stage.STORED:
-            remaining = max(0.0, run.deadline - self._clock.seconds())
+            remaining = max(0.0, min(run.job.timeout, run.remaining_seconds(self._clock.seconds())))
             seconds = run.job.timeout - remaining
             self._writer.counters.note_call(self._name, "job", run.job.name, seconds)
         run.cancel()
@@ -313,7 +319,11 @@ class Runner:
             if database is None or self._journal.refusal is not None:
                 return
             entry = database.jobs.get(key)
-            if entry is not None and header_of(entry).predecessor == run.id:
+            if entry is None or header_of(entry).predecessor != run.id:
+                continue
+            if run.has_crashed:
+                self._outcomes.predecessor_interrupted(database, entry)
+            else:
                 self._outcomes.predecessor_ended(database, entry)
 
     def _update_queue(self, database: StoredDatabase) -> None:
@@ -338,29 +348,38 @@ class Runner:
         isolation = self._isolation
         if isolation.owner is not None:
             return
-        if self._queue.isolated or any(runs_alone(run.header) for run in self.running.values()):
+        alone = next((run.job for run in self.running.values() if runs_alone(run.header)), None)
+        waiting = None if alone else next(iter(self._queue.isolated.values()), None)
+        suspect = alone if waiting is None else self._jobs[waiting.name]
+        if suspect is not None and self._is_in_node(suspect):
             isolation.owner = self
-            if not any(runner.running for runner in isolation.runners):
-                self._store_start(database, next(iter(self._queue.isolated.values())))
+            if waiting is not None and not any(runner.running for runner in isolation.runners):
+                self._store_start(database, waiting)
             return
+        # Any other suspect gets an application process of its own, so no job waits for it.
+        if waiting is not None and len(self.running) < MAX_RUNNING and self._may_run(waiting.name):
+            self._store_start(database, waiting)
         while self._journal.refusal is None and (queued := self._choose()):
             self._store_start(database, queued)
 
+    def _is_in_node(self, job: Job) -> bool:
+        return job.is_async or self._executor.is_in_node
+
+    def _may_run(self, name: str) -> bool:
+        job = self._jobs[name]
+        runs = (run.job is job for run in self.running.values())
+        has_room = job.concurrency is None or sum(runs) < job.concurrency
+        return has_room and (job.is_async or self._executor.may_start(thread_name(job)))
+
     def _choose(self) -> QueuedJob | None:
-        runs_by_name = Counter(run.job.name for run in self.running.values())
-
-        def may_start(name: str) -> bool:
-            job = self._jobs[name]
-            has_room = job.concurrency is None or runs_by_name[name] < job.concurrency
-            return has_room and self._threads.may_start(thread_name(job))
-
-        return self._queue.choose(
-            [run.header.charged_address for run in self.running.values()], may_start
-        )
+        addresses = [run.header.charged_address for run in self.running.values()]
+        abandoned = (execution.address for execution in self._executor.abandoned)
+        return self._queue.choose(addresses, self._may_run, abandoned)
 
     def _store_start(self, database: StoredDatabase, queued: QueuedJob) -> None:
-        entry = self._outcomes.started(database, database.jobs[queued.key])
-        self.running[queued.key] = Run(entry, self._jobs[queued.name], self._threads, self._wake)
+        job = self._jobs[queued.name]
+        entry = self._outcomes.started(database, database.jobs[queued.key], self._is_in_node(job))
+        self.running[queued.key] = Run(entry, job, self._executor, self._wake)
 
     def _is_committed(self, run: Run) -> bool:
         return run.entry[INDEX] <= min(self._journal.committed, self._journal.visible)
@@ -376,7 +395,12 @@ class Runner:
                 name=self._name,
                 clock=self._clock,
                 charged_address=waiting.header.charged_address,
-                job_run=JobRun(waiting.id, waiting.job.name, waiting.header.interruptions),
+                job_run=JobRun(
+                    waiting.id,
+                    waiting.job.name,
+                    waiting.header.interruptions,
+                    waiting.header.processes,
+                ),
                 is_open=self._is_current,
                 scheduler=self._scheduler,
             )

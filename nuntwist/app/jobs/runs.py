@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 from collections.abc import Callable
 from enum import Enum, auto
-from functools import partial
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.app.execution.database import Database, JobDatabase
-from nuntwist.app.execution.threads import ApplicationThread, Threads
+from nuntwist.app.execution.database import JobDatabase
+from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed, Task
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
+from nuntwist.app.jobs.outcomes import runs_alone
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.database.jobs import header_of
@@ -54,12 +53,11 @@ class Run:
     :param entry: the job, as it was stored at the start of this run.
     :param on_end: is called when the function has returned or raised an exception.
     :ivar successors: the keys of the jobs that this run has scheduled for the same function.
-    :ivar deadline: the monotonic time at which the run times out.
     :ivar failure: why an ended run has failed; None if it has succeeded or was cancelled.
     """
 
     def __init__(
-        self, entry: LogEntry, job: Job, threads: Threads, on_end: Callable[[], None]
+        self, entry: LogEntry, job: Job, executor: Executor, on_end: Callable[[], None]
     ) -> None:
         self.entry = entry
         self.job = job
@@ -67,13 +65,18 @@ class Run:
         self.id = records.id_of(entry[KEY], self.header)
         self.successors: set[bytes] = set()
         self.stage = Stage.STORED
-        self.deadline = math.inf
+        self._deadline = math.inf
         self.failure: Failure | None = None
-        self._threads = threads
+        self._executor = executor
         self._on_end = on_end
         self._driver: LocalDriver | None = None
-        self._thread: ApplicationThread | None = None
+        self._execution: Execution | None = None
         self._task: Deferred[Any] | None = None
+
+    @property
+    def has_crashed(self) -> bool:
+        """Whether the application process has ended during this run."""
+        return self.failure is not None and isinstance(self.failure.value, ProcessCrashed)
 
     def launch(self, driver: LocalDriver, now: float, time_limit: TimeLimit) -> None:
         """Call the function of the job.
@@ -81,19 +84,36 @@ class Run:
         :param time_limit: interrupts an ``async`` function that blocks the reactor.
         """
         self.stage = Stage.RUNNING
-        self.deadline = now + self.job.timeout
+        self._deadline = now + self.job.timeout
         self._driver = driver
         if self.job.is_async:
             steps = time_limit.run_steps(self.job.name, self._await_function(driver))
             self._task = Deferred.fromCoroutine(steps)
             self._task.addBoth(self._returned)
             return
-        db = Database(driver, self._threads.call_from_thread, self.id, self.header.runs)
-        work = partial(self._call_function, db)
+        arguments = records.arguments_of(self.entry)
+        self._execution = Execution(
+            task=Task("job", self.job.name, arguments, self.id, self.header.runs),
+            invoke=self.job.invoke,
+            driver=driver,
+            address=self.header.charged_address,
+            on_end=self._returned,
+            runs_alone=runs_alone(self.header),
+        )
         try:
-            self._thread = self._threads.spawn(thread_name(self.job), work, self._returned)
-        except RuntimeError:
-            self._returned(Failure())
+            self._executor.start(self._execution)
+        except NotStarted as error:
+            self._execution = None
+            self._returned(Failure(NotStarted(str(error))))
+        else:
+            if self._execution.is_waiting:
+                self._deadline = math.inf
+
+    def remaining_seconds(self, now: float) -> float:
+        """Return the time until the timeout. The wait for a process of its own does not count."""
+        if self._execution is not None and not self._execution.is_waiting:
+            self._deadline = min(self._deadline, now + self.job.timeout)
+        return self._deadline - now
 
     def cancel(self, failure: Failure | None = None) -> None:
         """End the run without waiting for its function, which may ignore the cancellation."""
@@ -102,15 +122,8 @@ class Run:
         self._end(failure)
         if self._task is not None:
             self._task.cancel()
-        if self._thread is not None:
-            self._threads.abandon(self._thread)
-
-    def _call_function(self, db: Database) -> None:
-        arguments = self.job.decode(records.arguments_of(self.entry))
-        returned = self.job.function(db, **arguments)
-        if inspect.iscoroutine(returned):
-            returned.close()
-            raise TypeError("the job has returned a coroutine: run it with asyncio.run(...)")
+        if self._execution is not None:
+            self._executor.abandon(self._execution)
 
     async def _await_function(self, driver: LocalDriver) -> None:
         arguments = self.job.decode(records.arguments_of(self.entry))

@@ -12,13 +12,12 @@ Waiting requests are scheduled in the same fair order as jobs
 from __future__ import annotations
 
 import math
-import time
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -27,9 +26,8 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.app.application import App
-from nuntwist.app.execution.database import Database
+from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed, Task
 from nuntwist.app.execution.queue import JobQueue, QueuedJob
-from nuntwist.app.execution.threads import ApplicationThread, Threads
 from nuntwist.app.routes.matching import Endpoint, RouteTable
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import cancel_timer
@@ -44,14 +42,9 @@ MAX_WAITING: Final = 2_000
 MAX_WAITING_OF_ADDRESS: Final = 100
 WAIT_SECONDS: Final = 10.0
 """How long a request may wait for a thread."""
-MAX_LATE_OF_ADDRESS: Final = 4
-"""A route refuses the requests of an IP address while this many of its earlier requests have timed
-out but are still running. Such threads are limited per route, and one address must not use up that
-limit."""
 GRACE_SECONDS: Final = 2.0
 """How long a graceful shutdown waits for the requests that are already queued or running."""
 CHECK_SECONDS: Final = 0.02
-_Key = TypeVar("_Key")
 
 
 class Overloaded(Exception):
@@ -73,7 +66,6 @@ class _Call:
 
     :ivar done: fires with the response for the client; None once that is decided.
     :ivar timer: ends the wait for a thread, or the run.
-    :ivar cpu_seconds: the CPU time of its thread, once the thread has returned.
     """
 
     key: bytes
@@ -82,15 +74,12 @@ class _Call:
     address: str
     done: Deferred[Response] | None = None
     timer: IDelayedCall | None = None
-    driver: LocalDriver | None = None
-    thread: ApplicationThread | None = None
-    response: Response | None = None
-    cpu_seconds: float = 0.0
+    execution: Execution | None = None
     started_at: float = 0.0
 
     @property
     def name(self) -> str:
-        return f"route {self.endpoint.route.path}"
+        return f"route {self.endpoint.route.key}"
 
     def respond(self, outcome: Response | Overloaded) -> None:
         cancel_timer(self.timer)
@@ -108,6 +97,7 @@ class Routes(NodePart):
     """The routes of all applications of a node.
 
     :param apps: the applications, by the name of their database.
+    :param executors: run the functions, by the name of their database.
     :raise StartError: if two applications have a route with the same path and method.
     :ivar has_application: whether the node has an application, with or without routes.
     """
@@ -118,15 +108,21 @@ class Routes(NodePart):
         apps: Mapping[bytes, App],
         requests: LocalRequests,
         scheduler: Scheduler,
-        threads: Threads,
+        executors: Mapping[bytes, Executor],
         calls: PluginCalls,
     ) -> None:
         self.has_application = bool(apps)
         self.table = RouteTable(apps)
         self._requests = requests
-        self._scheduler = scheduler
         self._clock = scheduler.clock
-        self._threads = threads
+        self._executors = executors
+        self._executors_by_name = {
+            f"route {key}": executors[database]
+            for database, app in apps.items()
+            for key in app.routes
+        }
+        for executor in executors.values():
+            executor.observers.append(self._start_next)
         self._calls = calls
         self._buckets = TokenBuckets(self._clock)
         self._numbers = count(1)
@@ -134,7 +130,6 @@ class Routes(NodePart):
         self._waiting: dict[bytes, _Call] = {}
         self._waiting_by_address = Counter[str]()
         self._running: dict[bytes, _Call] = {}
-        self._late = Counter[tuple[str, str]]()
         self._is_stopping = False
 
     @property
@@ -146,8 +141,9 @@ class Routes(NodePart):
         """Run a route for a request.
 
         :param address: the client's address, in the form that per-address limits use.
-        :return: fires with the response, which is 500 after an exception and 504 after the timeout;
-            fails with :class:`Overloaded`. Cancelling it withdraws a request that still waits.
+        :return: fires with the response, which is 500 after an exception, 502 after a crash of the
+            application process and 504 after the timeout; fails with :class:`Overloaded`.
+            Cancelling it withdraws a request that still waits.
         """
         key = b"%d" % (number := next(self._numbers))
         call = _Call(key, endpoint, request, address)
@@ -193,50 +189,52 @@ class Routes(NodePart):
         self._take(key).respond(Overloaded("no thread has become free in time"))
 
     def _start_next(self) -> None:
-        while True:
+        while self._waiting:
             addresses = [call.address for call in self._running.values()]
-            queued = self._queue.choose(addresses, self._threads.may_start)
+            abandoned = (
+                execution.address
+                for executor in self._executors.values()
+                for execution in executor.abandoned
+            )
+            queued = self._queue.choose(addresses, self._may_start, abandoned)
             if queued is None:
                 return
-            call = self._take(queued.key)
-            if self._late[call.name, call.address] >= MAX_LATE_OF_ADDRESS:
-                call.respond(Overloaded("earlier requests from your address still run", 429))
-            else:
-                self._start(call)
+            self._start(self._take(queued.key))
+
+    def _may_start(self, name: str) -> bool:
+        return self._executors_by_name[name].may_start(name)
 
     # -- running -------------------------------------------------------------------------------
 
     def _start(self, call: _Call) -> None:
-        call.driver = LocalDriver(
+        route = call.endpoint.route
+        driver = LocalDriver(
             requests=self._requests,
             name=call.endpoint.database,
             clock=self._clock,
             charged_address=call.address,
         )
-        db = Database(call.driver, self._threads.call_from_thread, job_id="", attempt=1)
-        work = partial(_call_function, call, db)
+        task = Task("route", route.key, call.request)
+        on_end = partial(self._returned, call)
+        execution = Execution(task, route.invoke, driver, call.address, on_end)
         try:
-            call.thread = self._threads.spawn(call.name, work, partial(self._returned, call))
-        except RuntimeError:
-            call.respond(Overloaded("the system has no room for another thread"))
+            self._executors[call.endpoint.database].start(execution)
+        except NotStarted as error:
+            call.respond(Overloaded(str(error)))
             return
+        call.execution = execution
         self._running[call.key] = call
         call.started_at = self._clock.seconds()
-        call.timer = self._clock.callLater(call.endpoint.route.timeout, self._timed_out, call.key)
+        call.timer = self._clock.callLater(route.timeout, self._timed_out, call.key)
 
-    def _returned(self, call: _Call, failure: Failure | None) -> None:
-        # The thread has competed with the reactor for the GIL, so charge its CPU time to the
-        # client's address, like work that the node does for that client.
-        self._scheduler.charge_forwarded(
-            self._scheduler.accounts.of(call.address), call.cpu_seconds
-        )
-        if call.key not in self._running:
-            _decrement(self._late, (call.name, call.address))
-            self._start_next()
-        elif failure is None and call.response is not None:
-            self._end(call, call.response)
-        elif failure is not None:
-            self._report(call.endpoint, failure, "its client got 500")
+    def _returned(self, call: _Call, outcome: Response | Failure) -> None:
+        if isinstance(outcome, Response):
+            self._end(call, outcome)
+        elif outcome.check(ProcessCrashed):
+            self._report(call.endpoint, outcome, "its client got 502")
+            self._end(call, Response("the application has ended during the request\n", status=502))
+        else:
+            self._report(call.endpoint, outcome, "its client got 500")
             self._end(call, Response("internal server error\n", status=500))
 
     def _timed_out(self, key: bytes) -> None:
@@ -251,9 +249,8 @@ class Routes(NodePart):
         self._calls.recent_errors.add(endpoint.database, "route", endpoint.route.name, failure)
 
     def _abandon(self, call: _Call, response: Response) -> None:
-        if call.thread is not None:
-            self._threads.abandon(call.thread)
-        self._late[call.name, call.address] += 1
+        if call.execution is not None:
+            self._executors[call.endpoint.database].abandon(call.execution)
         self._end(call, response)
 
     def _end(self, call: _Call, response: Response) -> None:
@@ -261,8 +258,8 @@ class Routes(NodePart):
         endpoint = call.endpoint
         seconds = self._clock.seconds() - call.started_at
         self._calls.counters.note_call(endpoint.database, "route", endpoint.route.name, seconds)
-        if call.driver is not None:
-            call.driver.close("this request has ended")
+        if call.execution is not None:
+            call.execution.driver.close("this request has ended")
         call.respond(response)
         self._start_next()
 
@@ -286,15 +283,7 @@ class Routes(NodePart):
             self._abandon(call, Response("this node has stopped during the request\n", status=503))
 
 
-def _call_function(call: _Call, db: Database) -> None:
-    """Call the function of a route. This runs in the route's thread."""
-    try:
-        call.response = call.endpoint.route.invoke(db, call.request)
-    finally:
-        call.cpu_seconds = time.thread_time()
-
-
-def _decrement(counter: Counter[_Key], key: _Key) -> None:
+def _decrement(counter: Counter[str], key: str) -> None:
     counter[key] -= 1
     if not counter[key]:
         del counter[key]

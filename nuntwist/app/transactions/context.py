@@ -300,7 +300,7 @@ class Context:
         header = Header(name=name, due=0, charged_address=charged_address, key=key, nonce=nonce)
         run = self._staged.job_run
         if run is not None and run.name == name:
-            header = header.scheduled_by(run.job_id, run.interruptions)
+            header = header.scheduled_by(run.job_id, run.interruptions, run.processes)
         value = header.due_in(after, self.now).encode(arguments)
         self._reserve_job(stored_key)
         self._stage(JobWrite(source="classic", kind="set", key=stored_key, value=value))

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import atexit
 import os
+import shutil
+import tempfile
 from pathlib import Path
 
 from nuntwist import client
 from nuntwist.app import App
 from nuntwist.cli.output import CliError, printable
 from nuntwist.client.env_file import env_file_variables
+from nuntwist.server.app_process.environment import call_in_folder, prepare_environment
 from nuntwist.server.application import load_app
 
 
@@ -23,4 +27,8 @@ def load_functions(folder: Path) -> App | None:
         os.environ.update(env_file_variables(folder))
     except client.Invalid as error:
         raise CliError(printable(str(error))) from None
-    return load_app(folder)
+    # The import may write files, which must not end up among those of a running node.
+    app_data = tempfile.mkdtemp(prefix="nuntwist-")
+    atexit.register(shutil.rmtree, app_data, ignore_errors=True)
+    prepare_environment(app_data)
+    return call_in_folder(str(folder), load_app, folder.resolve())

@@ -230,7 +230,7 @@ class TemporaryNode:
 
     @property
     def is_running(self) -> bool:
-        """Whether the node's process is still running. A job may have crashed it."""
+        """Whether the node's process is still running. A transaction may have crashed it."""
         return self._child.poll() is None
 
     def log_position(self) -> int:

@@ -22,7 +22,7 @@ class JobWaiter:
     def __init__(self, admin: Admin, database: str) -> None:
         self._admin = admin
         self._database = database
-        self._reported_attempts: dict[str, int] = {}
+        self._reported: dict[str, tuple[int, str]] = {}
 
     def wait(self, timeout: float) -> list[dict[str, Any]]:
         """Wait until no job is due or running, and return the jobs that remain."""
@@ -53,7 +53,7 @@ class JobWaiter:
         if not selected:
             raise NotFound(f"no job of {name} waits for a later time; for due jobs, use run_jobs()")
         for job in selected:
-            self._reported_attempts.pop(job["id"], None)
+            self._reported.pop(job["id"], None)
             # The job may have become due meanwhile, and be running or done.
             with suppress(Conflict, NotFound):
                 self._admin.retry_job(self._database, job["id"])
@@ -61,8 +61,10 @@ class JobWaiter:
 
     def _raise_new_failure(self, jobs: list[dict[str, Any]]) -> None:
         for job in jobs:
-            if job["attempts"] > self._reported_attempts.get(job["id"], 0):
-                self._reported_attempts[job["id"]] = job["attempts"]
+            # A crash of the application process sets the error, but counts as no attempt.
+            failure = job["attempts"], job.get("error") or ""
+            if failure[1] and failure != self._reported.get(job["id"]):
+                self._reported[job["id"]] = failure
                 raise JobFailed(f"the job {job['name']} has failed: {job['error']}")
 
 

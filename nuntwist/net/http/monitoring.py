@@ -69,6 +69,7 @@ class Monitoring(Resource):
     :param links: returns the status of each database's links to other sites.
     :param host: returns the metrics of the disk and the certificates; see :func:`host_metrics`.
     :param jobs: counts the jobs of each database.
+    :param is_app_starting: returns whether the first application process is still starting.
     :ivar is_main_silent: whether this is a worker whose main process does not respond.
     :ivar gather: on a node with workers, collects the metrics of all processes; otherwise None.
     :ivar by_path: the handlers for the main HTTP port, which serves ``/metrics`` only to clients on
@@ -86,6 +87,7 @@ class Monitoring(Resource):
         links: Callable[[], Sequence[LinksReport]] = tuple,
         host: Callable[[], Iterable[Metric]] = tuple,
         jobs: Callable[[], Sequence[JobSummary]] = tuple,
+        is_app_starting: Callable[[], bool] = bool,
     ) -> None:
         super().__init__()
         self.host = host
@@ -95,6 +97,7 @@ class Monitoring(Resource):
         self.frames = frames
         self.links = links
         self.jobs = jobs
+        self._is_app_starting = is_app_starting
         self.pipeline = lines.pipeline
         self.policy = lines.policy
         self.is_main_silent = False
@@ -114,6 +117,8 @@ class Monitoring(Resource):
             return send_response(request, 503, MAIN_SILENT)
         if request.path == b"/healthz":
             return send_response(request, 200, b"ok\n")
+        if request.path == b"/readyz" and self._is_app_starting():
+            return send_response(request, 503, b"not ready: the application process is starting\n")
         if request.path == b"/readyz":
             obstacle = self.replica_set().obstacle()
             if obstacle is None or obstacle.is_ready:

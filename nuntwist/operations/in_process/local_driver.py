@@ -31,7 +31,63 @@ CallFromThread: TypeAlias = Callable[[Callable[[], object]], object]
 """A thread-safe function that calls its argument in the reactor's thread."""
 
 
-class LocalDriver:
+class LocalBackend:
+    """The parts of the client's back end that are the same in a node and its application process.
+
+    :param wall: returns the seconds since 1970.
+    """
+
+    id = ""
+    user: str | None = None
+    roles: tuple[str, ...] = ()
+    anonymous_token: str | None = None
+    timeout: float | None = None
+    has_backlog = False
+    position = ""
+
+    def __init__(self, wall: Callable[[], float]) -> None:
+        self.status: Status = "online"
+        self._wall = wall
+        # Use a lambda, because a bound method would create a reference cycle, and a cycle is never
+        # collected after gc.freeze.
+        self._new_keys = NewKeys(lambda: int(wall() * 1000), random.SystemRandom())
+
+    def seconds(self) -> float:
+        """Return the wall time."""
+        return float(self._wall())
+
+    def now(self) -> int:
+        """Return the wall time in milliseconds."""
+        return int(self.seconds() * 1000)
+
+    def new_key(self, prefix: str) -> str:
+        """Generate a unique key with the given prefix. Such keys sort by their time of creation."""
+        return self._new_keys.next(prefix)
+
+    def subscribe(self, subscription: Subscription) -> None:
+        """Fail a subscription with an error, because code inside the node cannot watch keys through
+        this API."""
+        subscription.error = Invalid("code inside the node cannot watch or listen")
+        subscription.wake()
+
+    def unsubscribe(self, subscription: Subscription) -> None:
+        """Do nothing, because :meth:`subscribe` never starts a subscription."""
+
+
+def encode_params(request: Request) -> bytes:
+    """Return the parameters of a request as JSON, after generating its key if it needs one."""
+    if request.make_key is not None:
+        request.params["key"] = request.make_key()
+    return json.encode(request.params)
+
+
+def timeout_of(request: Request) -> GiveUp:
+    """Return the function that creates the error for a request that has timed out."""
+    error = Timeout if request.kind is Kind.READ else WriteTimeout
+    return partial(error, "the call got no response in time")
+
+
+class LocalDriver(LocalBackend):
     """Runs the requests of the Python client's ``Database`` directly on this node, with admin
     rights. It replaces both the client's I/O layer (its driver) and its connection (its back end).
     Create it in the reactor's thread; other threads use it through a ``ThreadDriver``.
@@ -47,14 +103,6 @@ class LocalDriver:
         that the steps of several ``async`` jobs do not block the reactor as one.
     """
 
-    id = ""
-    user: str | None = None
-    roles: tuple[str, ...] = ()
-    anonymous_token: str | None = None
-    timeout: float | None = None
-    has_backlog = False
-    position = ""
-
     def __init__(
         self,
         *,
@@ -66,7 +114,7 @@ class LocalDriver:
         is_open: Callable[[], bool] | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
-        self.status: Status = "online"
+        super().__init__(clock.wall)
         self._requests = requests if callable(requests) else lambda: requests
         self._name = name
         self._clock = clock
@@ -74,9 +122,6 @@ class LocalDriver:
         self._job_run = job_run
         self._is_open = is_open
         self._scheduler = scheduler
-        # Use a lambda, because a bound method would create a reference cycle, and a cycle is never
-        # collected after gc.freeze.
-        self._new_keys = NewKeys(lambda: int(clock.wall() * 1000), random.SystemRandom())
         self._unanswered: set[Deferred[Any]] = set()
         self._reactor_thread = threading.get_ident()
         # The lock guards the close reason and the set of waiting calls, so that no thread begins to
@@ -172,33 +217,20 @@ class LocalDriver:
 
     # -- the client's interface for running requests --------------------------------------------
 
-    def seconds(self) -> float:
-        """Return the wall time."""
-        return float(self._clock.wall())
-
-    def now(self) -> int:
-        """Return the wall time in milliseconds."""
-        return int(self.seconds() * 1000)
-
-    def new_key(self, prefix: str) -> str:
-        """Generate a unique key with the given prefix. Such keys sort by their time of creation."""
-        return self._new_keys.next(prefix)
-
     def submit(self, request: Request) -> GiveUp:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
         answered = Deferred.fromCoroutine(self._respond(request))
         self._unanswered.add(answered)
         answered.addCallbacks(request.reply, lambda failure: request.reply(failure.value))
         answered.addCallback(lambda _: self._unanswered.discard(answered))
-        error = Timeout if request.kind is Kind.READ else WriteTimeout
-        return partial(error, "the call got no response in time")
+        return timeout_of(request)
 
     async def _respond(self, request: Request) -> Body:
-        if request.make_key is not None:
-            request.params["key"] = request.make_key()
-        params = json.encode(request.params)
-        result = await self.run(lambda requests: requests.parse(request.method, params))
-        return json.decode(result, type=Body)
+        return json.decode(await self.request(request.method, encode_params(request)), type=Body)
+
+    async def request(self, method: str, params: bytes) -> bytes:
+        """Run a method of the JSON dialect, like :meth:`run`."""
+        return await self.run(lambda requests: requests.parse(method, params))
 
     async def run(self, make: Callable[[LocalRequests], Call]) -> bytes:
         """Run a call after all earlier ones, and return its result as JSON text.
@@ -221,15 +253,6 @@ class LocalDriver:
             # the index for one of its queries is being built.
             await deferLater(self._clock, error.retry_after_ms / 1000.0)
         raise Closed(self._closed_because or "this run of the job has ended")
-
-    def subscribe(self, subscription: Subscription) -> None:
-        """Fail a subscription with an error, because code inside the node cannot watch keys through
-        this API."""
-        subscription.error = Invalid("code inside the node cannot watch or listen")
-        subscription.wake()
-
-    def unsubscribe(self, subscription: Subscription) -> None:
-        """Do nothing, because :meth:`subscribe` never starts a subscription."""
 
 
 class ThreadDriver:

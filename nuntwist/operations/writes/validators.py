@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from traceback import extract_tb
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -93,7 +92,7 @@ class PluginCalls:
             # The handlers of ``logging`` belong to the application, and may block.
             with suppress(Interrupted):
                 self.time_limit.run("logging", report_exception, error, kind, name)
-        lines = [(frame.filename, frame.lineno) for frame in extract_tb(failure.tb)]
+        lines = [(path, line) for _, path, line, *_ in failure.frames]
         place = name, failure.type, *lines[-1:]
         text = "the " + kind + " {name} has failed, so {effect}"
         logger = _plugin_logger if kind == "plugin" else _application_logger

@@ -20,7 +20,6 @@ worker that receives no checks reports that the node is not healthy.
 - ``channel`` carries the calls between the two; ``relay`` runs the commands of operators in the
   main process.
 - ``cleaning`` extends ``oplog-clean`` to the files of the workers.
-- ``watchdog`` notices that the other process is silent.
 - ``fresh_sessions`` lets a new session see the writes that other processes have acknowledged.
 - ``same_history`` lets a worker serve only while its log agrees with that of the main process.
 """

@@ -6,13 +6,12 @@ Messages are pickled. That is safe here, because no other process can reach the 
 from __future__ import annotations
 
 import pickle
-import socket
 from collections.abc import Callable, Mapping
 from itertools import count
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred
-from twisted.internet.protocol import Factory, connectionDone
+from twisted.internet.protocol import connectionDone
 from twisted.protocols.basic import Int32StringReceiver
 from twisted.python.failure import Failure
 
@@ -38,15 +37,6 @@ class Channel(Int32StringReceiver):
         self._numbers = count()
         self.is_silent = False
         self._waiting: dict[int, Deferred[Any]] = {}
-
-    def open(self, reactor: Any, end: socket.socket) -> None:
-        """Give a duplicate of a socket to the reactor, and close the original."""
-        factory: Any = Factory()
-        factory.noisy = False
-        factory.buildProtocol = lambda _: self
-        with end:
-            end.setblocking(False)
-            reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)
 
     def call(self, name: str, *arguments: object) -> Deferred[Any]:
         """Call a function of the other end.

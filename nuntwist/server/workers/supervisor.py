@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
 import os
-import pickle
 import shutil
-import socket
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -16,39 +11,31 @@ from typing import Any, Final
 from prometheus_client.core import Metric
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList
-from twisted.internet.error import ProcessExitedAlready
-from twisted.internet.interfaces import IDelayedCall
-from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger, LogLevel
-from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import worker_address
-from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.clock import IClock
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.protocol.calls.results import WorkerView
+from nuntwist.server.children.supervision import (
+    MAX_DELAY,
+    ChildProcess,
+    parse_log_line,
+    restart_delay,
+)
+from nuntwist.server.children.watchdog import TICK_SECONDS
 from nuntwist.server.workers.channel import Channel
-from nuntwist.server.workers.watchdog import TICK_SECONDS, Watchdog
 
 DIRECTORY: Final = "workers"
 """The subdirectory of the node's data directory that holds the workers' data directories."""
-CHANNEL: Final = 3
-"""The file descriptor number of a worker's connection to the main process. The inherited listening
-sockets have the numbers after it."""
-FIRST_DELAY: Final = 0.25
-"""Seconds until a worker that has exited is started again. The delay doubles with each failure."""
-MAX_DELAY: Final = 30.0
-"""The maximum restart delay. The delay is reset after a worker has run for this long."""
 STOP_SECONDS: Final = 10.0
 """How long a worker may take to stop, before it is killed."""
 METRICS_SECONDS: Final = 2.0
 """How long a request for metrics waits for a worker."""
 SILENT_SECONDS: Final = 10.0
 """How long a worker may take to respond to a health check, before it is killed and restarted."""
-START_SECONDS: Final = 60.0
-"""The timeout of a worker's first health check. It includes the time to import modules and to
-connect to NATS or PostgreSQL."""
 
 _logger = Logger()
 
@@ -94,7 +81,7 @@ def remove_worker_data(dbs_dir: str) -> None:
     shutil.rmtree(os.path.join(dbs_dir, DIRECTORY), ignore_errors=True)
 
 
-class WorkerProcess(ProcessProtocol):
+class WorkerProcess(ChildProcess):
     """The process of one worker, which is started again whenever it exits.
 
     :param number: the number of the worker, from 1.
@@ -103,8 +90,6 @@ class WorkerProcess(ProcessProtocol):
     :ivar channel: the channel to the most recently started process.
     :ivar restarts: how often the process has exited, or could not be started.
     """
-
-    transport: Any
 
     def __init__(
         self,
@@ -115,53 +100,34 @@ class WorkerProcess(ProcessProtocol):
         reactor: Any,
         clock: IClock,
     ) -> None:
+        super().__init__(reactor, clock)
         self.number = number
         self._plan = plan
         self._sockets = sockets
         self._handlers = {**handlers, "ready": self._ready}
-        self._reactor = reactor
-        self._clock = clock
         self.channel = Channel({})
-        self._is_running = self._takes_clients = False
-        self._watchdog = Watchdog(clock, self._kill_silent)
+        self._takes_clients = False
         self._obstacle: str | None = None
         self.restarts = 0
         self._started_at = self._delay = 0.0
-        self._line = b""
-        self._timer: IDelayedCall | None = None
-        self._stopped: Deferred[None] | None = None
 
     def start(self) -> None:
         """Start the process, with an empty data directory."""
         self._started_at = self._clock.seconds()
-        try:
-            self._spawn()
-        except OSError as error:
-            self._start_later(f"could not be started ({error.strerror})")
-
-    def _spawn(self) -> None:
         shutil.rmtree(self._plan.config.dbs_dir, ignore_errors=True)
-        command = [sys.executable, "-P", "-m", "nuntwist.server.workers"]
-        # The worker must find the same modules and plugins as this process.
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
-            inherited = dict(enumerate([theirs.fileno(), *self._sockets], CHANNEL))
-            files = {0: "w", 1: "r", 2: "r", **inherited}
-            self._reactor.spawnProcess(self, command[0], command, environment, childFDs=files)
-            self._is_running = True
-            self.channel = Channel(self._handlers)
-            self.channel.open(self._reactor, ours)
-        plan = pickle.dumps(self._plan)
-        self.transport.write(len(plan).to_bytes(4, "big") + plan)
-        self._watchdog.expect(START_SECONDS)
-        self._check()
+        self.channel = Channel(self._handlers)
+        try:
+            self._spawn("nuntwist.server.workers", self._plan, self.channel, self._sockets)
+        except OSError as error:
+            self._on_end(f"could not be started ({error.strerror})")
+        else:
+            self._check()
 
     @property
     def view(self) -> WorkerView:
         """The status of the worker."""
         down = None
-        if not self._is_running:
+        if not self.is_running:
             down = "this worker has ended, and is started again"
         elif not self._takes_clients:
             down = "this worker is starting"
@@ -171,27 +137,27 @@ class WorkerProcess(ProcessProtocol):
 
     def _check(self) -> None:
         # Ignore a failed health check. It fails only if the worker has exited, which
-        # ``processEnded`` handles.
+        # ``_on_end`` handles.
         self.channel.call("check").addCallbacks(self._checked, lambda _: None)
 
     def _checked(self, obstacle: str | None) -> None:
         self._obstacle = obstacle
-        if self._is_running and self._stopped is None:
+        if self.is_running and self._stopped is None:
             self._watchdog.expect(SILENT_SECONDS)
             self._timer = self._clock.callLater(TICK_SECONDS, self._check)
 
-    def _kill_silent(self) -> None:
+    def _on_silence(self) -> None:
         _logger.error(
             "worker {worker} has not responded for {seconds:g} s, and is killed",
             worker=self.number,
             seconds=self._watchdog.silence,
         )
-        self._signal("KILL")
+        self._kill()
 
     def _ready(self) -> None:
         # Clear the stored reason why writes fail in the worker: the last health check may have
         # found it still catching up.
-        self._takes_clients = self._is_running
+        self._takes_clients = self.is_running
         self._obstacle = None
         _logger.info(
             "worker {worker} accepts clients, as process {pid}",
@@ -199,50 +165,20 @@ class WorkerProcess(ProcessProtocol):
             pid=self.transport.pid,
         )
 
-    def childDataReceived(self, childFD: int, data: bytes) -> None:
-        *lines, self._line = (self._line + data).split(b"\n")
-        for line in lines:
-            self._log_line(line.decode(errors="replace"))
+    def _on_line(self, descriptor: int, line: str) -> None:
+        # A line that is not a log event was printed directly by the interpreter or a plugin.
+        logger, level, event = parse_log_line(line) or (_logger, LogLevel.error, {})
+        event["log_kind"] = f"{level.name} {logger.namespace} in a worker"
+        text = event.pop("log_message", line)
+        logger.emit(level, "worker {worker}: {text}", worker=self.number, text=text, **event)
 
-    def _log_line(self, line: str) -> None:
-        try:
-            event = json.loads(line)
-            level = LogLevel.levelWithName(event["level"])
-            logger = Logger(event["logger"])
-            text = event["message"]
-            traceback = event.get("traceback")
-            extra = event.get("extra")
-        except (ValueError, KeyError, TypeError):
-            # The line is not a JSON log event: the interpreter or a plugin has printed it directly.
-            level = LogLevel.error
-            logger = _logger
-            text = line
-            traceback = extra = None
-        logger.emit(
-            level,
-            "worker {worker}: {text}",
-            worker=self.number,
-            text=text,
-            log_traceback=traceback,
-            log_extra=extra,
-            log_kind=f"{level.name} {logger.namespace} in a worker",
-        )
-
-    def processEnded(self, reason: Failure) -> None:
-        self._is_running = self._takes_clients = False
-        self._watchdog.stop()
-        cancel_timer(self._timer)
+    def _on_end(self, what: str) -> None:
+        self._takes_clients = False
         if self._stopped is not None:
-            self._stopped.callback(None)
             return
-        end: Any = reason.value
-        how = f"on signal {end.signal}" if end.signal else f"with status {end.exitCode}"
-        self._start_later(f"has exited {how}")
-
-    def _start_later(self, what: str) -> None:
         self.restarts += 1
         has_lasted = self._clock.seconds() - self._started_at >= MAX_DELAY
-        self._delay = min(max(FIRST_DELAY, 0.0 if has_lasted else 2 * self._delay), MAX_DELAY)
+        self._delay = restart_delay(0.0 if has_lasted else self._delay)
         _logger.error(
             "worker {worker} {what}, and is started again in {seconds:g} s; the other processes"
             " serve its clients",
@@ -251,22 +187,6 @@ class WorkerProcess(ProcessProtocol):
             seconds=self._delay,
         )
         self._timer = self._clock.callLater(self._delay, self.start)
-
-    def stop(self) -> Deferred[None]:
-        """Stop the worker gracefully; fires with None when its process has exited."""
-        cancel_timer(self._timer)
-        self._watchdog.stop()
-        self._stopped = Deferred()
-        if self._is_running:
-            self._timer = self._clock.callLater(STOP_SECONDS, self._signal, "KILL")
-            self._signal("TERM")
-        else:
-            self._stopped.callback(None)
-        return self._stopped
-
-    def _signal(self, name: str) -> None:
-        with contextlib.suppress(ProcessExitedAlready):
-            self.transport.signalProcess(name)
 
 
 class Workers(Service):
@@ -323,7 +243,9 @@ class Workers(Service):
     def stopService(self) -> Deferred[None]:
         """Stop the workers; fires with None when all have exited, and their data is removed."""
         super().stopService()
-        stopped: Deferred[Any] = DeferredList([process.stop() for process in self._processes])
+        stopped: Deferred[Any] = DeferredList(
+            [process.stop(STOP_SECONDS) for process in self._processes]
+        )
         return stopped.addCallback(lambda _: remove_worker_data(self._dbs_dir))
 
     def views(self) -> list[WorkerView]:

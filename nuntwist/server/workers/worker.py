@@ -12,11 +12,14 @@ from itertools import count
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.logger import Logger, globalLogBeginner
+from twisted.logger import ILogObserver, LogEvent, Logger, globalLogBeginner
 from twisted.python.failure import Failure
+from zope.interface import provider
 
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
+from nuntwist.server.children.supervision import CHANNEL, adopt_socket
+from nuntwist.server.children.watchdog import Watchdog
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.process import exit_without_waiting_for_threads
 from nuntwist.server.python_logging import capture_python_logging
@@ -27,8 +30,7 @@ from nuntwist.server.workers.cleaning import clean_worker
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import relay_operations
 from nuntwist.server.workers.same_history import SameHistory
-from nuntwist.server.workers.supervisor import CHANNEL, Plan
-from nuntwist.server.workers.watchdog import Watchdog
+from nuntwist.server.workers.supervisor import Plan
 
 SILENT_SECONDS: Final = 3.0
 """If no health check arrives for this many seconds, the worker treats the main process as paused or
@@ -68,7 +70,7 @@ class WorkerService(NodeService):
         channel = self._channel = Channel({**handlers, "check": self._checked, "clean": clean})
         self._watchdog = Watchdog(self._clock, self._main_is_silent)
         self._watchdog.expect(SILENT_SECONDS)
-        channel.open(self._reactor, socket.socket(fileno=CHANNEL))
+        adopt_socket(self._reactor, socket.socket(fileno=CHANNEL), channel)
         relay_operations(self.node.registry, channel)
         self._monitoring.gather = partial(channel.call, "metrics")
         FreshSessions(self.node.pipeline, self.node.info)
@@ -77,7 +79,8 @@ class WorkerService(NodeService):
         ask_main = partial(channel.call, "summarize")
         accept = partial(self._accept, channel)
         history = SameHistory(self.node, ask_main, accept, exit_with_failure, self._clock)
-        Deferred.fromCoroutine(history.run()).addErrback(self._comparison_failed)
+        compared = self._app.start().addCallback(lambda _: Deferred.fromCoroutine(history.run()))
+        compared.addErrback(self._comparison_failed)
 
     def _comparison_failed(self, failure: Failure) -> None:
         self._logger.failure("this worker cannot compare its log, so it exits", failure=failure)
@@ -134,11 +137,19 @@ def run_worker(plan: Plan, reactor: Any) -> None:
     writer = LineWriter(partial(write_unbuffered, 2), renderer(plan.config))
     writer.start()
     atexit.register(writer.close)
-    globalLogBeginner.beginLoggingTo([make_observer(plan.config, writer.write)])
     # In a worker, the node's own info messages are suppressed, but the application's must still be
     # logged. The main process filters those by the configured level.
     level = "debug" if plan.config.log_level == "debug" else "info"
-    capture_python_logging(make_observer(replace(plan.config, log_level=level), writer.write))
+    application_observer = make_observer(replace(plan.config, log_level=level), writer.write)
+    node_observer = make_observer(plan.config, writer.write)
+
+    @provider(ILogObserver)
+    def observe(event: LogEvent) -> None:
+        observer = application_observer if event.get("log_is_application") else node_observer
+        observer(event)
+
+    globalLogBeginner.beginLoggingTo([observe])
+    capture_python_logging(application_observer)
     service = WorkerService(plan, reactor)
     try:
         service.startService()

@@ -1,4 +1,4 @@
-"""Jobs that block, crash or loop do not take real nodes down."""
+"""Jobs that block or fork do not take real nodes down."""
 
 from __future__ import annotations
 
@@ -31,18 +31,11 @@ from tests.support.processes.harness import (
 from tests.support.processes.replica_set import Nodes
 
 FUNCTIONS = """
-import ctypes
-import os
-import resource
 import time
 from urllib.request import urlopen
 from nuntwist.app import App, Database
 
 app = App()
-
-def wait_for_file(name):
-    while not os.path.exists(name):
-        time.sleep(0.02)
 
 @app.transaction
 def schedule(context, jobs: list[str]) -> None:
@@ -72,19 +65,6 @@ def mail(db: Database) -> None:
     db.increment("done/mail")
 
 @app.job
-def bystander(db: Database) -> None:
-    db.increment("started/bystander")
-    wait_for_file("finish")
-    time.sleep(0.3)
-    db.increment("done/bystander")
-
-@app.job
-def segfault(db: Database) -> None:
-    wait_for_file("crash")
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    ctypes.string_at(0)
-
-@app.job
 def fork(db: Database) -> None:
     import multiprocessing
     context = multiprocessing.get_context("fork")
@@ -100,14 +80,6 @@ def fork(db: Database) -> None:
     first.join(10)
     first.kill()
     db.set("children", [first.exitcode, second.pid])
-
-@app.job(timeout=0.5)
-def endless(db: Database) -> None:
-    if db.attempt == 1:
-        db.set("looping", True)
-        while True:
-            pass
-    db.set("done/endless", db.attempt)
 """
 COMPLETIONS, PAYMENTS, MAIL, KEYS = "/v1/chat/completions", "/v1/payment_intents", "/mail", "/keys"
 
@@ -225,53 +197,6 @@ def test_jobs_that_block_in_libraries_cause_no_election(
         no_trace_of_trouble(primary.log)
 
 
-def test_a_segfault_fails_only_its_own_job(tmp_path: Path, folder: Path) -> None:
-    with Process(tmp_path, "--app", str(folder)) as node:
-        node.create("app")
-        with database(node) as db:
-            db.call("schedule", {"jobs": ["bystander", "segfault"]})
-            wait_until(lambda: db.get("started/bystander"), "the bystander")
-        (tmp_path / "crash").touch()
-        assert node.wait() == -signal.SIGSEGV
-
-        node.start()
-        assert node.wait() == -signal.SIGSEGV
-        assert "the job segfault (" in node.log
-
-        (tmp_path / "finish").touch()
-        node.start()
-        assert node.wait() == -signal.SIGSEGV
-
-        node.start()
-        with database(node) as db:
-            wait_until(lambda: db.get("done/bystander") == 1, "the bystander's result")
-        wait_until(lambda: stored_jobs(node) == [("segfault", "failed")], "the failure")
-        (failure,) = (line for line in node.log.splitlines() if "has failed" in line)
-        assert "the job segfault (" in failure
-
-
-def test_a_job_in_an_endless_loop_is_stopped_while_the_node_keeps_serving(
-    tmp_path: Path, folder: Path
-) -> None:
-    with Process(tmp_path, "--app", str(folder)) as node:
-        node.create("app")
-        with database(node) as db:
-            db.call("schedule", {"jobs": ["endless", "bystander"]})
-            wait_until(lambda: db.get("looping"), "the loop")
-            (tmp_path / "finish").touch()
-            wait_until(lambda: db.count("done/*") == 2, "both jobs")
-            assert db.query("done/*") == {"done/bystander": 1, "done/endless": 2}
-        assert "endless" in node.log
-        assert "the job ran for over 0.5 s" in node.log
-
-        def is_idle() -> bool:
-            before = node.cpu()
-            time.sleep(0.5)
-            return node.cpu() - before < 0.05
-
-        wait_until(is_idle, "the end of the looping thread")
-
-
 def stop_and_time(node: Process) -> float:
     """Wait until a stopping node exits; return for how many seconds its port was closed."""
     address = node.address("HTTP")
@@ -315,7 +240,7 @@ def test_a_shutdown_does_not_wait_for_blocked_jobs_or_repeat_finished_ones(
             wait_until(lambda: db.get("done/answer"), "the second run")
             assert db.query("done/*") == {"done/answer": ["42", 2], "done/mail": 1}
         assert services.requests == {COMPLETIONS: 2, MAIL: 1}
-        assert "interrupted" not in node.log
+        assert "runs again in" not in node.log
 
 
 def test_sign_in_works_while_all_jobs_block(

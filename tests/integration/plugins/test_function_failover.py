@@ -201,6 +201,13 @@ def test_a_bank_with_jobs_stays_exact_through_a_kill_and_a_pause(tmp_path: Path,
 
         wait_for_transfers()
         killed = nodes.primary()
+        # Kill the application process, and the node once the replacement runs jobs.
+        node = nodes.processes[killed]
+        (child,) = psutil.Process(node.pid).children()
+        child.kill()
+        started = r"application process \d+ has started"
+        wait_until(lambda: len(re.findall(started, node.log)) == 2, "the replacement")
+        wait_for_transfers()
         nodes.kill(killed)
         wait_for_transfers()
         nodes.start(killed)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 
 from nuntwist.client import Database, Internal, connect
@@ -100,7 +101,7 @@ async def stall(db):
     time.sleep(1000)  # stall
 
 @app.job
-def crash(db):
+async def crash(db):
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     ctypes.string_at(0)
 """
@@ -135,7 +136,7 @@ def test_code_that_blocks_fails_with_its_line_and_changes_nothing(tmp_path: Path
             with pytest.raises(Internal, match=f"the function block was interrupted in {place}"):
                 db.call("block", {"how": how})
             limit = "0.1"
-        assert (tmp_path / "returned").exists()
+        assert (tmp_path / "app/returned").exists()
         assert db.get("written") is None
         assert db.call("nap", {"seconds": 0}) == "awake"
         db.call("start", {"job": "stall"})
@@ -157,6 +158,7 @@ def test_threads_delay_neither_name_resolution_nor_the_exit(tmp_path: Path) -> N
 
 def test_a_segmentation_fault_names_the_function(tmp_path: Path) -> None:
     with running(tmp_path, "2") as (node, db):
+        assert not psutil.Process(node.pid).children(), "no function needs a process"
         db.call("start", {"job": "crash"})
         wait_until(lambda: " in crash\n" in node.log, "the stack")
         assert node.stop() == -signal.SIGSEGV

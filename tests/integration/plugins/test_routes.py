@@ -27,7 +27,7 @@ def remind(db, number: int) -> None:
 def count(db, request):
     db.schedule(remind, {"number": db.increment("n")}, after=3600, key="reminder")
     assert [db.cancel("reminder"), db.cancel("reminder")] == [True, False]
-    return Response(json=[os.getpid(), db.get("n"), request.body.decode()])
+    return Response(json=[os.getppid(), db.get("n"), request.body.decode()])
 """
 
 

@@ -163,12 +163,17 @@ def test_a_crash_of_the_node_does_not_fail_the_later_tests(tmp_path: Path) -> No
         "app = App()\n"
         "@app.transaction\n"
         "def crash(context): os._exit(1)\n"
+        "@app.job(cron='0 0 29 2 *')\n"
+        "def exits(db): os._exit(1)\n"
     )
     (tmp_path / "test_it.py").write_text(
         "def test_crash(nuntwist_app): nuntwist_app.call('crash', timeout=0.5)\n"
         "def test_later(nuntwist_app): nuntwist_app.set('key', 1)\n"
+        "def test_job(nuntwist_app): nuntwist_app.run_job_now('exits')\n"
     )
-    assert "1 failed, 1 passed" in python(tmp_path, *PYTEST, status=1)
+    output = python(tmp_path, *PYTEST, status=1)
+    assert "2 failed, 1 passed" in output
+    assert "exits has failed: its run was interrupted" in output
 
 
 def test_the_node_ends_when_pytest_is_killed(tmp_path: Path) -> None:

@@ -301,16 +301,12 @@ def test_release_held_jobs(shop_with_jobs: Shop) -> None:
     assert job_id in shop.shell("nun-db jobs list -d shop --state scheduled")
 
 
-def test_stop_a_job_that_crashes_the_node(shop_with_jobs: Shop) -> None:
+def test_stop_a_job_that_crashes(shop_with_jobs: Shop) -> None:
     shop = shop_with_jobs
     shop.write({"is_broken": True})
     with shop.connect() as db:
-        # Delay the job by a second, so that the call returns the job's id before the job crashes
-        # the node.
-        job_id = db.call("upload", {"picture": "cat", "after": 1})
-    assert shop.node.wait() == 1
-    shop.node.start()
+        job_id = db.call("upload", {"picture": "cat", "after": 0})
     wait_until(lambda: f"make_thumbnail ({job_id}) has failed" in shop.node.log, "the failure")
     shop.write({"is_broken": False})
-    assert job_id in shop.follow("Stop a job that crashes the node")
+    assert job_id in shop.follow("Stop a job that crashes")
     wait_until(lambda: shop.read("thumbnails/*"), "the retry")

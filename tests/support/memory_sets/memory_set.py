@@ -162,7 +162,7 @@ class MemorySet:
             fetch=lambda url: self.fetch(url),
         )
         identity = Identity(files, self.rng)
-        identity.node_id = me
+        identity.node_id = node.node.info.node_id = me
         self.nodes[me] = node
         node.node.info.process_id = int(1_000 * self.clock.seconds()) + me
         others = tuple(

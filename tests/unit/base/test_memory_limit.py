@@ -171,6 +171,7 @@ def test_the_default_is_half_of_what_an_empty_process_leaves(
     limits = dict.fromkeys((resource.RLIMIT_DATA, resource.RLIMIT_AS), resource.RLIM_INFINITY)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (limits[kind], limits[kind]))
     assert memory_limit(NodeConfig(), tmp_path) == 350 << 20
+    assert memory_limit(NodeConfig(), tmp_path, has_app_process=True) == 286 << 20
     assert memory_limit(NodeConfig(workers=4), tmp_path) == 50 << 20
     # The default never reaches 0, which would turn the limit off.
     assert memory_limit(NodeConfig(workers=8), tmp_path) == 4 << 20

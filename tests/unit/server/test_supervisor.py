@@ -14,11 +14,10 @@ from twisted.python.failure import Failure
 
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError
+from nuntwist.server.children.supervision import FIRST_DELAY, START_SECONDS
 from nuntwist.server.workers.channel import NO_RESPONSE, Channel
 from nuntwist.server.workers.supervisor import (
-    FIRST_DELAY,
     SILENT_SECONDS,
-    START_SECONDS,
     Plan,
     WorkerProcess,
     Workers,

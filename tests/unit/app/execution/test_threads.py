@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-import time
 
 import pytest
-from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist import client
 from nuntwist.app import Database, JobDatabase, Refused
-from nuntwist.app.execution import threads
+from nuntwist.app.execution import executor
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states
 from tests.support.memory_nodes.threads import LIMIT, application_threads
 from tests.support.memory_nodes.threads import gate as gate
@@ -105,7 +103,7 @@ def test_a_thread_that_outlives_its_timeout_gets_closed(gate: threading.Event) -
 def test_a_function_with_too_many_abandoned_threads_waits_and_others_run(
     gate: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(threads, "MAX_ABANDONED", 2)
+    monkeypatch.setattr(executor, "MAX_ABANDONED", 2)
     app = new_app()
 
     @app.job(timeout=1)
@@ -118,7 +116,9 @@ def test_a_function_with_too_many_abandoned_threads_waits_and_others_run(
 
     node = start(app)
     schedule(node, "hangs")
-    node.clock.advance(100)
+    with capturedLogs() as events:
+        node.clock.advance(100)
+    assert sum("is not started again" in formatEvent(event) for event in events) == 1
     hanging = application_threads("job")
     assert len(hanging) == node.node.counters.threads_abandoned == 2
     schedule(node, "other")
@@ -127,54 +127,8 @@ def test_a_function_with_too_many_abandoned_threads_waits_and_others_run(
     gate.set()
     for thread in hanging:
         thread.join(LIMIT)
-    while not node.node.jobs.running:
-        assert node.clock.seconds() < 110
-        node.clock.advance(0.1)
-    node.run_threads()
+    node.run_threads(until=lambda: not jobs(node))
     assert jobs(node) == []
-
-
-@pytest.mark.parametrize(("stops", "errors"), [(True, 0), (False, 1)])
-def test_the_limit_of_abandoned_threads_is_logged_only_when_a_job_waits_for_it(
-    gate: threading.Event, monkeypatch: pytest.MonkeyPatch, stops: bool, errors: int
-) -> None:
-    monkeypatch.setattr(threads, "MAX_ABANDONED", 1)
-    app = new_app()
-
-    @app.job
-    def hangs(db: Database) -> None:
-        gate.wait(LIMIT)
-
-    node = start(app)
-    schedule(node, "hangs")
-    with capturedLogs() as events:
-        if stops:
-            Deferred.fromCoroutine(node.node.jobs.finish())
-        node.clock.advance(100)
-    assert node.node.counters.threads_abandoned == 1
-    assert sum("is not started again" in formatEvent(event) for event in events) == errors
-
-
-@pytest.mark.skipif(not hasattr(time, "pthread_getcpuclockid"), reason="needs a thread's CPU time")
-def test_an_abandoned_thread_in_an_endless_loop_is_ended(
-    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(threads, "MAX_CPU_SECONDS", 0.0)
-    app = new_app()
-
-    @app.job
-    def spins(db: Database) -> None:
-        while not gate.is_set():
-            pass
-
-    node = start(app)
-    job_id = schedule(node, "spins")
-    (thread,) = application_threads("job")
-    ask(node, "discard_job", id=job_id)
-    for _ in range(1_000):
-        node.clock.advance(threads.CHECK_SECONDS)
-        thread.join(0.01)
-    assert not thread.is_alive()
 
 
 def test_asyncio_works_in_a_plain_job_and_an_async_job_names_the_remedy() -> None:

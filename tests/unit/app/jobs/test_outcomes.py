@@ -31,7 +31,7 @@ class Store:
         self.counters = Counters()
         self.clock = Mock(wall=lambda: NOW / 1000)
         self.calls = Mock()
-        self.outcomes = Outcomes(self, self.calls)
+        self.outcomes = Outcomes(self, self.calls, Mock(node_id=1))
         self.decide(self, b"$$job_1", stored.encode(b"{}"))
         (self.entry,) = self.jobs.values()
 
@@ -51,17 +51,19 @@ class Store:
             header(attempts=3, runs=4, is_started=True),
             0,
         ),
+        ("recover", header(is_started=True), header().due_in(2, NOW), 1),
+        ("recover", header(predecessor="p"), header(), 0),
         ("released", header(is_started=True), header(), 1),
         (
             "interrupted",
             header(is_started=True),
-            header(attempts=1, interruptions=1, error=INTERRUPTED).due_in(2, NOW),
+            header(interruptions=1, error=INTERRUPTED).due_in(2, NOW),
             1,
         ),
         (
             "interrupted",
             header(interruptions=2),
-            header(attempts=1, interruptions=3, error=INTERRUPTED, due=NOW, has_failed=True),
+            header(interruptions=3, error=INTERRUPTED, due=NOW, has_failed=True),
             1,
         ),
         (

@@ -226,7 +226,7 @@ def test_a_job_that_crashes_the_node_fails_and_the_jobs_beside_it_do_not() -> No
         worker.finish(node, worker.started[-1])
     assert sorted(worker.started) == ["bystander", "new"]
     (job,) = jobs(node)
-    assert (job["args"], job["state"], job["attempts"]) == ('{"name":"culprit"}', "failed", 3)
+    assert (job["args"], job["state"], job["attempts"]) == ('{"name":"culprit"}', "failed", 0)
     assert "interrupted" in job["error"]
     ask(node, "retry_job", id=job["id"])
     assert (worker.started[-1], worker.db.attempt) == ("culprit", 1)
@@ -355,6 +355,21 @@ def test_a_hand_over_is_not_counted_as_an_interruption() -> None:
         nodes.nodes[nodes.primary()].admin().send("set-secoundary")
     nodes.run(1.5)
     assert [job["attempts"] for job in jobs(nodes.nodes[nodes.primary()])] == [0]
+
+
+def test_outages_of_the_primary_do_not_count_against_a_job_or_isolate_it() -> None:
+    nodes, workers = replica_set()
+    for _ in range(2):
+        call_without_waiting(nodes.nodes[nodes.primary()])
+    nodes.run(1.5)
+    for attempt in range(2, 9):
+        nodes.isolate(nodes.primary())
+        nodes.run(15)
+        nodes.heal()
+        nodes.run(5)
+        assert states(nodes.nodes[nodes.primary()]) == ["running"] * 2
+        assert workers[nodes.primary()].db.attempt == attempt
+    assert [job["attempts"] for job in jobs(nodes.nodes[nodes.primary()])] == [0, 0]
 
 
 # -- clocks and cron -------------------------------------------------------------------------------

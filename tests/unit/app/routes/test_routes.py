@@ -256,10 +256,10 @@ def test_timed_out_routes_cannot_write_or_pile_up_threads(
 ) -> None:
     node = start(blocking_app(gate, timeout=1))
     requests = [Client(node, "GET /slow") for _ in range(30)]
-    node.clock.advance(5)
+    node.clock.advance(runner.WAIT_SECONDS + 1)
     statuses = [request.status for request in requests]
-    assert set(statuses) == {504, 429}
-    assert statuses.count(504) == len(application_threads("route")) < 16
+    assert set(statuses) == {504, 503}
+    assert statuses.count(504) == len(application_threads("route")) == 16
     other = Client(node, "GET /slow", address=2)
     gate.set()
     assert other.wait()[0] == 200
@@ -269,18 +269,14 @@ def test_timed_out_routes_cannot_write_or_pile_up_threads(
 def test_an_address_is_served_again_when_its_late_routes_return(gate: threading.Event) -> None:
     app = new_app()
     app.route("/slow", timeout=1)(lambda db, request: Response(json=gate.wait(LIMIT)))
-    app.route("/quick")(lambda db, request: Response())
     node = start(app)
-    for _ in range(runner.MAX_LATE_OF_ADDRESS):
+    for _ in range(16):
         Client(node, "GET /slow")
-    node.clock.advance(2)
-    assert Client(node, "GET /slow").status == 429
+    node.clock.advance(9)
+    waiting = Client(node, "GET /slow")
+    assert len(application_threads("route")) == 16
     gate.set()
-    for thread in application_threads("route"):
-        thread.join(LIMIT)
-    # While it waits for this response, the node handles the ends of the late threads.
-    Client(node, "GET /quick", address=2).wait()
-    assert Client(node, "GET /slow").wait()[0] == 200
+    assert waiting.wait()[0] == 200
 
 
 def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: threading.Event) -> None:

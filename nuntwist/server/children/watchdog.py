@@ -10,7 +10,7 @@ from twisted.internet.task import LoopingCall
 from nuntwist.base.clock import IClock
 
 TICK_SECONDS: Final = 0.5
-"""How often a watchdog ticks, and how often the main process checks a worker."""
+"""How often a watchdog ticks, and how often a node checks each child process."""
 
 
 class Watchdog:

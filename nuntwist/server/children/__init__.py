@@ -1,0 +1,5 @@
+"""What the supervisors of workers and of the application process share.
+
+- ``supervision``  starts a child process, logs its output, stops it, and delays its restarts
+- ``watchdog``     detects that a process has stopped responding
+"""
