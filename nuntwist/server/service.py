@@ -450,6 +450,10 @@ class NodeService(MultiService):
         )
         self._site.frames = self._frames
         figures = HttpSite(monitoring, policy, self._clock, 0, pipeline)
+        self._open_ports(listeners, responses, figures)
+
+    def _open_ports(self, listeners: Listeners, responses: HttpResource, figures: HttpSite) -> None:
+        config = self.config
         plan = (
             ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines),
             ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._frames),

@@ -14,7 +14,9 @@ import jwt
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from twisted.internet.defer import Deferred
 
+from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.app import Context, Database, Id, Refused, Request, Response
 from nuntwist.app.routes.forms import parse_urlencoded
 from nuntwist.commit.journal import Staleness
@@ -150,6 +152,19 @@ def test_other_tokens_give_no_user_and_are_not_failed_logins(node: MemoryNode) -
     for token in tokens:
         assert request_with(node, token) == (200, [None, [], {}])
     assert node.node.counters.failed_logins == 0
+
+
+def test_a_client_that_leaves_while_its_token_is_verified_runs_no_route(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = Deferred[None]()
+    monkeypatch.setattr(SigningKeys, "keys", lambda *_: keys)
+    client = Client(node, "GET /me", b"", f"Authorization: Bearer {sign(node)}")
+    node.clock.advance(1)
+    client.close()
+    keys.callback(None)
+    node.clock.advance(1)
+    assert (client.status, node.node.routes.unfinished) == (None, 0)
 
 
 def test_a_node_that_has_not_caught_up_does_not_judge_a_token(
