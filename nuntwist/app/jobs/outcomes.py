@@ -214,6 +214,7 @@ class Outcomes:
         elif failure.check(Refused):
             self._fail(database, entry, header, f"it has raised {header.error}")
         elif header.attempts >= job.attempts:
+            self._log(header, failure, "it has no attempt left")
             self._fail(database, entry, header, f"all {header.attempts} attempts have failed")
         else:
             self._log(header, failure, "it will run again")
