@@ -115,7 +115,14 @@ class Route:
             raise TypeError(
                 f"a route must return a Response, such as Response(status=204), not {kind}"
             )
-        return response
+        return _plain_copy(response)
+
+
+def _plain_copy(response: Response) -> Response:
+    """Copy a response without the application's subclasses, such as an enumeration in a header.
+    The node would have to import their modules, and some cannot be pickled at all."""
+    headers = [(str.__str__(name), str.__str__(value)) for name, value in response.headers]
+    return Response(bytes(response.body), status=int(response.status), headers=headers)
 
 
 class _Parameter:

@@ -111,6 +111,24 @@ class TemporaryDatabase(Database):
         :raise Invalid: if an anonymous visitor is given roles or claims, or if ``claims`` has one
             that this method sets, or if ``email`` is combined with another argument.
         """
+        token = self.visitor_token(name, email=email, roles=roles, claims=claims)
+        return self._visitors.enter_context(connect(self.url, self.name, token=token))
+
+    def visitor_token(
+        self,
+        name: str | None = None,
+        *,
+        email: str | None = None,
+        roles: Sequence[str] = (),
+        claims: Mapping[str, object] | None = None,
+    ) -> str | None:
+        """Return a visitor's token, to send to a route in ``Authorization: Bearer``.
+
+        The arguments are those of :meth:`visitor`.
+
+        :return: None for an anonymous user, who gets a token only by connecting.
+        :raise Invalid: as for :meth:`visitor`.
+        """
         if email is not None and (name is not None or roles or claims):
             raise Invalid("an account has only its address: give no name, roles or claims")
         if name is None and roles:
@@ -128,7 +146,7 @@ class TemporaryDatabase(Database):
             )
         else:
             token = None
-        return self._visitors.enter_context(connect(self.url, self.name, token=token))
+        return token
 
     def _has_accounts(self) -> bool:
         rules = tomllib.loads(self.admin.get_rules(self.name) or "")

@@ -69,7 +69,9 @@ class AppSupervisor(Executor):
     def _current(self) -> AppProcess | None:
         """Return the process that takes new runs; None if they must wait."""
         for process in reversed(self._processes):
-            if process.has_loaded and not process.is_exclusive and not process.was_stopped:
+            if process.is_exclusive or process.was_stopped or process.is_stuck:
+                continue
+            if process.has_loaded:
                 return process if process.responds else None
         return None
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import httpx
 import pytest
 
 from nuntwist.client import Forbidden, Invalid, NotFound, connect
@@ -250,8 +251,10 @@ def test_a_visitor_passes_claims_and_the_command_line_shows_the_data_of_a_refusa
         '[auth]\nclaims = ["email"]\n[functions.who]\ncall = "anyone"'
     )
     (folder / "functions.py").write_text(
-        "from nuntwist.app import App, Refused\n"
+        "from nuntwist.app import App, Refused, Response\n"
         "app = App()\n"
+        "@app.route('/me')\n"
+        "def me(db, request): return Response(request.user)\n"
         "@app.transaction\n"
         "def who(context):\n"
         "    raise Refused('No.', data={'claims': context.claims})\n"
@@ -263,6 +266,9 @@ def test_a_visitor_passes_claims_and_the_command_line_shows_the_data_of_a_refusa
             with pytest.raises(Invalid) as raised:
                 db.visitor("ann", claims={"email": "a@example.com", "age": 3}).call("who")
             assert raised.value.data["claims"] == {"email": "a@example.com"}
+            headers = {"Authorization": f"Bearer {db.visitor_token('ann')}"}
+            response = httpx.get(f"{db.url}/me", headers=headers, timeout=LIMIT, trust_env=False)
+            assert response.text == "signed:ann"
             with pytest.raises(Invalid, match="has no claims"):
                 db.visitor(claims={"email": "a@example.com"})
             with pytest.raises(Invalid, match='sets the claim "sub"'):

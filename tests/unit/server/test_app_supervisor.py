@@ -168,3 +168,21 @@ def test_restarts_slow_down_unless_a_run_has_caused_the_crash() -> None:
         child.is_ending = True
         host.advance()
         assert host.children
+
+
+def test_a_retired_process_serves_while_its_replacement_is_stuck() -> None:
+    host = Host()
+    first = host.load()
+    host.start("long")
+    host.supervisor.abandon(host.start("late"))
+    second = host.load()
+    host.start("culprit")
+    second.responds = False
+    host.advance(SILENT_SECONDS + 1)
+    host.start("other")
+    first.finish("other")
+    first.finish("long")
+    host.advance()
+    third = host.load()
+    assert host.children == [second, third]
+    assert host.outcomes == {"other": "done", "long": "done"}

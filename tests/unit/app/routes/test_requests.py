@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.tokens.jwt import SigningKeys
-from nuntwist.app import Context, Database, Id, Refused, Request, Response
+from nuntwist.app import App, Context, Database, Id, Refused, Request, Response
 from nuntwist.app.routes.forms import parse_urlencoded
 from nuntwist.commit.journal import Staleness
 from nuntwist.net.proxy import TrustedProxies
@@ -202,3 +202,21 @@ def test_a_refusal_in_a_transaction_keeps_its_status(name: str, kind: str, statu
 def test_a_quoted_name_in_the_type_of_a_response_is_an_error(hint: Any) -> None:
     with pytest.raises(TypeError, match="cannot resolve 'Client'"):
         Response(json=[], type=hint)
+
+
+def test_a_response_brings_no_class_of_the_application_to_the_node() -> None:
+    class Html(Response): ...
+
+    class Text(str): ...
+
+    app = App()
+
+    @app.route("/a")
+    def page(db: Any, request: Request) -> Response:
+        return Html("<p>", status=201, headers={"Content-Type": Text("text/html")})
+
+    (route,) = app.routes.values()
+    request = Request(method="GET", path="/a")
+    response = pickle.loads(pickle.dumps(route.invoke(None, request)))
+    assert (response.status, response.body) == (201, b"<p>")
+    assert response.headers == page(None, request).headers
