@@ -362,7 +362,7 @@ test("a write that was sent and then abandoned leaves no gap in the write number
   intercept = () => "drop";
   const writes = [db.increment(key), db.increment(key, 10, { signal: control.signal })];
   writes.push(db.increment(key));
-  // Make this write look as if it was sent too long ago to be retried.
+  // Make this write look as if it was sent an hour ago. The node knows that it has not run.
   Date.now = () => now() - 3600_000;
   writes.push(db.increment(key, 100));
   Date.now = now;
@@ -372,6 +372,6 @@ test("a write that was sent and then abandoned leaves no gap in the write number
   const gaps = findGaps();
   sockets[0].cut();
   const last = db.increment(key);
-  equal(await outcomes, ["done", "AbortError", "done", "outcome_unknown", "done"]);
-  equal([await last, gaps], [4, []]);
+  equal(await outcomes, ["done", "AbortError", "done", "done", "done"]);
+  equal([await last, gaps], [104, []]);
 });
