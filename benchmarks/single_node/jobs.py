@@ -9,10 +9,12 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+import psutil
+
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ask
-from benchmarks.single_node.processor import cost, take_turns
+from benchmarks.single_node.processor import seconds_of_process, take_turns
 from nuntwist.client import Admin, Database, connect
 from tests.support.processes.harness import wait_until
 
@@ -20,7 +22,7 @@ RUNS = 2_000
 BATCH = 500
 WRITES = 2_000
 PROBES = 200
-FUNCTIONS = """
+FUNCTIONS = f"""
 import time
 from nuntwist.app import App
 
@@ -38,8 +40,7 @@ async def awaited(db):
 @app.job
 async def last(db):
     await db.set("ended", time.time())
-"""
-PLAIN_JOBS = f"""
+
 @app.job
 def threaded(db):
     pass
@@ -61,18 +62,24 @@ def compute(db):
 
 
 def _start(bench: Bench, running: ExitStack, tree: Path | None) -> tuple[Node, Database]:
-    """Start a node with the benchmark's jobs.
-
-    An earlier revision (``tree``) gets only the async jobs, because it may not support others.
-    """
+    """Start a node with the benchmark's jobs."""
     folder = bench.fresh_directory()
     (folder / "public").mkdir(parents=True)
     (folder / "rules.toml").write_text("")
-    (folder / "functions.py").write_text(FUNCTIONS if tree else FUNCTIONS + PLAIN_JOBS)
+    (folder / "functions.py").write_text(FUNCTIONS)
     variables = {"NUN_APP": str(folder), "NUN_APP_DB": DATABASE.decode()}
     node = running.enter_context(bench.node(tree, variables=variables))
     db = connect(node.http_url, DATABASE.decode(), token=TOKEN.decode())
     return node, running.enter_context(db)
+
+
+def _processes(node: Node) -> list[psutil.Process]:
+    process = psutil.Process(node.pid)
+    return [process, *process.children()]
+
+
+def _mebibytes(node: Node) -> float:
+    return float(sum(process.memory_info().rss for process in _processes(node)) / (1 << 20))
 
 
 def _wait_for_end(db: Database) -> float:
@@ -90,7 +97,10 @@ def _empty_runs(node: Node, db: Database, job: str, rates: list[float]) -> float
     for _ in range(RUNS // BATCH):
         db.call("schedule", {"job": job, "count": BATCH, "due": due})
     db.call("schedule", {"job": "last", "count": 1, "due": due + 0.01})
-    microseconds = cost([node], lambda: rates.append(RUNS / (_wait_for_end(db) - due)), RUNS)
+    pids = [process.pid for process in _processes(node)]
+    before = sum(map(seconds_of_process, pids))
+    rates.append(RUNS / (_wait_for_end(db) - due))
+    microseconds = (sum(map(seconds_of_process, pids)) - before) * 1e6 / RUNS
     admin = Admin(node.http_url, USER, PASSWORD)
     wait_until(lambda: not admin.jobs(DATABASE.decode()), "the end of all jobs")
     return microseconds
@@ -125,7 +135,7 @@ def _latency_beside_job(node: Node, db: Database) -> float:
 def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     """Measure the rate and CPU time of background jobs, and the read latency while a job computes.
 
-    :param earlier: the source tree of an earlier revision, whose ``async`` job is measured too.
+    :param earlier: the source tree of an earlier revision, from 1.3.0 on, for comparison.
     """
     bench.say("jobs: empty runs, writes and computing")
     rounds = bench.settings.rounds
@@ -133,7 +143,8 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         node, db = _start(bench, running, None)
         players = [(node, db, "awaited"), (node, db, "threaded")]
         if earlier is not None:
-            players.append((*_start(bench, running, earlier), "awaited"))
+            previous = _start(bench, running, earlier)
+            players += [(*previous, "awaited"), (*previous, "threaded")]
         rates: list[list[float]] = [[] for _ in players]
         turns = [
             partial(_empty_runs, *player, series)
@@ -144,10 +155,12 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         speeds = [Side(series[1:]) for series in rates]
         for place, form in enumerate(("async", "plain")):
             title = f"an empty {form} job"
-            yield Row(f"jobs-{form}", f"runs of {title}", "/s", speeds[place], *speeds[2:])
-            yield Row(f"jobs-{form}-cpu", f"CPU time of {title}", "µs", costs[place], *costs[2:])
-        writes = take_turns([partial(_writes, db)], rounds)
+            yield Row(f"jobs-{form}", f"runs of {title}", "/s", *speeds[place::2])
+            yield Row(f"jobs-{form}-cpu", f"CPU time of {title}", "µs", *costs[place::2])
+        writes = take_turns([partial(_writes, client) for _, client, _ in players[::2]], rounds)
         yield Row("jobs-writes", "writes of one plain job", "/s", *writes)
+        memory = [Side([_mebibytes(server)]) for server, _, _ in players[::2]]
+        yield Row("jobs-memory", "memory of a node and its application process", "MiB", *memory)
         probes = [partial(_latency_beside_job, node, db), partial(_latency, node)]
         title = "median get beside a job that computes, and on an idle node"
         yield Row("jobs-compute", title, "ms", *take_turns(probes, rounds))

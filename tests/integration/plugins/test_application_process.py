@@ -214,7 +214,6 @@ def test_downloads_leave_no_garbage(node: Process, db: Database) -> None:
     for _ in range(200):
         assert fetch(node, "/download") == (200, "2000000")
     growth = sum(process.memory_info().rss for process in processes) - before
-    print(f"the processes have grown by {growth >> 20} MiB")
     assert growth < 100 << 20
 
 
