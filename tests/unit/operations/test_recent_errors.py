@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from twisted.logger import LogLevel, capturedLogs
 
 from nuntwist.app import App, Context, JobDatabase, Refused
@@ -73,7 +74,9 @@ def test_the_errors_of_jobs_include_the_one_that_ends_a_job() -> None:
     assert first["traceback"].startswith(f'File "{__file__}"')
 
 
-def test_errors_are_limited_per_function_and_truncated() -> None:
+def test_errors_are_limited_per_function_and_truncated(caplog: pytest.LogCaptureFixture) -> None:
+    # A worker of pytest-xdist cannot send a captured log that contains a lone surrogate.
+    caplog.set_level("CRITICAL", "nuntwist.app.errors")
     node = start(failing_app())
     schedule(node, "mail", {"is_final": True})
     node.clock.advance(1)

@@ -14,7 +14,7 @@ import pytest
 
 from nuntwist import client
 from nuntwist.app import App, Context, Database
-from nuntwist.operations.in_process.local_driver import LocalDriver
+from nuntwist.operations.in_process.local_driver import LocalDriver, ThreadDriver
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.busy_node import page_at
 from tests.support.memory_nodes.rules import token_of
@@ -50,7 +50,7 @@ class Rig:
             charged_address=charged_address,
         )
         self.drivers.append(driver)
-        return Database(driver, self.actions.put, job_id="id", attempt=1)
+        return Database(ThreadDriver(driver, self.actions.put), job_id="id", attempt=1)
 
     def finish(self, future: Future[T]) -> T:
         future.add_done_callback(lambda _: self.actions.put(lambda: None))
@@ -139,7 +139,7 @@ def test_writes_count_towards_the_growth_limit_of_the_paying_address(rig: Rig) -
     rig.run(db.set, "open/5", LARGE)
 
 
-def test_writes_with_a_payer_cannot_use_the_memory_reserved_from_visitors(rig: Rig) -> None:
+def test_writes_with_a_charged_address_cannot_use_the_memory_reserved_from_visitors(rig: Rig) -> None:
     memory = rig.node.node.catalogue.memory
     memory.reserved = memory.room
     with pytest.raises(client.TooLarge, match="memory"):
