@@ -34,6 +34,8 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import Any, Final, NamedTuple, TypeVar
 
+from twisted.logger import Logger
+
 TICK_SECONDS: Final = 0.05
 """The interval in seconds of the timer signal that checks on application code. Code that returns
 sooner is not measured."""
@@ -72,6 +74,7 @@ _TYPE_CHECKS: Final = (
 frame of the application."""
 
 _Result = TypeVar("_Result")
+_logger = Logger()
 
 
 class Interrupted(BaseException):
@@ -88,6 +91,18 @@ class Times(NamedTuple):
     monotonic: float
     cpu: float
     starved: float
+
+
+def is_signal_free(number: signal.Signals) -> bool:
+    """Whether a timer's signal has no handler yet. If it has one, such as a profiler's, warn."""
+    is_free = signal.getsignal(number) in (signal.SIG_DFL, signal.SIG_IGN)
+    if not is_free:
+        _logger.warn(
+            "{name} has a handler already, so the watchdog for stuck functions cannot use it; turn"
+            " the profiler off when you no longer need it",
+            name=number.name,
+        )
+    return is_free
 
 
 def thread_times() -> Times:
@@ -157,14 +172,15 @@ class TimeLimit:
         """Handle SIGALRM and SIGPROF, and limit each call of application code to ``seconds``.
         Call this in the main thread."""
         signal.signal(signal.SIGALRM, self._tick)
-        # After the traceback, faulthandler calls the earlier handler. That is C's `_exit`, because
-        # the default action would not end a process with the id 1, as in a container.
-        libc = ctypes.CDLL(None)
-        libc.signal(signal.SIGPROF, libc._exit)
-        faulthandler.register(signal.SIGPROF, _STANDARD_ERROR, chain=True)
         self._seconds = seconds
-        self._fatal_seconds = max(FATAL_FACTOR * seconds, MIN_FATAL_SECONDS)
         self._needs_timer = True
+        if is_signal_free(signal.SIGPROF):
+            # After the traceback, faulthandler calls the earlier handler. That is C's `_exit`,
+            # because the default action would not end a process with the id 1, as in a container.
+            libc = ctypes.CDLL(None)
+            libc.signal(signal.SIGPROF, libc._exit)
+            faulthandler.register(signal.SIGPROF, _STANDARD_ERROR, chain=True)
+            self._fatal_seconds = max(FATAL_FACTOR * seconds, MIN_FATAL_SECONDS)
 
     def stop(self) -> None:
         """Stop the timer, whose signal would kill a process that is exiting."""

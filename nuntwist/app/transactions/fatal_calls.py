@@ -22,6 +22,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.time_limit import is_signal_free
 from nuntwist.errors import CommandError, ErrorKind
 
 FILE_NAME: Final = "fatal-calls"
@@ -52,7 +53,7 @@ class FatalCalls:
         :param time_limit: the seconds after which a call should have been interrupted; 0 for never.
         """
         self._path = os.path.join(directory, FILE_NAME)
-        self._time_limit = time_limit
+        self._time_limit = time_limit if is_signal_free(signal.SIGVTALRM) else 0.0
         try:
             self._descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
             # Write real zeros: on a full disk, a store into a sparse file would raise SIGBUS.
@@ -69,7 +70,8 @@ class FatalCalls:
             return
         self._load(self._map)
         os.lseek(self._descriptor, _TRACEBACK_AT, os.SEEK_SET)
-        faulthandler.register(signal.SIGVTALRM, self._descriptor)
+        if self._time_limit:
+            faulthandler.register(signal.SIGVTALRM, self._descriptor)
 
     def close(self) -> None:
         """Forget all calls, because the node stops cleanly."""
@@ -94,13 +96,15 @@ class FatalCalls:
             text = f"the function {name} is refused, as these arguments have crashed the node"
             raise CommandError(text.encode(), ErrorKind.INTERNAL)
         _RUNNING.pack_into(self._map, 0, self._running, name.encode())
-        signal.setitimer(signal.ITIMER_VIRTUAL, self._time_limit)
+        if self._time_limit:
+            signal.setitimer(signal.ITIMER_VIRTUAL, self._time_limit)
 
     def end(self) -> None:
         """Record that the process has survived the call."""
         if self._map is None:
             return
-        signal.setitimer(signal.ITIMER_VIRTUAL, 0.0)
+        if self._time_limit:
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0.0)
         self._erase_running(self._map)
         if self._crashes.pop(self._running, 0):
             self._store_crashes(self._map)

@@ -139,7 +139,9 @@ def test_writes_count_towards_the_growth_limit_of_the_paying_address(rig: Rig) -
     rig.run(db.set, "open/5", LARGE)
 
 
-def test_writes_with_a_charged_address_cannot_use_the_memory_reserved_from_visitors(rig: Rig) -> None:
+def test_writes_with_a_charged_address_cannot_use_the_memory_reserved_from_visitors(
+    rig: Rig,
+) -> None:
     memory = rig.node.node.catalogue.memory
     memory.reserved = memory.room
     with pytest.raises(client.TooLarge, match="memory"):
