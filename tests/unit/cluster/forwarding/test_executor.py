@@ -186,7 +186,14 @@ def test_every_operation_that_is_forwarded_has_arguments_that_can_be_checked() -
     for operation in MemoryNode().node.registry.operations.values():
         if operation.writes and not operation.is_local:
             for parameter in inspect.signature(operation.run, eval_str=True).parameters.values():
-                assert parameter.annotation in (Session, bytes, int, Write, Transaction)
+                assert parameter.annotation in (
+                    Session,
+                    bytes,
+                    bytes | None,
+                    int,
+                    Write,
+                    Transaction,
+                )
 
 
 def test_the_primary_audits_what_only_an_admin_may_forward(
