@@ -53,6 +53,8 @@ def test_both_boards_converge_after_a_cut_link_and_a_crash(
         page.on("pageerror", lambda error: errors.append(error))
         page.goto(demo.url)
         harbor, ship = boards = Board(page, "harbor"), Board(page, "ship")
+        # Before the script has loaded, Enter would submit the form and reload the frame.
+        ship.wait_for(["Load the cargo: 0", "Paint the hull: 0", "Buy coffee: 0"], [], [])
         ship.add("Fix the radio")
         ship.click(0, "Vote")
         harbor.wait_for(
