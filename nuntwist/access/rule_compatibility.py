@@ -20,9 +20,11 @@ NEW_SETTINGS: Final = (
     "auth.providers.*.guest",
     "functions",
     "keys.*.updated",
+    "keys.*.where.[]",
 )
 """The dotted paths of the rule settings that were added after release 1.1.0; ``*`` stands for any
-name. Add each new setting here. Never change an entry, because other releases compare its text."""
+name, and ``[]`` for an array among the listed fields. Add each new setting here. Never change an
+entry, because other releases compare its text."""
 
 
 def refuse_unreadable(stored: bytes, known_by_node: Mapping[str, Collection[str]]) -> None:
@@ -51,6 +53,10 @@ def refuse_unreadable(stored: bytes, known_by_node: Mapping[str, Collection[str]
 def _has(table: object, path: Sequence[str]) -> bool:
     if not path:
         return True
+    if path[0] == "[]":
+        if isinstance(table, list):
+            return any(_has(item, path) for item in table)
+        return isinstance(table, str) and table.endswith("[]")
     if not isinstance(table, dict):
         return False
     return any(_has(value, path[1:]) for name, value in table.items() if path[0] in ("*", name))

@@ -222,7 +222,7 @@ def remove(name: str, token: str | None, as_json: bool, yes: bool, key: str) -> 
     metavar="FIELD=VALUE",
     multiple=True,
     callback=_filter,
-    help="Only keys whose field has this value; up to four times",
+    help="Only keys whose field has this value, or with FIELD[] contains it; up to four times",
 )
 @click.option("--order-by", metavar="FIELD", help="Such as votes or author.name; . is the value")
 @click.option("--reverse", is_flag=True, help="Begin with the last key")

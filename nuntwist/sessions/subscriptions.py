@@ -23,7 +23,7 @@ later iteration, or before they log in or watch again.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.logger import Logger
 
@@ -132,7 +132,7 @@ class Subscriptions:
         # that, the guard that monitors each key which these conditions test.
         self._guards: dict[tuple[Session, bytes], dict[Lookup, bool]] = {}
         self._shared_guards: dict[tuple[StoredDatabase, bytes], Guard] = {}
-        self.suspect_guards: dict[Guard, None] = {}
+        self.suspect_guards: dict[Guard | _UnreadableIndex, None] = {}
         self.suspended: dict[Session, int | None] = {}
         self._ended_in_turn = 0
         self._group_lengths: dict[SortedIndex, dict[int, int]] = {}
@@ -486,6 +486,11 @@ class Subscriptions:
             for session in victims(sizes, total, self._limit, holder_of):
                 self._close(session, sizes[session])
 
+    def end_watches_of(self, sorted_index: SortedIndex) -> None:
+        """End the watches of the sessions that use an index which can no longer be read, before
+        any further change is sent. Their clients watch again, and so get the error."""
+        self.suspect_guards[_UnreadableIndex(sorted_index)] = None
+
     def close_watchers_of(self, sorted_index: SortedIndex) -> None:
         """Close the sessions with a live query on a sorted index, so that it can be dropped."""
         for session in watchers_of_index(sorted_index):
@@ -524,6 +529,15 @@ class Subscriptions:
         session.input.clear()
         self.release(session)
         session.connection.abort("watches")
+
+
+class _UnreadableIndex(NamedTuple):
+    """Takes the place of a guard that has failed for all watchers of an index."""
+
+    sorted_index: SortedIndex
+
+    def take_affected(self) -> list[dict[Session, int]]:
+        return [dict.fromkeys(watchers_of_index(self.sorted_index), 1)]
 
 
 def watchers_of_index(sorted_index: SortedIndex) -> list[Session]:

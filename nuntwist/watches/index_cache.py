@@ -40,6 +40,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.key_index import BATCH, KeyIndex, SortedIndex
+from nuntwist.database.queries.array_index import LIMITS, ArrayIndex, is_array
 from nuntwist.database.queries.field_index import EACH, FieldIndex
 from nuntwist.database.queries.query import Query, Selection
 from nuntwist.database.ranges import (
@@ -50,7 +51,7 @@ from nuntwist.database.ranges import (
     intersection,
     matched_by,
 )
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of_index
 
@@ -138,6 +139,8 @@ class IndexCache(NodePart):
     )
     _period_ends: float = 0.0
     _size: int = 0
+    _has_logged_oversized: bool = False
+    _has_logged_refusal: bool = False
     _timer: Any = None
 
     def sort_all(self, catalogue: Catalogue) -> None:
@@ -177,10 +180,12 @@ class IndexCache(NodePart):
             unless their values are very long.
         :return: the selection; or, while the index is being built, a Deferred after which to call
             this again. The Deferred fails with CommandError if the index turns out too large.
-        :raise CommandError: if an index would have to be built, and a limit forbids it.
+        :raise CommandError: if an index would have to be built, and a limit forbids it; or if an
+            array is too large for the index.
         """
         if (unsorted := self.when_sorted(database, session)) is not None:
             return unsorted
+        has_own_rights = policy is None
         policy = policy or session.identity.policy
         shown = EVERYTHING
         if isinstance(policy, VisitorPolicy):
@@ -202,6 +207,9 @@ class IndexCache(NodePart):
             cached = self._begin(session, database, identity, keys_at_once)
         cached.used = self._scheduler.seconds()
         self._cached.move_to_end(identity)
+        if isinstance(cached.index, ArrayIndex) and cached.index.oversized:
+            # A function reads keys whose names its caller must not learn.
+            raise self._oversized_error(cached.index, names_key=has_own_rights)
         return self._when_built(cached.index, session) or Selection(query, cached.index, shown)
 
     def stop(self) -> None:
@@ -239,7 +247,12 @@ class IndexCache(NodePart):
         while len(self._cached) >= self._limits.indexes:
             self._drop_one(self._cached.values(), _NO_ROOM, session)
         self._make_room(count * EACH, session)
-        index = FieldIndex(database, prefix, ranges, shows, paths)
+        index: FieldIndex
+        if any(map(is_array, paths)):
+            end_watches = self._subscriptions.end_watches_of
+            index = ArrayIndex(database, prefix, ranges, shows, paths, end_watches)
+        else:
+            index = FieldIndex(database, prefix, ranges, shows, paths)
         cached = self._cached[identity] = _Cached(identity, index, address, 0.0)
         self._by_prefix.setdefault(keys, SortedDict()).setdefault(prefix, []).append(cached)
         self._by_address.setdefault(address, {})[cached] = None
@@ -386,9 +399,25 @@ class IndexCache(NodePart):
             self._subscriptions.close_watchers_of(cached.index)
             self._drop(cached)
 
+    def _oversized_error(self, index: ArrayIndex, names_key: bool) -> CommandError:
+        key = shorten(next(iter(index.oversized)))
+        self._counters.orders_refused += 1
+        if not self._has_logged_oversized:
+            self._has_logged_oversized = True
+            _logger.warn(
+                "refused a query, because the array in {key!r} is too large to index; shorten it,"
+                " and list the filter in the rules' `where`, which refuses such writes. The metric"
+                " orders_refused counts further ones",
+                key=key.decode("utf-8", "replace"),
+            )
+        holder = b'"%b"' % key if names_key else b"one of the keys"
+        text = b"the array in %b is too large for `where`: it may have %b"
+        return CommandError(text % (holder, LIMITS.encode()), ErrorKind.TOO_LARGE)
+
     def _refusal(self, text: bytes, kind: ErrorKind) -> CommandError:
         self._counters.orders_refused += 1
-        if self._counters.orders_refused == 1:
+        if not self._has_logged_refusal:
+            self._has_logged_refusal = True
             _logger.warn(
                 "refused a query that needs a new index ({why}); see which queries your clients"
                 " make, or spread them over more nodes. The metric orders_refused counts further"
@@ -434,6 +463,15 @@ class IndexCache(NodePart):
             if not cached.is_unused:
                 cached.used = now
             elif cached.used < now - IDLE_SECONDS or self._size > self._limits.index_total:
+                self._drop(cached)
+        # An array index can grow many times faster than the data, so watchers must not keep it
+        # beyond the limit.
+        arrays = [
+            cached for cached in self._cached.values() if isinstance(cached.index, ArrayIndex)
+        ]
+        for cached in sorted(arrays, key=lambda cached: -cached.index.size):
+            if self._size > self._limits.index_total and cached.index.is_complete:
+                self._subscriptions.close_watchers_of(cached.index)
                 self._drop(cached)
         again = partial(self._scheduler.call_later, SWEEP_SECONDS, self._sweep)
         self._timer = again() if self._cached else None

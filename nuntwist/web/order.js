@@ -47,8 +47,11 @@ export const fieldAt = (value, path) =>
 export const placeOf = (query, key, value) => {
   const { pattern, where = {}, order_by, equal, from = equal, to = equal, after, reverse } = query;
   if (value === undefined || !matches(pattern, key)) return;
-  const fields = Object.entries(where);
-  if (fields.some(([path, wanted]) => sortKey(fieldAt(value, path)) !== sortKey(wanted))) return;
+  for (const [path, wanted] of Object.entries(where)) {
+    const found = path.endsWith("[]") ? fieldAt(value, path.slice(0, -2)) : [fieldAt(value, path)];
+    // The wanted element of an array is in a list of one; see `encodeWhere`.
+    if (!Array.isArray(found) || !found.map(sortKey).includes(sortKey([wanted].flat()[0]))) return;
+  }
   const encode = order_by ? sortKey : bytesOf;
   const sorted = encode(order_by ? fieldAt(value, order_by) : key);
   const place = order_by ? sorted + bytesOf(key) : sorted;

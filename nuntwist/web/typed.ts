@@ -87,7 +87,10 @@ type FieldAt<T, Path> = unknown extends T
     ? Extract<T, Bound> | (undefined extends T ? null : never)
     : Path extends `${infer Name}.${infer Rest}`
       ? FieldAt<FieldOf<T, Name>, Rest>
-      : FieldAt<FieldOf<T, Path>, ".">;
+      : Path extends `${infer Name}[]`
+        ? FieldAt<ElementOf<Name extends "" ? T : FieldOf<T, Name>>, ".">
+        : FieldAt<FieldOf<T, Path>, ".">;
+type ElementOf<T> = unknown extends T ? T : T extends readonly (infer Element)[] ? Element : never;
 type FieldOf<T, Name> = T extends unknown ? (Name extends keyof T ? T[Name] : undefined) : never;
 
 /** The type of a query's `where`. `List` is a union of the field lists that the access rules allow.

@@ -80,15 +80,19 @@ export const WRITE = `signal ${WRITE_OPTIONS}`;
 export const COUNT_OPTIONS = "where order_by reverse after from to equal";
 export const QUERY_OPTIONS = `${COUNT_OPTIONS} limit shallow`;
 
-/** Check a filter. JSON.stringify would drop an undefined field, and so widen the query.
+/** Check a filter, and return it as it is sent. JSON.stringify would drop an undefined field, and
+ * so widen the query.
  * @param {any} where */
-const checkWhere = (where) => {
+export const encodeWhere = (where) => {
   if (!isObject(where) || !isJson(where)) throw invalid("where", "must be an object");
-  for (const [path, given] of Object.entries(where)) {
+  const fields = Object.entries(where).map(([path, given]) => {
     const value = given?.toJSON?.() ?? given;
     if (!isJson(value) || (value && typeof value === "object"))
       throw invalid("where", `needs null, a boolean, a number or a string for "${path}"`);
-  }
+    // A node that cannot search arrays refuses a list, instead of silently finding nothing.
+    return [path, path.endsWith("[]") ? [value] : value];
+  });
+  return Object.fromEntries(fields);
 };
 
 /** Join the arguments and the options of a call. It throws `invalid` for an option that the call
@@ -113,7 +117,7 @@ export const checked = (required, options, allowed = "signal") => {
     if (value == null && !isRequired) continue;
     if (value === undefined) throw invalid(name, "is undefined");
     if (type && typeof value !== type) throw invalid(name, `must be of type ${type}`);
-    if (name === "where") checkWhere(value);
+    if (name === "where") all.where = encodeWhere(value);
   }
   return all;
 };

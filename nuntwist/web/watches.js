@@ -2,7 +2,7 @@
 
 import { invalid, safely } from "./errors.js";
 import { fieldAt, placeOf } from "./order.js";
-import { cloneOf, compare, copyOf, matches } from "./values.js";
+import { cloneOf, compare, copyOf, encodeWhere, matches } from "./values.js";
 
 /** @import { NuntwistError } from "./errors.js" */
 /** @import { OnError, Query } from "./nuntwist.js" */
@@ -25,7 +25,7 @@ const FRAME_MS = 100;
  * queries have the same JSON text, so that they share one subscription.
  * @param {string} pattern @param {Query & {count?: boolean}} options */
 const queryOf = (pattern, { last, where = {}, ...rest }) => {
-  const filter = Object.entries(where).sort();
+  const filter = Object.entries(encodeWhere(where)).sort();
   let given = { ...rest, where: filter.length > 0 && Object.fromEntries(filter) };
   if (last != null) {
     if (given.limit != null || given.count) throw invalid("last", "excludes limit and count");

@@ -15,6 +15,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.access.rules.expressions import Expression
 from nuntwist.access.rules.schemas import Schema
 from nuntwist.access.rules.templates import KeyForm, Template
+from nuntwist.database.queries.array_index import is_array
 from nuntwist.database.ranges import Ranges, range_of, union
 
 ACTIONS: Final = ("read", "list", "create", "update", "delete", "publish")
@@ -92,6 +93,7 @@ class KeyRule:
     :ivar where: the combinations of fields by which visitors may filter a query, each sorted.
     :ivar requirements: the ``require`` entries, by action. A write must satisfy all of them.
     :ivar node_fields: the dotted paths of all fields that the node writes.
+    :ivar array_filters: the combinations in ``where`` that include an array.
     """
 
     template: Template
@@ -108,9 +110,11 @@ class KeyRule:
     ephemeral: bool = False
     requirements: Mapping[str, Sequence[Requirement]] = field(default_factory=dict)
     node_fields: tuple[str, ...] = field(init=False)
+    array_filters: list[tuple[tuple[str, ...], ...]] = field(init=False)
 
     def __post_init__(self) -> None:
         self.node_fields = (*filter(None, (self.owner, self.created, self.updated)), *self.counts)
+        self.array_filters = [paths for paths in sorted(self.where) if any(map(is_array, paths))]
 
     @property
     def expressions(self) -> list[Expression]:

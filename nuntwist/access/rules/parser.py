@@ -40,6 +40,7 @@ from nuntwist.access.rules.schemas import Schema, compile_schema
 from nuntwist.access.rules.templates import ME, NO_VARIABLES, KeyForm, Template
 from nuntwist.database.database import RULES_KEY, StoredDatabase
 from nuntwist.database.json_values import is_json, parsed
+from nuntwist.database.queries.array_index import check_paths
 from nuntwist.database.queries.query import MAX_WHERE
 from nuntwist.errors import CommandError
 
@@ -379,8 +380,8 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
         created=table.get("created", _path),
         updated=table.get("updated", _path),
         counts=table.get("counts", partial(_counts, template)) or {},
-        order_by=table.get("order_by", _fields) or frozenset(),
-        where=table.get("where", _filters) or frozenset(),
+        order_by=table.get("order_by", partial(_sort_fields, is_stored)) or frozenset(),
+        where=table.get("where", partial(_filters, is_stored)) or frozenset(),
         rate=table.get("rate", parse_rate) or DEFAULT_RATE,
         max_bytes=table.get("max_bytes", _size) or DEFAULT_MAX_BYTES,
         ephemeral=table.get("ephemeral", partial(_typed, bool, "true or false")) or False,
@@ -560,13 +561,23 @@ def _fields(value: object) -> frozenset[tuple[str, ...]]:
     return paths
 
 
-def _filters(value: object) -> frozenset[tuple[tuple[str, ...], ...]]:
+def _sort_fields(is_stored: bool, value: object) -> frozenset[tuple[str, ...]]:
+    paths = _fields(value)
+    # Release 1.3.0 allowed [] in any name, and the rules that it has stored must stay readable.
+    if not is_stored:
+        check_paths(order_by=paths)
+    return paths
+
+
+def _filters(is_stored: bool, value: object) -> frozenset[tuple[tuple[str, ...], ...]]:
     if not isinstance(value, list) or not all(isinstance(item, list) for item in value):
         raise ValueError('this must be a list of lists of fields, such as [["status", "owner"]]')
     filters = [tuple(sorted(_fields(item))) for item in value]
     for given, paths in zip(value, filters, strict=True):
         if not 1 <= len(given) == len(paths) <= MAX_WHERE:
             raise ValueError(f"each list must have 1 to {MAX_WHERE} different fields")
+        if not is_stored:
+            check_paths(where=paths)
     return frozenset(filters)
 
 

@@ -23,6 +23,8 @@ from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import parsed, plain_field, without_strings
+from nuntwist.database.queries.array_index import LIMITS, MAX_ELEMENTS, is_array, items_of
+from nuntwist.database.queries.field_index import parsed_once, sort_key_of_fields
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 
@@ -36,6 +38,8 @@ _DECODING_STEPS: Final = 2
 """The cost of decoding one array item or field, in steps."""
 _MERGING_STEPS: Final = 64
 """The cost of merging one object of a patch, in steps."""
+_INDEXING_STEPS: Final = 32
+"""The cost of adding one element of an array to a few indexes, in steps."""
 _FIELD_BYTES: Final = 512
 """The maximum size of a field that the node adds to a value, such as the owner, in bytes."""
 _SMALL: Final = 256
@@ -112,6 +116,20 @@ def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
             raise CommandError(error)
 
 
+def oversized_array(rule: KeyRule, key: bytes, text: bytes) -> Error | None:
+    """Return an error if a value, with its node fields, does not fit an array index that the rule
+    allows. One such value would make the queries of all visitors fail."""
+    for where in rule.array_filters:
+        value = parsed_once(text)
+        orders = [(), *((path,) for path in rule.order_by)]
+        longest = max(orders, key=lambda order: len(sort_key_of_fields(value, order)))
+        if items_of(key, value, where + longest) is None:
+            field = next(".".join(path) for path in where if is_array(path))
+            reason = f'the rules for "{rule.template.text}" index {field}, which may have {LIMITS}'
+            return rule_error(rule, "write", reason, ErrorKind.TOO_LARGE)
+    return None
+
+
 def _too_long(rule: KeyRule, action: str) -> CommandError:
     reason = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
     return CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE))
@@ -148,6 +166,8 @@ class Meter:
                 self._steps += _DECODING_STEPS * parts
                 self._steps += _MERGING_STEPS * objects if held is not None and text is sent else 0
                 self._steps += rule.schema.steps(parts, structure) if rule.schema else 0
+                if rule.array_filters:
+                    self._steps += _INDEXING_STEPS * min(parts, MAX_ELEMENTS)
         if self._steps > STEPS_PER_BYTE * max(rule.max_bytes, DEFAULT_MAX_BYTES):
             reason = f'it would take too long to check this for "{rule.template.text}": send less'
             raise CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE))

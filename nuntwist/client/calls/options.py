@@ -191,6 +191,9 @@ def _filter(where: Any) -> dict[str, Raw]:
             raise WrongType(f"`where` takes a str as a field, not {type(given).__name__}")
         name = f"where[{path!r}]"
         fields[path] = _bound(name, check_value(name, Bound | None, value))
+        if path.endswith("[]"):
+            # A node that cannot search arrays refuses a list, instead of silently finding nothing.
+            fields[path] = Raw(b"[%b]" % bytes(fields[path]))
     return fields
 
 

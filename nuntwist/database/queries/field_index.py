@@ -36,9 +36,9 @@ MAX_STRING: Final = 1_024
 EACH: Final = 48
 """The memory overhead of each key in the index, in bytes, not counting its sort key and name."""
 _STEP_KEYS: Final = 500
-_STEP_BYTES: Final = 64 << 10
+STEP_BYTES: Final = 64 << 10
 """One step of a build stops after it has parsed this many bytes of values."""
-_BYTES_PER_KEY: Final = 100
+BYTES_PER_KEY: Final = 100
 """Parsing this many bytes of a value costs about as much as adding one key."""
 _RUN: Final = 4_096
 """A build sorts about this many items in one step."""
@@ -47,7 +47,8 @@ _SAMPLE: Final = 128
 the merge into steps of similar size."""
 _AFTER_SECRETS: Final = b"%"
 """All keys that hold secrets begin with ``$``, and so sort before this string."""
-_LONG_VALUE: Final = 1_024
+LONG_VALUE: Final = 1_024
+"""An index remembers the items of values that have more bytes than this."""
 _NULL, _FALSE, _TRUE, _NUMBER, _STRING, _OTHER = (bytes([rank]) for rank in range(1, 7))
 _STRING_END: Final = b"\x00\x01"
 _DOUBLE = struct.Struct(">d")
@@ -101,7 +102,7 @@ def sort_key_of_fields(value: object, paths: tuple[tuple[str, ...], ...]) -> byt
     return joined
 
 
-_parsed: Final = lru_cache(maxsize=2)(parsed)
+parsed_once: Final = lru_cache(maxsize=2)(parsed)
 """A cache, so that the old and new value of a write are parsed once for all indexes."""
 
 
@@ -152,9 +153,9 @@ class FieldIndex(SortedIndex):
         if not self._paths:
             return key
         # Sort secrets as null, or a client could find their value by bisecting with query bounds.
-        value = None if is_secret(key) else _parsed(entry[VALUE])
+        value = None if is_secret(key) else parsed_once(entry[VALUE])
         item = sort_key_of_fields(value, self._paths) + key
-        if len(entry[VALUE] or b"") > _LONG_VALUE:
+        if len(entry[VALUE] or b"") > LONG_VALUE:
             self._of_long[key] = item
         return item
 
@@ -165,6 +166,9 @@ class FieldIndex(SortedIndex):
             return
         if not clip(self._ranges, key, key + NEXT) or (self._shows and not self._shows(key)):
             return
+        self._update(key, old, new)
+
+    def _update(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         before = None if old is None else self._of_long.pop(key, None) or self._item(old)
         after = new and self._item(new)
         if before != after:
@@ -208,14 +212,14 @@ class FieldIndex(SortedIndex):
             if len(runs[-1]) >= _RUN:
                 runs[-1].sort()
                 runs.append([])
-                self._freeze_if_grown(self.size // _BYTES_PER_KEY)
+                self._freeze_if_grown(self.size // BYTES_PER_KEY)
             items, read = self._read(keys)
             runs[-1] += items
             self.size += EACH * len(items) + sum(map(len, items))
             # If long values ended this step early, fetch fewer keys next time, because the step
             # would not reach the rest.
-            size = min(maximum, 2 * (len(items) if read >= _STEP_BYTES else size))
-            yield read // _BYTES_PER_KEY
+            size = min(maximum, 2 * (max(1, len(items)) if read >= STEP_BYTES else size))
+            yield read // BYTES_PER_KEY
         # Keys that are created from now on are added by `on_change`.
         self._built_to = END
         self._frozen_size = 0
@@ -242,9 +246,9 @@ class FieldIndex(SortedIndex):
         if not (keys and self._paths):
             return keys, 0
         texts = [(entry and entry[VALUE]) or b"" for entry in map(self._find, keys)]
-        if (read := sum(map(len, texts))) > _STEP_BYTES:
+        if (read := sum(map(len, texts))) > STEP_BYTES:
             sums = list(accumulate(map(len, texts)))
-            last = bisect_left(sums, _STEP_BYTES)
+            last = bisect_left(sums, STEP_BYTES)
             keys = keys[: last + 1]
             texts = texts[: last + 1]
             read = sums[last]
@@ -259,9 +263,9 @@ class FieldIndex(SortedIndex):
                 found = [value.get(name) if type(value) is dict else None for value in found]
             columns.append(map(sort_key, found))
         items = list(map(b"".join, zip(*columns, keys, strict=True)))
-        if max(map(len, texts)) > _LONG_VALUE:
+        if max(map(len, texts)) > LONG_VALUE:
             rows = zip(keys, items, texts, strict=True)
-            self._of_long.update({key: item for key, item, text in rows if len(text) > _LONG_VALUE})
+            self._of_long.update({key: item for key, item, text in rows if len(text) > LONG_VALUE})
         return items, read
 
     def _merge(self, runs: list[list[bytes]]) -> Iterator[int]:

@@ -47,7 +47,8 @@ _QUERY: Final = {
     "equal": f"The exact value to match. {_BOUND}",
     "count": "Return the number of keys instead of the keys.",
     "shallow": "Return only keys without a further /, and group deeper keys into prefixes.",
-    "where": 'A JSON object of up to 4 fields with the values they must have: {"status": "open"}.',
+    "where": 'A JSON object of up to 4 fields with the values they must have: {"status": "open"}.'
+    " A field such as tags[] is an array that must contain the value.",
 }
 """What each parameter of a query means."""
 _PROBLEM: Final = {"$ref": "#/components/responses/Problem"}

@@ -169,13 +169,17 @@ class RuleOperations(NodePart):
         rules = _required(database) if text is None else parser.parse(text.decode())
 
         def steps() -> Iterator[object]:
-            checked = [rule for rule in rules.keys if rule.schema or rule.node_fields]
+            checked = [
+                rule for rule in rules.keys if rule.schema or rule.node_fields or rule.array_filters
+            ]
             for step in self._scan(database, rules, checked):
                 if not isinstance(step, tuple):
                     yield step
                     continue
                 key, rule = step
-                error = value_checks.failure_of(rule, database.value(key) or b"", "write")
+                text = database.value(key) or b""
+                error = value_checks.failure_of(rule, text, "write")
+                error = error or value_checks.oversized_array(rule, key, text)
                 found.invalid += error is not None
                 if error is not None and len(found.examples) < NAMED:
                     found.examples[key.decode()] = error.text
@@ -308,3 +312,6 @@ def _try(policy: VisitorPolicy, action: str, key: bytes, value: bytes | None) ->
     if value is not None and action != "delete":
         value_checks.Meter().add(rule, value, action)
         value_checks.check(rule, to_text(value), action, is_limited=True)
+        error = value_checks.oversized_array(rule, key, to_text(value))
+        if error is not None and action != "publish":
+            raise CommandError(error)

@@ -128,13 +128,15 @@ def apply_rule(
         refuse_unbounded(rule, "write")
         user = author.principal.user
     value_checks.check(rule, value, "write", is_limited)
-    if not rule.node_fields:
-        return value
-    if not author.sets_node_fields:
-        value = without_paths(value, rule.node_fields)
-    return value_checks.with_fields(
-        rule, database, key, value, old, user, now, is_back_end=not is_limited
-    )
+    if rule.node_fields:
+        if not author.sets_node_fields:
+            value = without_paths(value, rule.node_fields)
+        value = value_checks.with_fields(
+            rule, database, key, value, old, user, now, is_back_end=not is_limited
+        )
+    if rule.array_filters and (error := value_checks.oversized_array(rule, key, value)):
+        raise CommandError(error)
+    return value
 
 
 def spend(

@@ -11,6 +11,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Raw, Struct, ValidationError, field, json, structs
 
 from nuntwist.database.json_values import is_json, pattern_of
+from nuntwist.database.queries.array_index import check_paths, is_array
 from nuntwist.database.queries.field_index import MAX_STRING, sort_key
 from nuntwist.database.queries.query import MAX_IN_WINDOW, MAX_WHERE, Query
 from nuntwist.database.ranges import END, NEXT
@@ -72,6 +73,10 @@ def _parse(params: QueryParams) -> Query:
         raise wrong_parameters("a query needs `pattern`")
     path = None if params.order_by is None else _field_path("order_by", params.order_by)
     where, wanted = _filter(params.where or {})
+    try:
+        check_paths(where, [path or ()])
+    except ValueError as error:
+        raise wrong_parameters(str(error)) from None
     if params.shallow and path is not None:
         raise wrong_parameters("`shallow` lists in the order of keys, so it takes no `order_by`")
     if params.shallow and where:
@@ -177,8 +182,12 @@ def _field_path(name: str, text: str) -> tuple[str, ...]:
 def _bound(name: str, given: Raw, path: tuple[str, ...] | None) -> bytes:
     if len(given) > _MAX_BOUND:
         raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
-    # A list or an object is not a valid bound, so do not spend time on decoding one.
     text = bytes(given)
+    if path and is_array(path) and text[:1] == b"[":
+        # Clients send the element in a list of one, which release 1.3.0 refuses. Given the bare
+        # element, that release would look for a field named `tags[]`, and silently find nothing.
+        text = text[1:-1].strip()
+    # A list or an object is not a valid bound, so do not spend time on decoding one.
     value = json.decode(text) if text[:1] not in b"[{" and is_json(text) else []
     if path is None:
         if not isinstance(value, str):

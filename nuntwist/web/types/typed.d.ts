@@ -42,7 +42,8 @@ type StrictPatch<T> = T extends readonly unknown[] ? T : T extends object ? {
     [Name in keyof T]?: StrictPatch<T[Name]> | ({} extends Pick<T, Name> ? null : never);
 } : T;
 /** The values by which the field at a dotted path can be filtered. */
-type FieldAt<T, Path> = unknown extends T ? Bound : Path extends "." ? Extract<T, Bound> | (undefined extends T ? null : never) : Path extends `${infer Name}.${infer Rest}` ? FieldAt<FieldOf<T, Name>, Rest> : FieldAt<FieldOf<T, Path>, ".">;
+type FieldAt<T, Path> = unknown extends T ? Bound : Path extends "." ? Extract<T, Bound> | (undefined extends T ? null : never) : Path extends `${infer Name}.${infer Rest}` ? FieldAt<FieldOf<T, Name>, Rest> : Path extends `${infer Name}[]` ? FieldAt<ElementOf<Name extends "" ? T : FieldOf<T, Name>>, "."> : FieldAt<FieldOf<T, Path>, ".">;
+type ElementOf<T> = unknown extends T ? T : T extends readonly (infer Element)[] ? Element : never;
 type FieldOf<T, Name> = T extends unknown ? (Name extends keyof T ? T[Name] : undefined) : never;
 /** The type of a query's `where`. `List` is a union of the field lists that the access rules allow.
  * A filter must have all fields of one list, and no other field. */

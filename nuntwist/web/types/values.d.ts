@@ -19,6 +19,10 @@ export declare const CONDITIONS = "if_version if_exists";
 export declare const WRITE = "signal if_version if_exists ttl_ms ephemeral keep_ttl";
 export declare const COUNT_OPTIONS = "where order_by reverse after from to equal";
 export declare const QUERY_OPTIONS = "where order_by reverse after from to equal limit shallow";
+/** Check a filter, and return it as it is sent. JSON.stringify would drop an undefined field, and
+ * so widen the query.
+ * @param {any} where */
+export declare const encodeWhere: (where: any) => any;
 /** Join the arguments and the options of a call. It throws `invalid` for an option that the call
  * does not have, for a missing argument, and for a wrong type.
  * @param {object} required the arguments, by name @param {any} [options]

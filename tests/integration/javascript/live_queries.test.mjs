@@ -72,7 +72,9 @@ for (let seed = 1; seed <= (process.env.NUNTWIST_SEEDS ?? 25); seed++) {
     const fields = Array.from({ length: 8 }, () => pick(FIELDS));
     const bounds = [pick(BOUNDS), ...fields.filter((one) => BOUNDS.includes(one))];
     const key = () => root + pick(NAMES);
-    const value = () => pick([pick(fields) ?? null, { a: pick(fields) }, { a: { b: pick(fields) }, length: pick(fields) }]);
+    const hasArrays = seed % 4 === 0;
+    const array = () => Array.from({ length: below(5) }, () => pick(fields) ?? null);
+    const value = () => hasArrays && below(4) ? pick([array(), { a: array(), length: pick(fields) }]) : pick([pick(fields) ?? null, { a: pick(fields) }, { a: { b: pick(fields) }, length: pick(fields) }]);
     const stored = new Map(Array.from({ length: 10 }, () => [key(), value()]));
     await page.transaction([...stored].map(([key, value]) => ({ key, value })));
 
@@ -82,7 +84,7 @@ for (let seed = 1; seed <= (process.env.NUNTWIST_SEEDS ?? 25); seed++) {
       const bound = () => (order_by ? pick(bounds) : key());
       const range = pick([{}, {}, { from: bound() }, { to: bound() }, { from: bound(), to: bound() }, { equal: bound() }]);
       const size = pick([1, 2, 4, 100]), isLast = !below(3), reverse = !below(2);
-      const paths = Array.from({ length: pick([0, 0, 1, 1, 2]) }, () => pick([".", "a", "a", "a.b", "length"]));
+      const paths = hasArrays ? [pick(["[]", "a[]"])] : Array.from({ length: pick([0, 0, 1, 1, 2]) }, () => pick([".", "a", "a", "a.b", "length"]));
       const where = Object.fromEntries(paths.map((path) => [path, pick([null, pick(bounds)])]));
       const order = { where, ...(order_by ? { order_by } : { shallow: !paths.length && !below(2) }), reverse: reverse !== isLast };
       const { next } = below(3) ? {} : await page.query(pattern, { ...order, limit: 1 + below(4) });

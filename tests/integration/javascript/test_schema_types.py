@@ -16,7 +16,7 @@ owner = "by.id"
 created = "at"
 counts = { seats = "seats/{room}/*" }
 order_by = ["at"]
-where = [["state"], ["name", "by.id"]]
+where = [["state"], ["name", "by.id"], ["tags[]"]]
 schema.type = "object"
 schema.required = ["name"]
 schema.properties.name.type = "string"
@@ -73,6 +73,7 @@ db.removeMatching(`seats/${id}/*`);
 db.query("rooms/*", { where: { name: "a", "by.id": id }, order_by: "at" });
 db.query(id, { where: { any: 1 }, order_by: "any" });
 db.count("ro*");
+db.count("rooms/*", { where: { "tags[]": "red" } });
 db.count(`rooms/${id}*`);
 db.watch("rooms/*", (rooms) => rooms.get(id)?.at.toFixed(), (error) => error.kind);
 db.watch(`rooms/${id}`, (found) => found?.name.length);
@@ -122,6 +123,7 @@ db.query("rooms/*", { order_by: "name" });
 db.query("seats/*", { where: { state: "open" } });
 db.count("rooms/*", { where: { state: "shut" } });
 db.count("rooms/*", { where: { name: "a" } });
+db.count("rooms/*", { where: { "tags[]": 1 } });
 db.watch("rooms/*", { where: { state: "open", name: "a" } }, () => {});
 db.transaction([{ op: "remove", key: `room/${id}` }]);
 db.transaction([{ key: `games/${id}`, value: 1 }, { key: "games/1/score", value: 1 }]);

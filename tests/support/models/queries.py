@@ -28,6 +28,14 @@ def field_of(value: Any, path: str) -> Any:
     return value
 
 
+def candidates(value: Any, path: str) -> list[Any]:
+    """Return the values of which one must equal that of a filter."""
+    if not path.endswith("[]"):
+        return [field_of(value, path)]
+    array = field_of(value, path[:-2] or ".")
+    return array if isinstance(array, list) else []
+
+
 def expected(data: Mapping[str, Any], query: Mapping[str, Any]) -> Any:
     """Return a query's count, or its complete result in order, ignoring its limit.
 
@@ -40,7 +48,7 @@ def expected(data: Mapping[str, Any], query: Mapping[str, Any]) -> Any:
 
     keys = [key for key in data if key.startswith(prefix)]
     for path, wanted in query.get("where", {}).items():
-        keys = [key for key in keys if rank(field_of(data[key], path)) == rank(wanted)]
+        keys = [key for key in keys if rank(wanted) in map(rank, candidates(data[key], path))]
     for name, holds in (("from", tuple.__ge__), ("to", tuple.__le__), ("equal", tuple.__eq__)):
         if name in query:
             keys = [key for key in keys if holds(place(key), rank(query[name]))]

@@ -29,11 +29,18 @@ SCALARS = st.sampled_from(
 )
 # Use only a few distinct values, so that a filter on two fields still matches some keys.
 FEW = st.sampled_from([None, 10**40, "a\0\1"])
+ARRAYS = st.lists(FEW | st.just([None]), max_size=4)
 FILTERS = st.one_of(
+    st.fixed_dictionaries({"s[]": FEW}, optional={"none": st.none(), "t.u": FEW}),
+    st.dictionaries(st.sampled_from(["[]", "t.u[]"]), FEW, min_size=1, max_size=1),
     st.dictionaries(st.sampled_from(["s", "t.u", "none"]), FEW, max_size=3),
     st.dictionaries(st.sampled_from([".", "n", "n.m"]), SCALARS, min_size=1, max_size=1),
 )
 VALUES = st.one_of(
+    ARRAYS,
+    st.fixed_dictionaries(
+        {"n": SCALARS, "s": ARRAYS, "t": st.fixed_dictionaries({"u": FEW | ARRAYS})}
+    ),
     SCALARS,
     st.fixed_dictionaries({"n": SCALARS | st.just([1]) | st.fixed_dictionaries({"m": SCALARS})}),
     st.fixed_dictionaries({"n": SCALARS, "s": FEW, "t": st.fixed_dictionaries({"u": FEW})}),

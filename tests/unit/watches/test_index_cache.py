@@ -173,7 +173,7 @@ def test_long_values_count_as_work_and_are_not_parsed_for_their_removal(
     page = node.page("board")
     page.call("set", key="long/1", value={"text": "x" * 400_000})
     assert [top(page, member, "long/*") for member in "ab"] == ["long/1", "rate_limited"]
-    monkeypatch.delattr(field_index, "_parsed")
+    monkeypatch.delattr(field_index, "parsed_once")
     assert page.call("remove", pattern="long/*")["removed"] == 1
     assert page.call("get", pattern="long/*", order_by="a")["entries"] == []
 

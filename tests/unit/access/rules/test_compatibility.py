@@ -50,6 +50,7 @@ def test_each_setting_that_1_1_0_lacks_is_listed(monkeypatch: pytest.MonkeyPatch
     ("text", "setting"),
     [
         (GROWTH, "auth.growth"),
+        ('[keys.a]\nwhere = [["a"], ["b", "tags[]"]]', "keys.*.where.[]"),
         ("[functions]", "functions"),
         ("[auth.accounts]", "auth.accounts"),
         ('[keys.a]\n[keys."b.c/{id}"]\nupdated = "at"', "keys.*.updated"),
@@ -68,7 +69,7 @@ def test_new_settings_are_accepted_only_if_every_node_supports_them(
     Deployment(is_set=True).set_rules(GROWTH)
     monkeypatch.setattr(discovery, "NEW_SETTINGS", ())
     mixed = Deployment(is_set=True)
-    similar = '[keys.functions]\ncreated = "updated"\n[keys.updated]'
+    similar = '[keys.functions]\ncreated = "updated"\n[keys.updated]\nwhere = [["tags"]]'
     mixed.set_rules(similar)
     assert "upgrade all nodes" in mixed.call(mixed.admin, "set_rules", text=GROWTH)["message"]
     assert mixed.call(mixed.admin, "get_rules") == {"text": similar}
