@@ -39,6 +39,7 @@ from benchmarks.web_pages import (
     indexes,
     json_dialect,
     log_volume,
+    query_functions,
     reconnect,
     rest,
     rules,
@@ -79,6 +80,7 @@ GROUPS = (
     "indexes",
     "log",
     "filters",
+    "functions",
     "client",
     "jobs",
     "links",
@@ -198,6 +200,8 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield indexes.run(bench)
     if "filters" in groups:
         yield filters.run(bench)
+    if "functions" in groups:
+        yield query_functions.run(bench)
     if "client" in groups:
         yield client.run(bench)
     if "jobs" in groups:

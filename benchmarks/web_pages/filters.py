@@ -57,12 +57,12 @@ def _write(node: Node, owners: range, pages: Sequence[socket.socket]) -> float:
     spent = _ask(node, [framed("set", **task) for task in tasks])
     for owner, task in dict(zip(chosen, tasks, strict=True)).items():
         if owner < len(pages):
-            _read_until(pages[owner], b'"due":%d' % task["value"]["due"])
-    _keep_open(pages)
+            read_until(pages[owner], b'"due":%d' % task["value"]["due"])
+    keep_open(pages)
     return spent
 
 
-def _keep_open(pages: Sequence[socket.socket]) -> None:
+def keep_open(pages: Sequence[socket.socket]) -> None:
     """Send a pong from each client, and wait until the node has read the pongs.
 
     These clients do not respond to pings, so the node would otherwise disconnect them.
@@ -73,7 +73,8 @@ def _keep_open(pages: Sequence[socket.socket]) -> None:
         call(pages[-1], framed("get", key="none"))
 
 
-def _read_until(page: socket.socket, text: bytes) -> None:
+def read_until(page: socket.socket, text: bytes) -> None:
+    """Read from a client's socket until a text has arrived."""
     data = b""
     while text not in data:
         if not (more := page.recv(1 << 16)):
@@ -95,7 +96,7 @@ def _windows(bench: Bench, name: str, owners: int) -> Iterator[Row]:
             pages.append(running.enter_context(connect(many)))
             call(pages[-1], framed("watch", query=query(owner)))
             if owner % 500 == 499:
-                _keep_open(pages)
+                keep_open(pages)
         only = running.enter_context(connect(one_window))
         call(only, framed("watch", query=query(0)))
         turns = [

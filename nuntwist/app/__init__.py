@@ -5,6 +5,7 @@ An *application* is the server code of one database. docs/guide/functions.md has
 - ``application``    ``App``, whose decorators declare the functions
 - ``signatures/``    checks arguments and filters results by a function's type hints
 - ``transactions/``  functions that clients call, and their ``Context``
+- ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
 - ``jobs/``          background jobs: scheduling, retries and cron
 - ``routes/``        HTTP routes, such as webhooks
 - ``execution/``     what jobs and routes share: the fair queue, the threads and their ``db``
@@ -15,9 +16,22 @@ Read ``application`` first, then ``transactions/``.
 
 from nuntwist.app.application import App
 from nuntwist.app.execution.database import Database, JobDatabase
+from nuntwist.app.queries.context import QueryContext
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.app.signatures.arguments import Id
 from nuntwist.app.transactions.context import Context
+from nuntwist.app.transactions.read_context import ReadContext
 from nuntwist.operations.plugin_types import Refused
 
-__all__ = ["App", "Context", "Database", "Id", "JobDatabase", "Refused", "Request", "Response"]
+__all__ = [
+    "App",
+    "Context",
+    "Database",
+    "Id",
+    "JobDatabase",
+    "QueryContext",
+    "ReadContext",
+    "Refused",
+    "Request",
+    "Response",
+]

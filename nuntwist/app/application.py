@@ -10,6 +10,7 @@ from twisted.plugin import IPlugin
 from zope.interface import implementer
 
 from nuntwist.app.jobs.definitions import Job, JobOptions
+from nuntwist.app.queries.definitions import QueryFunction
 from nuntwist.app.routes.definitions import Route, RouteOptions
 from nuntwist.app.routes.messages import Response
 from nuntwist.app.signatures.function import Function
@@ -18,6 +19,7 @@ from nuntwist.interfaces import IApplication
 
 DEFAULT_DATABASE: Final = "app"
 _Transaction = TypeVar("_Transaction", bound=Callable[..., Any])
+_Query = TypeVar("_Query", bound=Callable[..., Any])
 _Job = TypeVar("_Job", bound=Callable[..., Any])
 
 _Route = TypeVar("_Route", bound=Callable[..., Response])
@@ -29,6 +31,7 @@ class App:
 
     :param database: the name of the database. By default, it is the one that the node's settings
         give for the application's folder, or else ``app``.
+    :ivar queries: the functions whose results clients can read and watch, by name.
     :ivar transactions: the functions that clients can call, by name.
     :ivar jobs: the jobs, by name.
     :ivar routes: the HTTP routes, by their ``key``.
@@ -36,6 +39,7 @@ class App:
 
     def __init__(self, database: str | None = None) -> None:
         self.database = database
+        self.queries: dict[str, QueryFunction] = {}
         self.transactions: dict[str, Function] = {}
         self.jobs: dict[str, Job] = {}
         self.routes: dict[str, Route] = {}
@@ -45,6 +49,34 @@ class App:
         """The name of the plugin, which is the name of its database."""
         return DEFAULT_DATABASE if self.database is None else self.database
 
+    @overload
+    def query(self, function: _Query) -> _Query: ...
+
+    @overload
+    def query(self, *, shared: str | None = None) -> Callable[[_Query], _Query]: ...
+
+    def query(
+        self, function: _Query | None = None, *, shared: str | None = None
+    ) -> _Query | Callable[[_Query], _Query]:
+        """Declare a function whose result clients read or watch, and return it unchanged.
+
+        :param function: takes a ``QueryContext``, and arguments with type hints. It must not wait,
+            and its result must depend on nothing else.
+        :param shared: a pattern such as ``messages/{room}/*``, whose variables are ``Id``
+            parameters. One run then serves all who may list that pattern.
+        :raise TypeError: if it is ``async`` or a generator, or its parameters are not suitable.
+        :raise ValueError: if its name is taken, or the pattern is invalid.
+        """
+
+        def declare(function: _Query) -> _Query:
+            if not callable(function):
+                raise TypeError('name the pattern, as in @app.query(shared="messages/{room}/*")')
+            _refuse_waiting("query", function)
+            self.queries[self._unused_name(function)] = QueryFunction(function, shared)
+            return function
+
+        return declare if function is None else declare(function)
+
     def transaction(self, function: _Transaction) -> _Transaction:
         """Declare a function that clients call by its name, and return it unchanged.
 
@@ -53,9 +85,7 @@ class App:
         :raise TypeError: if it is ``async`` or a generator, or its parameters are not suitable.
         :raise ValueError: if the application has a function of this name already.
         """
-        kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
-        if any(is_kind(function) for is_kind in kinds):
-            raise TypeError(f"the transaction {function.__name__} must not wait: use @app.job")
+        _refuse_waiting("transaction", function)
         self.transactions[self._unused_name(function)] = Function(function)
         return function
 
@@ -115,6 +145,12 @@ class App:
 
     def _unused_name(self, function: Callable[..., Any]) -> str:
         name = function.__name__
-        if name in self.transactions or name in self.jobs:
+        if name in self.queries or name in self.transactions or name in self.jobs:
             raise ValueError(f"the application has two functions called {name}")
         return name
+
+
+def _refuse_waiting(kind: str, function: Callable[..., Any]) -> None:
+    tests = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+    if any(test(function) for test in tests):
+        raise TypeError(f"the {kind} {function.__name__} must not wait: use @app.job")

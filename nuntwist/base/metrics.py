@@ -54,16 +54,18 @@ class Histogram:
 
 @dataclass(slots=True)
 class FunctionTotals:
-    """The totals of one transaction, job or route.
+    """The totals of one query, transaction, job or route.
 
     :ivar calls: the calls that have ended, with any outcome.
     :ivar errors: those that have ended with an exception or a timeout.
     :ivar seconds: the time that the calls have taken.
+    :ivar subscribers: the current subscriptions to a query.
     """
 
     calls: int = 0
     errors: int = 0
     seconds: float = 0.0
+    subscribers: int = 0
 
 
 def _event(metric: str, help: str = "", reason: str = "") -> int:
@@ -187,7 +189,7 @@ class Counters:
         self.refusals[database.decode(), template, action, kind] += 1
 
     def note_call(self, database: bytes, kind: str, name: str, seconds: float) -> None:
-        """Count a call of a ``transaction``, a ``job`` or a ``route`` that has ended."""
+        """Count a call of a ``query``, ``transaction``, ``job`` or ``route`` that has ended."""
         totals = self.functions[database, kind, name]
         totals.calls += 1
         totals.seconds += max(0.0, seconds)

@@ -42,6 +42,8 @@ sooner is not measured."""
 SHORT_SECONDS: Final = 0.1
 """The reduced time limit in seconds for application code. It applies for a while after some call
 has used up the whole normal limit."""
+QUERY_SECONDS: Final = 0.1
+"""The time limit in seconds for one run of a query function."""
 SAME_NAME_SECONDS: Final = 60.0
 """How long ``SHORT_SECONDS`` remains the time limit of a function or plugin after it was
 interrupted."""
@@ -165,6 +167,7 @@ class TimeLimit:
         self._fatal_seconds = 0.0
         self._needs_timer = False
         self._name: str | None = None
+        self._is_query = False
         self._long_step: _LongStep | None = None
         self._used_up_at: dict[str, float] = {}
 
@@ -216,6 +219,14 @@ class TimeLimit:
             self._name = outer_name
             if step is not None:
                 _finish(step)  # type: ignore[unreachable]  # The signal handler sets it.
+
+    def run_query(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+        """Call a function as :meth:`run` does, but limit it to ``QUERY_SECONDS``."""
+        self._is_query = True
+        try:
+            return self.run(name, function, *arguments)
+        finally:
+            self._is_query = False
 
     @types.coroutine
     def run_steps(
@@ -284,6 +295,8 @@ class TimeLimit:
             raise Interrupted(step.reason)
 
     def _limit_of(self, name: str, now: float) -> float:
+        if self._is_query:
+            return min(QUERY_SECONDS, self._seconds)
         same_name_at = self._used_up_at.get(name, -math.inf)
         any_name_at = max(self._used_up_at.values(), default=-math.inf)
         if now < max(same_name_at + SAME_NAME_SECONDS, any_name_at + ANY_NAME_SECONDS):
@@ -297,7 +310,7 @@ class TimeLimit:
             line = own_frames[0].f_lineno or code.co_firstlineno
             place = f"{os.path.basename(code.co_filename)}, line {line}"
         reason = f"interrupted in {place}, after blocking the node for {limit:g} s"
-        if limit < self._seconds:
+        if limit < self._seconds and not self._is_query:
             reason += f" (the limit is lower because code has just blocked for {self._seconds:g} s)"
         return reason
 

@@ -19,7 +19,8 @@ from nuntwist.sessions.cpu_usage import CpuAccount, Task, Usage
 U = TypeVar("U", bound=Usage)
 
 
-def _least(heap: list[tuple[float, int, U]]) -> U:
+def least_used(heap: list[tuple[float, int, U]]) -> U:
+    """Return the item with the lowest level, and leave it at the top of the heap."""
     while True:
         level, number, usage = heap[0]
         if level == usage.level:
@@ -61,9 +62,9 @@ class FairQueue:
         :return: the account, the task and the time when it was queued; None if none may run.
         """
         while self.addresses:
-            address = _least(self.addresses)
+            address = least_used(self.addresses)
             accounts = self._accounts[address]
-            account = _least(accounts)
+            account = least_used(accounts)
             tasks = account.tasks
             is_paused = must_pause(account)
             assert tasks

@@ -64,6 +64,13 @@ def intersection(many: Ranges, few: Ranges) -> Ranges:
     return tuple(part for low, high in few for part in clip(many, low, high))
 
 
+def overlaps(ranges: Ranges, items: list[bytes]) -> bool:
+    """Whether any of some sorted items lies in a set of ranges."""
+    if len(items) < len(ranges):
+        return any(clip(ranges, item, item + NEXT) for item in items)
+    return any(bisect_left(items, low) < bisect_left(items, high) for low, high in ranges)
+
+
 def common_prefix(ranges: Ranges) -> bytes:
     """Return a prefix that all keys in a set of ranges have. The set must not be empty."""
     low = ranges[0][0]

@@ -7,6 +7,7 @@ the client has missed since the resume token (``position``) that it passes; afte
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -41,6 +42,7 @@ from nuntwist.operations.reads import (
 from nuntwist.pipeline.batches import Batches
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Watching
+from nuntwist.sessions.query_results import QueryResult
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 from nuntwist.watches.index_cache import IndexCache
@@ -94,8 +96,14 @@ class Watches:
         if is_visitor and isinstance(wanted, list) and len(wanted) > MAX_VISITOR_PATTERNS:
             text = b"a visitor may watch at most %d patterns with one request: send several"
             raise CommandError(text % MAX_VISITOR_PATTERNS, ErrorKind.TOO_LARGE)
+        return self.when_reached(session, since, lambda: self._watch(session, wanted, since))
+
+    def when_reached(
+        self, session: Session, since: str, start: Callable[[], Watching | Deferred[Watching]]
+    ) -> Watching | Deferred[Watching]:
+        """Start a watch as soon as this node has reached the client's resume token ``since``."""
         if not self.history.is_ahead(since):
-            return self._watch(session, wanted, since)
+            return start()
 
         # The client's resume token is ahead of this node's log, and the client must not be sent
         # older state. Either this node lags, or the entries that the client saw were lost from the
@@ -107,24 +115,30 @@ class Watches:
 
         # Continue in a later reactor iteration, after the call that applies the last log entry.
         confirmed = self.scheduler.in_turn(session, self.batches.concerns.when_linearizable())
-        return confirmed.addCallbacks(lambda _: self._watch(session, wanted, since), refuse)
+        return confirmed.addCallbacks(lambda _: start(), refuse)
 
-    def _watch(
-        self, session: Session, wanted: list[bytes] | Query, position: str
-    ) -> Watching | Deferred[Watching]:
+    def _check_current(self) -> None:
         if self.journal.staleness is not Staleness.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
         if self.journal.is_stalled:
             raise CommandError(UNCOMMITTED)
+
+    def _send_pending(self, session: Session) -> None:
+        """Send pending changes, or a new watch would report changes from before it began."""
+        self.batches.commit()
+        self.subscriptions.finish_end(session)
+        self.changes.update(session)
+
+    def _watch(
+        self, session: Session, wanted: list[bytes] | Query, position: str
+    ) -> Watching | Deferred[Watching]:
+        self._check_current()
         if isinstance(wanted, Query):
             check_query(self.limits, session, wanted)
         else:
             for pattern in wanted:
                 check_pattern(self.limits, session, pattern)
-        self.batches.commit()
-        self.subscriptions.finish_end(session)
-        # Send pending changes first, or the new watch would report changes from before it began.
-        self.changes.update(session)
+        self._send_pending(session)
         if isinstance(wanted, Query):
             return self._watch_query(session, wanted)
         return self._watch_patterns(session, wanted, position)
@@ -137,19 +151,58 @@ class Watches:
         self.subscriptions.open_window(session, database, selection)
         self.subscriptions.guard(session, query.name, query.pattern)
         self._check_memory(session)
+        return self._send_window(session, query.name, [query.pattern], is_reset=True)
+
+    def open_result(
+        self, session: Session, result: QueryResult, shared: bytes | None
+    ) -> Deferred[None] | None:
+        """Subscribe a session, whose rights have been checked, to the result of a query function.
+
+        :param shared: the pattern that a subscriber of a shared query must be allowed to list.
+        :return: None if :meth:`send_result` must follow now. If an index has to be built first,
+            there is no subscription yet, and the Deferred fires when the caller can start again.
+        :raise CommandError: if the node is not current, or a limit is exceeded.
+        """
+        database = selected(session)
+        self._check_current()
+        self._send_pending(session)
+        topic = self.subscriptions.open_result(session, database, result)
+        self.subscriptions.guard(session, result.name, shared, result.function)
+        index_built = self.changes.reruns.run_for_subscriber(session, topic)
+        if index_built is not None:
+            self.unwatch(session, result.name)
+        elif session not in self.changes.catch_up.sessions:
+            # The run has changed nothing but this result, which `send_result` sends.
+            session.watches.advance(max(session.watches.known, self.subscriptions.tracker.sequence))
+        self._check_memory(session)
+        return index_built
+
+    def send_result(
+        self, session: Session, name: bytes, since: str, digest: bytes
+    ) -> Watching | Deferred[Watching]:
+        """Send a new subscriber its first result, or only confirm the ``digest`` that it has."""
+        result = session.watches.results[name].result
+        scope = session.watches.read_scope
+        is_reset = self.history.find(scope, since) is None
+        if digest != result.digest or session in self.changes.catch_up.sessions:
+            return self._send_window(session, name, [], is_reset)
+        watching = self._respond(True, session, is_reset, [], name)
+        unchanged = result.encode(watching.position, has_body=False)
+        notifications = self.changes.notifications
+        text = notifications.changes(scope, (), [unchanged], has_position=False)
+        notifications.write((session,), text)
+        return watching
+
+    def _send_window(
+        self, session: Session, name: bytes, patterns: list[bytes], is_reset: bool
+    ) -> Watching | Deferred[Watching]:
         catch_up = self.changes.catch_up
-        if catch_up.send_shared(session, query.name):
+        if catch_up.send_shared(session, name):
             # The initial result has already been sent. Respond directly, because returning a
             # Deferred would pause the session's input and queue it again.
-            return self._respond(
-                is_complete=True,
-                session=session,
-                is_reset=True,
-                patterns=[query.pattern],
-                window=query.name,
-            )
-        sent = catch_up.send(session, keys=None, ready=None, are_few=True, window=query.name)
-        return sent.addCallback(self._respond, session, True, [query.pattern], query.name)
+            return self._respond(True, session, is_reset, patterns, name)
+        sent = catch_up.send(session, keys=None, ready=None, are_few=True, window=name)
+        return sent.addCallback(self._respond, session, is_reset, patterns, name)
 
     def _watch_patterns(
         self, session: Session, wanted: list[bytes], position: str

@@ -76,12 +76,15 @@ class Batches:
         """Add the result of a call, or its error, to a session's output."""
         journal = self._journal
         must_wait = session.output.parked > 0
-        if session.watches.count and session.speaks_json and not must_wait:
+        if session.watches.count and session.speaks_json:
             # A watcher's response normally waits until it has been sent the changes from its write.
             # While commits are stalled no changes are sent, so it must not wait then.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             has_written = is_done and self._operations[call.operation].writes
-            must_wait = self._changes.before_response(session, call.arguments, has_written)
+            if not must_wait:
+                must_wait = self._changes.before_response(session, call.arguments, has_written)
+            if has_written and session.watches.results and call.operation != "publish":
+                must_wait |= self._changes.reruns.must_wait(session)
         data = session.encoding.response(call, result)
         if isinstance(result, Error):
             self._counters.command_errors += 1
@@ -93,7 +96,7 @@ class Batches:
         kind: Kind = "response"
         is_ahead = journal.visible < journal.index and journal.waits_for_commit
         if is_ahead and not self._operations[call.operation].writes:
-            kind = "watch" if call.operation == "watch_json" else "read"
+            kind = "watch" if call.operation in ("watch_json", "watch_call") else "read"
         if self._delivery.add_responses(session, kind, data, 1, len(data)):
             self._scheduler.open_turn()
 

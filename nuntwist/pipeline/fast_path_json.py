@@ -81,6 +81,8 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         added = journal.batch[before - journal.index :]
         written = [Write("json", "set", entry[KEY]) for entry in added]
         must_wait = pipeline.changes.before_response(session, written, not journal.is_stalled)
+        if session.watches.results and not journal.is_stalled:
+            must_wait |= pipeline.changes.reruns.must_wait(session)
     encoding.answered += numbers
     data = b"".join(map(encoding.wrap, map(_RESPONSE.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:

@@ -119,6 +119,7 @@ class Access:
             # queued for watches that have already ended, as after an expired token.
             may_differ = (
                 principal.roles != before.roles
+                or (principal.claims != before.claims and session.watches.results)
                 or principal.is_guest != before.is_guest
                 or (principal.is_visitor and not before.is_visitor)
             )

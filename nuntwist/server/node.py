@@ -22,6 +22,7 @@ from nuntwist.app.execution.threads import Threads, no_threads
 from nuntwist.app.jobs.operations import Jobs
 from nuntwist.app.plugins.commands import PluginCommands
 from nuntwist.app.plugins.listeners import Listening
+from nuntwist.app.queries.calls import Queries
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.transactions.calls import Functions
 from nuntwist.base.clock import IClock
@@ -406,6 +407,16 @@ class Node:
         hashing = Hashing(self.secrets, self.catalogue, self.pipeline.batches.commit)
         reads = Reads(self.journal, self.indexes, self.limits, self.clock)
         writes = Writes(self.writer, self.catalogue, self.state, hashing, self.indexes)
+        watches = Watches(
+            subscriptions=self.pipeline.subscriptions,
+            changes=self.pipeline.changes,
+            history=self._history,
+            indexes=self.indexes,
+            journal=self.journal,
+            scheduler=self.pipeline.scheduler,
+            batches=self.pipeline.batches,
+            limits=self.limits,
+        )
 
         def replica_set() -> ReplicaSet:
             return self.replica_set
@@ -419,16 +430,7 @@ class Node:
             self.archives,
             self.presence,
             self.rules,
-            Watches(
-                subscriptions=self.pipeline.subscriptions,
-                changes=self.pipeline.changes,
-                history=self._history,
-                indexes=self.indexes,
-                journal=self.journal,
-                scheduler=self.pipeline.scheduler,
-                batches=self.pipeline.batches,
-                limits=self.limits,
-            ),
+            watches,
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             Connection(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),
@@ -462,13 +464,15 @@ class Node:
         )
         add_methods(self.registry.methods)
         self.registry.write_kinds.update(KINDS)
-        self._add_plugin_operations(reads)
+        self._add_plugin_operations(reads, watches)
 
-    def _add_plugin_operations(self, reads: Reads) -> None:
+    def _add_plugin_operations(self, reads: Reads, watches: Watches) -> None:
         """Register the functions of applications, and the commands of plugins."""
         apps = filter(IApplication.providedBy, self.plugins)
         self.functions = Functions(apps, reads, self.writer, self.plugin_calls)
-        self.registry.add(self.functions)
+        self.registry.add(
+            self.functions, Queries(self.functions, reads, watches, self.plugin_calls)
+        )
         commands = PluginCommands(
             self.registry, reads, self.writer, self.plugin_calls, self.functions.apps
         )

@@ -22,7 +22,7 @@ later iteration, or before they log in or watch again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.logger import Logger
@@ -45,18 +45,20 @@ from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
+from nuntwist.sessions.query_results import QueryResult, ResultTopic
 from nuntwist.sessions.session import Session
-from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
+from nuntwist.sessions.topics import (
+    ChangeTracker,
+    KeyTopic,
+    LiveTopic,
+    WindowGroup,
+    WindowGroups,
+    WindowTopic,
+)
 from nuntwist.sessions.watch_set import ReadScope
 
 AT_ONCE: Final = 1_000
 """How many subscriptions are removed in one step; removing 100,000 takes 200 ms."""
-MAX_GROUP_PREFIX: Final = 256
-"""Live queries are grouped by the common prefix of their range bounds, cut to at most this many
-bytes. Each write needs one lookup for each distinct prefix length."""
-GROUP_LENGTHS: Final = 8
-"""Live queries are grouped by prefix. Once the groups of one index have this many distinct prefix
-lengths, a live query with yet another length joins the group of a shorter prefix."""
 PARTIAL_LENGTHS: Final = 8
 """Limits the watched patterns whose prefix does not end in a slash, such as ``cards/x*``. The
 visitors at one IP address may use at most this many distinct lengths of such patterns per database,
@@ -111,6 +113,8 @@ class Subscriptions:
         are sent.
     :ivar suspended: the sessions whose watches have ended but are still registered, each with the
         log index that its notice waits for; None if it gets no notice.
+    :ivar results: the results of query functions that have subscribers, by their ``key``.
+    :ivar closed_results: the results without subscribers that have yet to leave their groups.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
@@ -124,7 +128,9 @@ class Subscriptions:
         self._holders: dict[Session, None] = {}
         self.tracker = ChangeTracker()
         self._windows: dict[tuple[StoredDatabase, bytes, object], WindowTopic] = {}
-        self._groups: dict[tuple[SortedIndex, bytes], WindowGroup] = {}
+        self.groups = WindowGroups(self.tracker)
+        self.results: dict[Hashable, QueryResult] = {}
+        self.closed_results: list[QueryResult] = []
         self._most_windows = limits.windows
         self._most_of_visitor = limits.visitor_windows
         self._visitor_windows: dict[tuple[StoredDatabase, object], int] = {}
@@ -135,7 +141,6 @@ class Subscriptions:
         self.suspect_guards: dict[Guard | _UnreadableIndex, None] = {}
         self.suspended: dict[Session, int | None] = {}
         self._ended_in_turn = 0
-        self._group_lengths: dict[SortedIndex, dict[int, int]] = {}
         self._partial_lengths: dict[tuple[StoredDatabase, str], dict[int, int]] = {}
         self.total = self.count = self.watchers = 0
         self._has_logged_limit = self._has_logged_eviction = False
@@ -248,12 +253,16 @@ class Subscriptions:
         if not lengths:
             del self._partial_lengths[owner]
 
-    def guard(self, session: Session, name: bytes, pattern: bytes) -> None:
+    def guard(
+        self, session: Session, name: bytes, pattern: bytes | None, function: bytes = b""
+    ) -> None:
         """Monitor the keys that the access rules looked up when they allowed a subscription, so
         that it can be ended if these keys change. This does nothing unless the session is subject
         to the rules.
 
         :param name: the name of the subscription, which has just been allowed.
+        :param pattern: the pattern that the session must be allowed to list, if any.
+        :param function: the query function that it must be allowed to call, if any.
         """
         policy = session.identity.policy
         if not isinstance(policy, VisitorPolicy) or (session, name) in self._guards:
@@ -261,7 +270,10 @@ class Subscriptions:
         looked_up: dict[Lookup, bool] = {}
         policy.looked_up = looked_up
         try:
-            policy.check(Action.LIST, pattern)
+            if function:
+                policy.check_call(function)
+            if pattern is not None:
+                policy.check(Action.LIST, pattern)
         finally:
             policy.looked_up = None
         if looked_up:
@@ -347,18 +359,7 @@ class Subscriptions:
         """
         name = selection.query.name
         scope = session.watches.read_scope
-        if (
-            name not in session.watches.windows
-            and len(session.watches.windows) >= self._most_windows
-        ):
-            text = b"too many live queries: the limit is %d" % self._most_windows
-            raise CommandError(text, ErrorKind.TOO_LARGE)
-        visitor = _visitor(database, session.identity.principal)
-        count = self._visitor_windows.get(visitor, 0) if visitor else 0
-        if name not in session.watches.windows and count >= self._most_of_visitor:
-            text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
-            raise CommandError(text, ErrorKind.TOO_LARGE)
-        self.subscribe(session, database, name)
+        self._subscribe_to_window(session, database, name)
         topic = self._windows.get((database, name, scope))
         if topic is not None and topic.group.sorted_index is not selection.sorted_index:
             # This live query uses an index that was evicted. Its watchers were closed but are not
@@ -368,47 +369,65 @@ class Subscriptions:
             topic = None
         if topic is None:
             sessions = database.watchers[name][scope]
-            group = self._group_of(selection)
+            prefix = common_prefix(selection.ranges) if selection.ranges else END
+            group = self.groups.open(selection.sorted_index, prefix)
             topic = WindowTopic(sessions, Window(database, selection), group)
             self._windows[database, name, scope] = topic
             group.topics[topic] = None
             self.total += topic.window.growth()
         if name not in session.watches.windows:
             session.watches.attach_window(name, topic)
-            if visitor is not None:
-                self._visitor_windows[visitor] = count + 1
 
-    def _group_of(self, selection: Selection) -> WindowGroup:
-        sorted_index = selection.sorted_index
-        ranges = selection.ranges
-        prefix = common_prefix(ranges)[:MAX_GROUP_PREFIX] if ranges else END
-        lengths = self._group_lengths.setdefault(sorted_index, {})
-        if len(lengths) >= GROUP_LENGTHS:
-            shorter = [length for length in lengths if length <= len(prefix)]
-            prefix = prefix[: max(shorter, default=0)]
-        if (group := self._groups.get((sorted_index, prefix))) is None:
-            adjust_count(lengths, len(prefix), 1)
-            group = self._groups[sorted_index, prefix] = WindowGroup(
-                self.tracker, sorted_index, prefix
-            )
-            sorted_index.follow(prefix, group)
-        return group
+    def open_result(
+        self, session: Session, database: StoredDatabase, result: QueryResult
+    ) -> ResultTopic:
+        """Subscribe a session to the result of a query function, which counts as a live query.
+
+        :param result: a new result. It is used unless one with the same key exists.
+        :raise CommandError: if the session or its user has reached the limit of live queries.
+        """
+        self._subscribe_to_window(session, database, result.name)
+        if result.name not in session.watches.results:
+            result = self.results.setdefault(result.key, result)
+            session.watches.attach_result(result.name, result.add(session))
+            self.resize(result)
+        return session.watches.results[result.name]
+
+    def _subscribe_to_window(self, session: Session, database: StoredDatabase, name: bytes) -> None:
+        if name in session.watches.windows:
+            return
+        if len(session.watches.windows) >= self._most_windows:
+            text = b"too many live queries: the limit is %d" % self._most_windows
+            raise CommandError(text, ErrorKind.TOO_LARGE)
+        visitor = _visitor(database, session.identity.principal)
+        count = self._visitor_windows.get(visitor, 0) if visitor else 0
+        if count >= self._most_of_visitor:
+            text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
+            raise CommandError(text, ErrorKind.TOO_LARGE)
+        self.subscribe(session, database, name)
+        if visitor is not None:
+            self._visitor_windows[visitor] = count + 1
 
     def _close_window(self, topic: WindowTopic) -> None:
-        group = topic.group
         self.total -= topic.window.size
-        del group.topics[topic]
-        if not group.topics:
-            del self._groups[group.sorted_index, group.prefix]
-            group.sorted_index.unfollow(group.prefix, group)
-            adjust_count(self._group_lengths[group.sorted_index], len(group.prefix), -1)
-            if not self._group_lengths[group.sorted_index]:
-                del self._group_lengths[group.sorted_index]
+        del topic.group.topics[topic]
+        self.groups.close_if_unused(topic.group)
 
-    def refresh(self, topic: WindowTopic) -> None:
+    def _leave_result(self, session: Session, topic: ResultTopic) -> None:
+        result = topic.result
+        result.remove(session, topic)
+        self.resize(result)
+        if not result.topics:
+            del self.results[result.key]
+            self.closed_results.append(result)
+
+    def refresh(self, topic: LiveTopic) -> None:
         """Bring the result of a live query up to date, and count the memory that it has gained."""
-        topic.refresh()
-        self.total += topic.window.growth()
+        self.total += topic.refresh()
+
+    def resize(self, result: QueryResult) -> None:
+        """Count the memory of a query function's result again, after it has changed."""
+        self.total += result.resize()
 
     def unsubscribe(self, session: Session, database: StoredDatabase, key: bytes) -> None:
         """End a subscription, if there is one."""
@@ -418,6 +437,8 @@ class Subscriptions:
         self.charge(session, -EACH - len(key))
         if session.watches.watched_as[database].is_visitor:
             self._release_visitor(session, database, key)
+        if key in session.watches.results:
+            self._leave_result(session, session.watches.results[key])
         session.watches.remove(database, key)
         self.count -= 1
         self.watchers -= not session.watches.count
@@ -493,6 +514,9 @@ class Subscriptions:
 
     def close_watchers_of(self, sorted_index: SortedIndex) -> None:
         """Close the sessions with a live query on a sorted index, so that it can be dropped."""
+        # The removal of the sessions may be postponed, and a new subscriber must not trust these.
+        for result in _results_on(sorted_index):
+            result.invalidate()
         for session in watchers_of_index(sorted_index):
             if session.status.revoked or session.status.closed:
                 continue
@@ -543,14 +567,25 @@ class _UnreadableIndex(NamedTuple):
 def watchers_of_index(sorted_index: SortedIndex) -> list[Session]:
     """Return the sessions that watch a live query on a sorted index. A session appears once for
     each such live query."""
-    groups = [follower for followers in sorted_index.followers.values() for follower in followers]
-    topics = [
-        topic
-        for follower in groups
-        if isinstance(follower, WindowGroup)
-        for topic in follower.topics
+    topics: list[LiveTopic] = [
+        topic for group in _groups_on(sorted_index) for topic in group.topics
     ]
+    for result in _results_on(sorted_index):
+        topics += result.topics.values()
     return [session for topic in topics for session in topic.sessions]
+
+
+def _groups_on(sorted_index: SortedIndex) -> list[WindowGroup]:
+    return [
+        follower
+        for followers in sorted_index.followers.values()
+        for follower in followers
+        if isinstance(follower, WindowGroup)
+    ]
+
+
+def _results_on(sorted_index: SortedIndex) -> dict[QueryResult, None]:
+    return {read.result: None for group in _groups_on(sorted_index) for read in group.reads}
 
 
 def _held_by(session: Session) -> int:

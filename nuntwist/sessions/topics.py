@@ -17,12 +17,20 @@ followers, which are the sessions of a topic, or the topics of a group.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
-from typing import Any, TypeAlias
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, Protocol, TypeAlias
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.key_index import SortedIndex
-from nuntwist.database.queries.window import Window
+from nuntwist.database.prefixes import adjust_count
+from nuntwist.database.queries.window import Difference, Window
+
+MAX_GROUP_PREFIX: Final = 256
+"""Live queries are grouped by the common prefix of their range bounds, cut to at most this many
+bytes. Each write needs one lookup for each distinct prefix length."""
+GROUP_LENGTHS: Final = 8
+"""Live queries are grouped by prefix. Once the groups of one index have this many distinct prefix
+lengths, a live query with yet another length joins the group of a shorter prefix."""
 
 Sessions: TypeAlias = dict[Any, None]
 """An ordered set of sessions. Naming the class ``Session`` here would make an import cycle."""
@@ -42,6 +50,8 @@ class ChangeTracker:
         extra memory.
     :ivar window_sources: the scheduled live queries and groups of them. No other live query has
         changes for a session that is not catching up.
+    :ivar stale_results: the results of query functions (``QueryResult``) that have become stale,
+        until :mod:`nuntwist.watches.reruns` queues them.
     """
 
     def __init__(self) -> None:
@@ -49,6 +59,7 @@ class ChangeTracker:
         self.due: deque[Source] = deque()
         self.key_topics: dict[int, KeyTopic] = {}
         self.window_sources: dict[Source, None] = {}
+        self.stale_results: dict[Any, None] = {}
 
     def announce(self, source: Source) -> None:
         """Mark a watched key, pattern or live query as changed, and schedule the delivery of its
@@ -74,7 +85,7 @@ class ChangeTracker:
         else:
             del self.window_sources[source]
 
-    def scheduled_windows(self, most: int) -> list[WindowTopic] | None:
+    def scheduled_windows(self, most: int) -> list[LiveTopic] | None:
         """Return the live queries that may have undelivered changes, or None if there may be more
         than ``most`` of them."""
         found: dict[Any, None] = {}
@@ -178,13 +189,52 @@ class KeyTopic(Topic):
             }
 
 
-class WindowTopic(Topic):
+class Deliverable(Protocol):
+    """What a delivery needs of a window. :class:`Window` describes the members."""
+
+    pattern: bytes
+    size: int
+
+    def whole(self) -> bytes:
+        """Return the complete result."""
+
+    def difference(self, known: int) -> Difference:
+        """Return the changes after a sequence number."""
+
+    def entries(self, keys: Iterable[bytes]) -> Iterator[LogEntry]:
+        """Yield the log entries of keys."""
+
+    def encoded_entries(self, most: int) -> bytes | None:
+        """Return the entries of the complete result, unless they are too long."""
+
+
+class LiveTopic(Topic):
+    """A topic with a window: a live query, or the result of a query function."""
+
+    __slots__ = ("window",)
+    window: Deliverable
+
+    def match(self) -> bool:
+        """Return whether a delivery must call :meth:`refresh` first."""
+        return False
+
+    def refresh(self) -> int:
+        """Bring the window up to date, and return the bytes of memory that it has gained."""
+        raise NotImplementedError
+
+    def indexes(self) -> Iterable[SortedIndex]:
+        """Return the indexes that the window depends on."""
+        raise NotImplementedError
+
+
+class WindowTopic(LiveTopic):
     """A live query: its current result (``window``) and its watchers.
 
     :ivar matched: the sequence number of the last write that :meth:`match` has examined.
     """
 
-    __slots__ = ("group", "matched", "window")
+    __slots__ = ("group", "matched")
+    window: Window
 
     def __init__(self, sessions: Sessions, window: Window, group: WindowGroup) -> None:
         super().__init__(sessions)
@@ -205,11 +255,15 @@ class WindowTopic(Topic):
                 group.tracker.announce(self)
         return window.is_stale
 
-    def refresh(self) -> None:
+    def refresh(self) -> int:
         """Apply to the query's result the writes that :meth:`match` has just found."""
         sequence = self.group.tracker.sequence
         if self.window.refresh(sequence):
             self.mark(sequence)
+        return self.window.growth()
+
+    def indexes(self) -> Iterable[SortedIndex]:
+        return (self.group.sorted_index,)
 
 
 class WindowGroup(Source):
@@ -218,16 +272,36 @@ class WindowGroup(Source):
     nothing.
 
     :ivar last: the sequence number of the last recorded write.
+    :ivar reads: the ranges with that prefix that query functions have read (``ReadRange``).
+    :ivar is_whole_key: whether only the key that equals the prefix is of interest.
     """
 
-    __slots__ = ("_items", "_sorted", "last", "prefix", "sorted_index", "topics", "tracker")
+    __slots__ = (
+        "_items",
+        "_sorted",
+        "is_whole_key",
+        "last",
+        "prefix",
+        "reads",
+        "sorted_index",
+        "topics",
+        "tracker",
+    )
 
-    def __init__(self, tracker: ChangeTracker, sorted_index: SortedIndex, prefix: bytes) -> None:
+    def __init__(
+        self,
+        tracker: ChangeTracker,
+        sorted_index: SortedIndex,
+        prefix: bytes,
+        is_whole_key: bool = False,
+    ) -> None:
         super().__init__()
         self.tracker = tracker
         self.sorted_index = sorted_index
         self.prefix = prefix
+        self.is_whole_key = is_whole_key
         self.topics: dict[WindowTopic, None] = {}
+        self.reads: dict[Any, None] = {}
         self.last = 0
         # The index entries that were written, each with the sequence number of its last write,
         # oldest first.
@@ -260,3 +334,45 @@ class WindowGroup(Source):
     def passed(self, sequence: int) -> None:
         self._items = {item: number for item, number in self._items.items() if number > sequence}
         self._sorted.clear()
+
+
+class WindowGroups:
+    """The groups of a node, through which a write finds the windows that it may change."""
+
+    def __init__(self, tracker: ChangeTracker) -> None:
+        self._tracker = tracker
+        self._groups: dict[tuple[SortedIndex, bytes, bool], WindowGroup] = {}
+        self._lengths: dict[SortedIndex, dict[int, int]] = {}
+
+    def __len__(self) -> int:
+        return len(self._groups)
+
+    def open(
+        self, sorted_index: SortedIndex, prefix: bytes, is_whole_key: bool = False
+    ) -> WindowGroup:
+        """Find or create a group that records the writes to the index entries with a prefix."""
+        if not is_whole_key:
+            prefix = prefix[:MAX_GROUP_PREFIX]
+            lengths = self._lengths.setdefault(sorted_index, {})
+            if len(lengths) >= GROUP_LENGTHS:
+                shorter = [length for length in lengths if length <= len(prefix)]
+                prefix = prefix[: max(shorter, default=0)]
+        location = sorted_index, prefix, is_whole_key
+        if (group := self._groups.get(location)) is None:
+            group = self._groups[location] = WindowGroup(self._tracker, *location)
+            sorted_index.follow(prefix, group, is_whole_key=is_whole_key)
+            if not is_whole_key:
+                adjust_count(self._lengths[sorted_index], len(prefix), 1)
+        return group
+
+    def close_if_unused(self, group: WindowGroup) -> None:
+        """Remove a group if it has neither live queries nor reads of query functions."""
+        if group.topics or group.reads:
+            return
+        sorted_index = group.sorted_index
+        del self._groups[sorted_index, group.prefix, group.is_whole_key]
+        sorted_index.unfollow(group.prefix, group, is_whole_key=group.is_whole_key)
+        if not group.is_whole_key:
+            adjust_count(self._lengths[sorted_index], len(group.prefix), -1)
+            if not self._lengths[sorted_index]:
+                del self._lengths[sorted_index]

@@ -12,7 +12,8 @@ from nuntwist.database.database import SERVER_PREFIXES
 if TYPE_CHECKING:
     from nuntwist.database.database import StoredDatabase
     from nuntwist.protocol.jsonrpc.encoding import Notify
-    from nuntwist.sessions.topics import WindowTopic
+    from nuntwist.sessions.query_results import ResultTopic
+    from nuntwist.sessions.topics import LiveTopic
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,7 @@ class WatchSet:
         only while nothing is watched.
     :ivar watching: the watched keys, by database.
     :ivar windows: its live queries, by the name under which they are watched.
+    :ivar results: those of its ``windows`` that are results of query functions.
     :ivar watched_as: the identity with whose rights it watches keys, by database.
     :ivar size: the memory of its subscriptions, without the shared results of live
         queries.
@@ -63,7 +65,8 @@ class WatchSet:
 
     read_scope: ReadScope = _NO_SCOPE
     watching: dict[StoredDatabase, set[bytes]] = field(default_factory=dict)
-    windows: dict[bytes, WindowTopic] = field(default_factory=dict)
+    windows: dict[bytes, LiveTopic] = field(default_factory=dict)
+    results: dict[bytes, ResultTopic] = field(default_factory=dict)
     watched_as: dict[StoredDatabase, Principal] = field(default_factory=dict)
     count: int = 0
     size: int = 0
@@ -75,9 +78,13 @@ class WatchSet:
         self.watched_as[database] = principal
         self.count += 1
 
-    def attach_window(self, name: bytes, topic: WindowTopic) -> None:
+    def attach_window(self, name: bytes, topic: LiveTopic) -> None:
         """Attach a live query to the subscription ``name``, which :meth:`add` has already added."""
         self.windows[name] = topic
+
+    def attach_result(self, name: bytes, topic: ResultTopic) -> None:
+        """Attach the result of a query function, as :meth:`attach_window` does a live query."""
+        self.windows[name] = self.results[name] = topic
 
     def remove(self, database: StoredDatabase, name: bytes) -> None:
         """Remove a subscription that the session has, with its live query."""
@@ -85,6 +92,7 @@ class WatchSet:
         names.remove(name)
         self.count -= 1
         self.windows.pop(name, None)
+        self.results.pop(name, None)
         if not names:
             del self.watching[database]
             del self.watched_as[database]

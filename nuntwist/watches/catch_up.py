@@ -35,6 +35,7 @@ from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.topics import KeyTopic
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.notifications import BEHIND, Notifications
+from nuntwist.watches.reruns import Reruns
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
 CHUNK: Final = 32 << 10
@@ -126,6 +127,7 @@ class CatchUp:
     _delivery: Delivery
     _subscriptions: Subscriptions
     _counters: Counters
+    _reruns: Reruns
     sessions: dict[Session, _Behind] = field(default_factory=dict)
 
     def send(
@@ -235,7 +237,7 @@ class CatchUp:
     def release_all_responses(self) -> None:
         """Release all responses that are held back until their session has caught up. Those
         sessions could wait forever, because the changes that they are missing may never commit."""
-        for session in self.sessions:
+        for session in (*self.sessions, *self._reruns.waiting, *self._reruns.released):
             self._delivery.unpark(session)
 
     def _state_of(self, session: Session) -> tuple[_Behind, bool]:
@@ -434,7 +436,8 @@ class CatchUp:
     def _end(self, session: Session, behind: _Behind, is_complete: bool) -> None:
         if self.sessions.get(session) is behind:
             del self.sessions[session]
-            self._delivery.unpark(session)
+            if session not in self._reruns.waiting:
+                self._delivery.unpark(session)
         self._release(session, behind, behind.size)
         done, behind.done = behind.done, None
         if done is not None:

@@ -101,12 +101,14 @@ class _Cached:
 
     :ivar address: the IP address of the session that first requested it; None for an admin.
     :ivar used: when it was last used.
+    :ivar has_trusted_user: whether a session other than a visitor's has used it.
     """
 
     identity: _Identity
     index: FieldIndex
     address: str | None
     used: float
+    has_trusted_user: bool = False
 
     @property
     def is_unused(self) -> bool:
@@ -114,9 +116,9 @@ class _Cached:
 
     @property
     def is_of_visitors(self) -> bool:
-        """Whether the index is completely built, and serves visitors (end users to whom the access
-        rules apply)."""
-        return self.index.is_complete and isinstance(self.identity.rights, Rules)
+        """Whether the index is completely built, and serves only visitors (end users to whom the
+        access rules apply), directly or through functions."""
+        return self.index.is_complete and not self.has_trusted_user
 
 
 @dataclass(eq=False)
@@ -206,6 +208,7 @@ class IndexCache(NodePart):
         if (cached := self._cached.get(identity)) is None:
             cached = self._begin(session, database, identity, keys_at_once)
         cached.used = self._scheduler.seconds()
+        cached.has_trusted_user |= not session.identity.principal.is_visitor
         self._cached.move_to_end(identity)
         if isinstance(cached.index, ArrayIndex) and cached.index.oversized:
             # A function reads keys whose names its caller must not learn.
@@ -525,7 +528,7 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
 def _of_other_visitors(candidates: Collection[_Cached], session: Session) -> list[_Cached]:
     """Return the indexes that visitors (end users) are watching, except those that ``session``
     watches itself."""
-    own = {topic.group.sorted_index for topic in session.watches.windows.values()}
+    own = {index for topic in session.watches.windows.values() for index in topic.indexes()}
     watched = [cached for cached in candidates if cached.is_of_visitors and not cached.is_unused]
     return [cached for cached in watched if cached.index not in own]
 

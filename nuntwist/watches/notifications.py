@@ -20,7 +20,7 @@ from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
-from nuntwist.sessions.topics import WindowTopic
+from nuntwist.sessions.topics import LiveTopic
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.resume import position_of
 
@@ -77,7 +77,7 @@ class Notifications:
         self._delivery.add_event(sessions, text, self._journal.index)
         self._scheduler.open_turn()
 
-    def refresh(self, topic: WindowTopic) -> None:
+    def refresh(self, topic: LiveTopic) -> None:
         """Update the result of a live query, and charge its watchers equally for the CPU time."""
         scheduler = self._scheduler
         sessions = topic.sessions

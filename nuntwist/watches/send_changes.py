@@ -35,9 +35,10 @@ from nuntwist.protocol.calls.requests import Transaction, Write
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
-from nuntwist.sessions.topics import KeyTopic, Source, Topic, WindowGroup, WindowTopic
+from nuntwist.sessions.topics import KeyTopic, LiveTopic, Source, Topic, WindowGroup, WindowTopic
 from nuntwist.watches.catch_up import CatchUp
 from nuntwist.watches.notifications import BEHIND, Notifications
+from nuntwist.watches.reruns import Reruns
 
 SLICE: Final = 256
 """How many sessions or live queries one delivery of changes (a pass) serves before it yields to
@@ -147,7 +148,10 @@ class ChangeSender:
         self._tracker = subscriptions.tracker
         self._most_sends = limits.sends
         self.notifications = Notifications(journal, scheduler, delivery, subscriptions, counters)
-        self.catch_up = CatchUp(self.notifications, scheduler, delivery, subscriptions, counters)
+        self.reruns = Reruns(journal, scheduler, subscriptions)
+        self.catch_up = CatchUp(
+            self.notifications, scheduler, delivery, subscriptions, counters, self.reruns
+        )
         self._long_passes: deque[_Pass] = deque()
         # A leaky bucket limits the work that is done for individual sessions. This is the time at
         # which the bucket will be empty again.
@@ -218,15 +222,29 @@ class ChangeSender:
             while long_passes and (is_owed or (room > 0 and scheduler.seconds() <= deadline)):
                 room -= self._advance(long_passes.popleft())
                 is_owed = False
+        subscriptions = self._subscriptions
+        if subscriptions.results or subscriptions.closed_results or self.reruns.released:
+            self.reruns.run_slice()
+            self._release_responses()
         # The memory of the watches may have grown beyond its limit. It is safe to close sessions
         # here, because no delivery is iterating over them.
-        self._subscriptions.make_room()
-        return bool(due or long_passes)
+        subscriptions.make_room()
+        return bool(due or long_passes or subscriptions.closed_results)
+
+    def _release_responses(self) -> None:
+        """Send the results of query functions to the writers that have waited for them."""
+        released = tuple(self.reruns.released)
+        self.reruns.released.clear()
+        for session in released:
+            if session.watches.count:
+                self.update(session)
+            if not self.catch_up.must_wait(session, written=(), may_work=False):
+                self._delivery.unpark(session)
 
     def _begin(self, source: Source) -> _Pass:
         followers: list[Any]
         if isinstance(source, WindowGroup):
-            followers = list(source.topics)
+            followers = [*source.topics, *source.reads]
         else:
             assert isinstance(source, Topic)
             followers = list(source.sessions)
@@ -253,9 +271,9 @@ class ChangeSender:
             weight = HELD_COST if self._journal.visible < self._journal.index else 1.0
         else:
             this_pass.done += len(followers)
-            for topic in followers:
-                if topic.sessions:
-                    topic.match()
+            for follower in followers:
+                if not isinstance(follower, Topic) or follower.sessions:
+                    follower.match()
         # Cap the measured time. A longer time means that the operating system suspended the
         # process, which must not lengthen the pause after this delivery.
         longest = scheduler.turn_seconds + MAX_VISIT * len(followers)
@@ -313,7 +331,9 @@ class ChangeSender:
                 if is_only_source:
                     signature = known if known > floor else floor
                 elif session.watches.count <= FEW_WINDOWS:
-                    signature = known, *chain(*session.watches.watching.values())
+                    # A query function's result has the same name for different users.
+                    results = session.watches.results.values()
+                    signature = known, *chain(*session.watches.watching.values(), results)
                 if (message := alike.get(signature)) is not None:
                     message.sessions.append(session)
                     continue
@@ -363,7 +383,7 @@ class ChangeSender:
         looked_at = min(session.watches.count, len(self._tracker.key_topics))
         if looked_at > FEW_TOPICS and not is_own_turn:
             return None
-        windows: Collection[WindowTopic] = session.watches.windows.values()
+        windows: Collection[LiveTopic] = session.watches.windows.values()
         if len(windows) > FEW_WINDOWS:
             if (scheduled := self._tracker.scheduled_windows(FEW_WINDOWS)) is None:
                 return None
@@ -407,12 +427,14 @@ class ChangeSender:
         size = 0
         for topic, known in missing:
             log_entries: list[LogEntry] = []
-            if isinstance(topic, WindowTopic):
+            if isinstance(topic, LiveTopic):
                 text, keys = topic.window.difference(known)
                 found: Iterator[LogEntry] = topic.window.entries(reversed(keys))
                 if text:
                     windows.append(text)
                     size += len(text)
+                if size > MAX_LIVE:
+                    return None
             else:
                 assert isinstance(topic, KeyTopic)
                 found = topic.since(known)

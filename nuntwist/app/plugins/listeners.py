@@ -32,7 +32,7 @@ from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.operations.plugin_types import Changes
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.protocol.calls.results import Watching
-from nuntwist.protocol.jsonrpc.methods import WatchParams, watch
+from nuntwist.protocol.jsonrpc.watches import WatchParams, watch
 from nuntwist.watches.resume import index_of
 
 CHECK_SECONDS: Final = 0.25

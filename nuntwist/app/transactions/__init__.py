@@ -6,6 +6,7 @@ retried like any other write.
 
 - ``calls``          the operation ``call``: who may call, the limits, and the result
 - ``context``        what a transaction can read and write
+- ``read_context``   the reads, which query functions have too
 - ``fatal_calls``    refuses the retry of a call that has ended the process
 - ``generated_keys`` the keys of ``context.add``
 - ``staged_writes``  the writes of a context that are not applied yet

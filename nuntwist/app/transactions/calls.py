@@ -3,14 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from typing import Final
 
 from msgspec import Raw, json, structs
 from twisted.logger import Logger
 
-from nuntwist.access.policy import UNRESTRICTED
-from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.policy import UNRESTRICTED, Policy
+from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
 from nuntwist.access.rules.value_checks import Meter
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.app.application import App
@@ -56,7 +56,12 @@ class Functions:
         # Export zeros from the start, or Prometheus would miss the first error of each function.
         for database, app in self.apps.items():
             routes = [route.name for route in app.routes.values()]
-            kinds = {"transaction": list(app.transactions), "job": list(app.jobs), "route": routes}
+            kinds = {
+                "query": list(app.queries),
+                "transaction": list(app.transactions),
+                "job": list(app.jobs),
+                "route": routes,
+            }
             for kind, names in kinds.items():
                 for name in names:
                     calls.counters.functions[database, kind, name] = FunctionTotals()
@@ -68,15 +73,33 @@ class Functions:
         :param value: its arguments, as a JSON object.
         :return: a result whose value, if it has one, is what the function has returned.
         """
+        costs = self.admit(session, name, value)
+        result = self._run(session, self._find(session, name.decode()), value)
+        if isinstance(result, Error) and result.retry:
+            # The client will retry this call, so refund its rate limits to charge it only once.
+            for bucket, (rate, amount) in costs.items():
+                self._writer.buckets.adjust(bucket, rate, -amount)
+        return result
+
+    def admit(
+        self, session: Session, name: bytes, arguments: bytes
+    ) -> dict[Hashable, tuple[Rate, int]]:
+        """Check that a session may call a transaction or a query, and charge its rate limits.
+
+        :return: the rate and the amount that each bucket was charged.
+        :raise CommandError: if the call is forbidden, or exceeds a limit.
+        """
         policy = session.identity.policy
-        if isinstance(policy, VisitorPolicy):
-            return self._call_for_visitor(session, policy, policy.check_call(name), value)
-        # A function may read and write all keys, so a client could use it to bypass its permission
-        # list.
-        if policy.text is not None:
-            text = b"a client with a permission list cannot call functions"
-            raise CommandError(text, ErrorKind.FORBIDDEN)
-        return self._run(session, self._find(session, name.decode()), value)
+        rule = check_may_call(policy, name)
+        if rule is None:
+            return {}
+        assert isinstance(policy, VisitorPolicy)
+        maximum = min(rule.max_bytes, policy.rules.upload.amount)
+        costs = self._writer.buckets.spend_call(policy, rule, min(len(arguments), maximum))
+        if len(arguments) > maximum:
+            reason = f'the rules for "{rule.template.text}" allow {maximum} bytes of arguments'
+            raise CommandError(rule_error(rule, "call", reason, ErrorKind.TOO_LARGE))
+        return costs
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
     def schedule_job(
@@ -125,29 +148,14 @@ class Functions:
         returned = self._calls.call(name, invoke, kind="function")
         return staged.apply(self._writer, to_text(json.encode(returned)))
 
-    def _call_for_visitor(
-        self, session: Session, policy: VisitorPolicy, rule: KeyRule, arguments: bytes
-    ) -> Written | Error:
-        buckets = self._writer.buckets
-        is_too_long = len(arguments) > (maximum := min(rule.max_bytes, policy.rules.upload.amount))
-        size = maximum if is_too_long else len(arguments)
-        costs = buckets.spend_call(policy, rule, size)
-        if is_too_long:
-            reason = f'the rules for "{rule.template.text}" allow {maximum} bytes of arguments'
-            return rule_error(rule, "call", reason, ErrorKind.TOO_LARGE)
-        result = self._run(session, self._find(session, rule.template.text), arguments)
-        if isinstance(result, Error) and result.retry:
-            # The client will retry this call, so refund its rate limits to charge it only once.
-            for bucket, (rate, amount) in costs.items():
-                buckets.adjust(bucket, rate, -amount)
-        return result
-
     def _find(self, session: Session, name: str) -> Function:
         app = self.apps.get(selected(session).name)
         if app is None:
             text = b"the primary has no functions for this database: start it with --app"
         elif name in app.transactions:
             return app.transactions[name]
+        elif name in app.queries:
+            text = b"%b is a query: use readCall (read_call), or watch it" % name.encode()
         elif name in app.jobs:
             text = b"%b is a job: call a transaction that schedules it" % name.encode()
         else:
@@ -198,6 +206,20 @@ class Functions:
                 name=function.name,
                 milliseconds=round((now - began) * 1000),
             )
+
+
+def check_may_call(policy: Policy, name: bytes) -> KeyRule | None:
+    """Check the right to call a function, and return its rule if the caller is a visitor.
+
+    :raise CommandError: if the call is forbidden.
+    """
+    if isinstance(policy, VisitorPolicy):
+        return policy.check_call(name)
+    # A function may use all keys, so a client could bypass its permission list through it.
+    if policy.text is not None:
+        text = b"a client with a permission list cannot call functions"
+        raise CommandError(text, ErrorKind.FORBIDDEN)
+    return None
 
 
 def _check_schema_cost(rules: Rules, staged: StagedWrites) -> None:

@@ -2,46 +2,33 @@
 
 from __future__ import annotations
 
-import builtins
 from collections import Counter
 from collections.abc import Callable, Mapping
-from functools import cached_property
 from secrets import token_hex
-from typing import Any, Final, NoReturn, TypedDict, Unpack, overload
+from typing import Any, Final, TypedDict, Unpack
 
-from msgspec import Raw, json
 from twisted.internet.defer import Deferred
 
-from nuntwist.access.policy import Action
+from nuntwist.access.policy import Action, Principal
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.transactions.generated_keys import GENERATOR
-from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
-from nuntwist.base.log_entry import VALUE
+from nuntwist.app.transactions.read_context import MAX_READS, ReadContext
+from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.client.calls.arguments import check_fields, check_value
-from nuntwist.client.calls.options import Query, Range, params_of, require_object
-from nuntwist.client.database import Entries
-from nuntwist.client.values import decode, encode
+from nuntwist.client.calls.options import require_object
+from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_patch
-from nuntwist.client.watches import T
 from nuntwist.database.jobs import Header, header_of
-from nuntwist.database.json_values import key_of, parsed, to_json, version_of
+from nuntwist.database.json_values import key_of, version_of
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import CommandError, Error, ErrorKind, UsageError
-from nuntwist.operations.common import selected
-from nuntwist.operations.reads import Reads, check_length
+from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conditions import NOT_MET
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, Write
-from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
 from nuntwist.sessions.session import Session
 
-MAX_READS: Final = 10_000
-"""The maximum number of keys that one call may read. If a query needs an index that does not exist
-yet and covers at most this many keys, the index is built during the call."""
-MAX_READ_LINES: Final = 4
-"""Limits the total size of the values that one call may read, as a multiple of the maximum size of
-a request."""
 REPEAT_MS: Final = 100
 """The milliseconds after which a client should retry a call that failed because an index was still
 being built."""
@@ -74,7 +61,7 @@ class WriteOptions(SetOptions, total=False):
     keep_ttl: bool | None
 
 
-class Context:
+class Context(ReadContext):
     """The database and the caller, for one call of a transaction or of a plugin's command.
 
     The methods have the options of the Python client. They may use all keys, except in a plugin's
@@ -82,11 +69,7 @@ class Context:
     writes are applied atomically when the function returns. They raise ``TypeError`` for an unknown
     option, and ``nuntwist.errors.CommandError`` for a refusal, which the function should not catch.
 
-    :ivar database: the name of the database.
     :ivar principal: the caller; see its ``name`` and ``admin``.
-    :ivar user: the id of the calling visitor (an end user, anonymous or signed in); None for the
-        admin, the database's token and jobs.
-    :ivar roles: the roles of the calling visitor.
     :ivar now: the time of the call on the primary, in milliseconds since 1970.
     """
 
@@ -98,17 +81,9 @@ class Context:
         jobs: Mapping[str, Job],
         is_command: bool = False,
     ) -> None:
-        principal = session.identity.principal
-        self.database = selected(session).name.decode()
-        self.principal = principal
-        self.user = principal.name if principal.is_visitor else None
-        self.roles = tuple(map(bytes.decode, principal.roles))
+        super().__init__(reads, session, staged)
+        self.principal = session.identity.principal
         self.now = int(reads.clock.wall() * 1000)
-        self._reads = reads
-        self._session = session
-        self._database = selected(session)
-        self._staged = staged
-        self._policy = staged.author.policy
         # For compatibility with release 1.2.0, `get`, `set` and `remove` are less strict in a
         # plugin's command. They accept any amount of data, a key that ends in `/*`, and any truthy
         # value as `keep_ttl`.
@@ -116,74 +91,7 @@ class Context:
         self._jobs = jobs
         # How many stored jobs this call adds for each address; negative if it removes them.
         self._added_jobs = Counter[str]()
-        self._read_keys = 0
-        self._read_bytes = 0
         self._written_bytes = 0
-
-    @cached_property
-    def claims(self) -> Mapping[str, Any]:
-        """The claims of the calling end user's token, limited to those that ``[auth] claims`` in
-        the rules lists. This is empty for anonymous users, and for callers that are not end users,
-        such as the admin."""
-        claims: dict[str, Any] = parsed(self.principal.claims or b"{}")
-        return claims
-
-    @overload
-    def get(self, key: str, default: object = None) -> Any: ...
-
-    @overload
-    def get(self, key: str, *, type: builtins.type[T]) -> T | None: ...
-
-    @overload
-    def get(self, key: str, default: T, *, type: builtins.type[T]) -> T: ...
-
-    def get(self, key: str, default: object = None, *, type: Any = None) -> Any:
-        """Return the value of a key. The result reflects the earlier writes of this call.
-
-        :param default: what is returned if the key does not exist.
-        :param type: a dataclass, a struct or another type to decode the value into.
-        """
-        text = self._read(self._single_key(key, instead="query"))
-        return default if text is None else decode(key, Raw(text), type)
-
-    def query(
-        self, pattern: str, *, type: builtins.type[T] | None = None, **options: Unpack[Query]
-    ) -> Entries[T]:
-        """Return the keys of a pattern with their values: all, or up to ``limit``.
-
-        :raise ValueError: if this call has written to a key of the pattern.
-        """
-        self._refuse_written(pattern)
-        selection = self._select(pattern, params_of(check_fields(Query, options, "query()")))
-        limit = min(options.get("limit") or MAX_READS + 1, MAX_READS + 1)
-        names = selection.names(limit + 1)
-        entries: Entries[T] = Entries()
-        if len(names) > limit:
-            names.pop()
-            entries.next = cursor_of(selection.query, names[-1])
-        self._charge_read(keys=len(names) or 1)
-        for name in names:
-            stored_key = selection.sorted_index.key_of(name)
-            key = stored_key.decode("utf-8", "replace")
-            if selection.is_level(name):
-                entries.prefixes[key] = selection.count(name)
-            elif (entry := self._reads.get(self._session, stored_key)) is not None:
-                text = entry[VALUE] or b""
-                self._charge_read(size=len(text))
-                entries[key] = (
-                    parsed(text) if type is None else decode(key, Raw(to_json(text)), type)
-                )
-        return entries
-
-    def count(self, pattern: str, **options: Unpack[Range]) -> int:
-        """Return the number of keys of a pattern, or of a range of them. This counts as one read.
-
-        :raise ValueError: if this call has written to a key of the pattern.
-        """
-        self._refuse_written(pattern)
-        self._charge_read(keys=1)
-        params = params_of(check_fields(Range, options, "count()"))
-        return self._select(pattern, params | {"count": True}).count()
 
     def set(
         self,
@@ -250,21 +158,6 @@ class Context:
         for key in keys:
             self._stage(Write("json", "remove", key))
         return removed
-
-    def require(self, action: RequiredAction, key: str) -> None:
-        """Refuse the call unless the calling client could perform an action on a key directly.
-
-        The check uses the caller's permission list or the conditions in the access rules, and sees
-        the data as it was before the call. The expressions in the rules' ``require`` are not
-        evaluated.
-
-        :param action: ``create`` also requires that the key is missing, and ``update`` that it
-            exists. ``set`` is whichever of the two applies.
-        :raise ValueError: if the action is unknown.
-        """
-        if not self._is_command:
-            self._charge_read(keys=1)
-        self._staged.require(action, key)
 
     def schedule(
         self,
@@ -347,17 +240,6 @@ class Context:
         entry = self._database.jobs.get(stored_key)
         return None if entry is None else header_of(entry).charged_address
 
-    def _single_key(self, key: str, instead: str) -> bytes:
-        if key.endswith("/*") and not self._is_command:
-            raise UsageError(f"the key is a pattern: use {instead}()", key)
-        return key_of(key)
-
-    def _read(self, key: bytes) -> bytes | None:
-        text = self._staged.text_of(key)
-        if not self._is_command:
-            self._charge_read(keys=1, size=len(text or b""))
-        return text
-
     def _exists(self, key: bytes) -> bool:
         if (write := self._staged.writes.get(key)) is not None:
             return write.value is not None
@@ -373,18 +255,20 @@ class Context:
             key for key, write in writes if key.startswith(prefix) and type(write) is not JobWrite
         ]
 
-    def _refuse_written(self, pattern: str) -> None:
+    def _caller(self, member: str) -> Principal:
+        return self.principal
+
+    def _scan(
+        self, pattern: str, params: dict[str, Any], limit: int
+    ) -> tuple[Selection, list[bytes]]:
         if self._written_keys(pattern):
             reason = "this call has written to the pattern that it queries: query before writing"
             raise UsageError(reason, pattern)
+        selection = self._select(pattern, params)
+        return selection, selection.names(limit)
 
     def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
-        query = query_with(pattern, json.encode(params))
-        check_length(self._reads.limits, query.pattern)
-        self._policy.check(Action.LIST, query.pattern)
-        selection = self._reads.indexes.select(
-            self._session, self._database, query, policy=self._policy, keys_at_once=MAX_READS
-        )
+        selection = self._find_index(pattern, params, keys_at_once=MAX_READS)
         if isinstance(selection, Deferred):
             # The index is built in the background. Ignore the failure of a build that exceeds a
             # limit, because the retry of this call gets the same error.
@@ -432,15 +316,3 @@ class Context:
             self._exceed(f"write {MAX_WRITES:,} keys")
         if self._written_bytes > self._reads.limits.line and not self._is_command:
             self._exceed(f"write {self._reads.limits.line:,} bytes")
-
-    def _charge_read(self, keys: int = 0, size: int = 0) -> None:
-        self._read_keys += keys
-        self._read_bytes += size
-        if self._read_keys > MAX_READS:
-            self._exceed(f"read {MAX_READS:,} keys")
-        if self._read_bytes > (maximum := MAX_READ_LINES * self._reads.limits.line):
-            self._exceed(f"read {maximum:,} bytes")
-
-    def _exceed(self, limit: str) -> NoReturn:
-        text = f"a function may {limit} in one call: use a limit, or leave the work to a job"
-        self._staged.abort(Error(ErrorKind.TOO_LARGE, text.encode()))

@@ -298,4 +298,5 @@ class FieldIndex(SortedIndex):
         """Stop updating the index; return an iterator that frees its memory step by step."""
         self.keys.unfollow(self.prefix, self)
         self._of_long.clear()
+        self.is_complete = False
         return self.clear()

@@ -30,7 +30,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import Write
-from nuntwist.protocol.jsonrpc import methods
+from nuntwist.protocol.jsonrpc import methods, watches
 from nuntwist.protocol.jsonrpc.parser import call_of
 from nuntwist.protocol.jsonrpc.queries import QueryParams
 
@@ -208,15 +208,15 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
     if route == "keys":
         return database, _of_pattern(request)
     if method is None:
-        return database, methods.watch(_watch(request))
+        return database, watches.watch(_watch(request))
     if not (request.getHeader(b"content-type") or b"").lower().startswith(_JSON):
         raise Problem.of(ErrorKind.INVALID, "the content type must be application/json", 415)
     return database, call_of(method, _value(request), registry.commands)
 
 
-def _watch(request: Request) -> methods.WatchParams:
+def _watch(request: Request) -> watches.WatchParams:
     patterns = [_text(pattern) for pattern in (request.args or {}).get(b"watch", ())]
-    if not 0 < len(patterns) <= methods.MAX_PATTERNS:
+    if not 0 < len(patterns) <= watches.MAX_PATTERNS:
         raise Problem.of(
             ErrorKind.INVALID, "say what to watch, with up to 1,000 patterns: ?watch=cards/*"
         )
@@ -225,10 +225,10 @@ def _watch(request: Request) -> methods.WatchParams:
     since = last or _argument(request, b"since") or ""
     query = _query(request, "watch", "since")
     if not query:
-        return methods.WatchParams(patterns, since)
+        return watches.WatchParams(patterns, since)
     if len(patterns) > 1:
         raise Problem.of(ErrorKind.INVALID, f"with `{min(query)}`, give only one `watch`")
-    return methods.WatchParams(None, since, _checked(patterns[0], query))
+    return watches.WatchParams(None, since, _checked(patterns[0], query))
 
 
 def _query(request: Request, *own: str) -> dict[str, Any]:

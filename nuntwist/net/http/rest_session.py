@@ -33,7 +33,7 @@ from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Notice, Watching
-from nuntwist.protocol.jsonrpc import methods
+from nuntwist.protocol.jsonrpc import watches
 from nuntwist.protocol.jsonrpc.encoding import ended, error_fields, notification_of, result_of
 
 EVENT_STREAM: Final = b"text/event-stream"
@@ -189,7 +189,7 @@ class EventStream(HttpExchange):
             self._is_ready = True
             # Schedule a heartbeat. It is a watch without patterns, whose result gives the client an
             # up-to-date resume token as the event id.
-            again = methods.watch(methods.WatchParams([]))
+            again = watches.watch(watches.WatchParams([]))
             self._timer = self.policy.call_later(PING_SECONDS, self.send, again)
 
     def notice(self, notice: Notice) -> bytes:

@@ -41,11 +41,21 @@ _REQUESTS: Final = {
     "use_db": "login",
     "query": "get",
     "watch_json": "watch",
+    "watch_call": "watch",
     "remove_matching": "remove",
     "link_frame": "link",
 }
 """Maps the internal names of operations to the names that clients use."""
-_ON_KEYS: Final = ("get", "keys", "watch", "publish", "remove_matching", "call")
+_ON_KEYS: Final = (
+    "get",
+    "keys",
+    "watch",
+    "publish",
+    "remove_matching",
+    "call",
+    "read_call",
+    "watch_call",
+)
 """The operations whose first argument is safe to record, because it is a key, a pattern or a
 function name. The first argument of any other operation may be a secret."""
 

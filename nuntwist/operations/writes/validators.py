@@ -54,13 +54,15 @@ class PluginCalls:
         """Call a function of a plugin.
 
         :param kind: the word that describes ``name`` in messages, such as ``plugin`` or
-            ``function``.
-        :param database: for a transaction, the database of its application.
+            ``function``. A ``query`` has a shorter time limit.
+        :param database: for a transaction or a query, the database of its application.
         :raise CommandError: if the function has raised one; a ``UsageError`` is converted to
             ``invalid``, and any other exception to an internal error.
         """
+        is_query = kind == "query"
+        run = self.time_limit.run_query if is_query else self.time_limit.run
         try:
-            result = self.time_limit.run(name, function, *arguments)
+            result = run(name, function, *arguments)
             if inspect.iscoroutine(result):
                 result.close()
             if isinstance(result, Deferred) or inspect.iscoroutine(result):
@@ -71,7 +73,9 @@ class PluginCalls:
             # Even SystemExit must not leave a request half done and without a response.
             self.failed(name, Failure(), "a request was refused", kind)
             if database is not None:
-                self.recent_errors.add(database, "transaction", name, Failure())
+                self.recent_errors.add(
+                    database, kind if is_query else "transaction", name, Failure()
+                )
             if isinstance(error, UsageError):
                 text = f"the {kind} {name} has failed: {error.reason}"
                 raise CommandError(text.encode(), ErrorKind.INVALID) from None

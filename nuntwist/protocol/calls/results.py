@@ -58,6 +58,13 @@ class Counted(NamedTuple):
     position: bytes
 
 
+class Returned(NamedTuple):
+    """The result of ``read_call``: a query function's value as JSON text, at a log position."""
+
+    value: bytes
+    position: bytes
+
+
 class KeyLifetime(Struct):
     """When a key is removed automatically.
 

@@ -4,6 +4,8 @@
 
 - ``methods``   the table of methods: their parameters, the operation of each, and its result
 - ``queries``   the parameters of a query, and its cursor
+- ``query_functions``  the parameters that name a query function
+- ``watches``   the parameters of ``watch``
 - ``parser``    turns one message into a call, using the table
 - ``encoding``  encodes responses, errors and notifications
 

@@ -54,6 +54,13 @@ def error_fields(error: Error) -> bytes:
     return b",".join(parts)
 
 
+def error_object(error: Error) -> bytes:
+    """Return an error as the JSON object that JSON-RPC defines."""
+    code = _CODES.get(error.code, error.kind.status)
+    message = json.encode(error.text)
+    return b'{"code":%d,"message":%b,"data":{%b}}' % (code, message, error_fields(error))
+
+
 def result_of(call: Call, result: Any) -> bytes:
     """Return the result of a call as JSON."""
     return b"{}" if call.encode is None else call.encode(result, *call.arguments)
@@ -152,9 +159,7 @@ class JsonEncoding:
         if number is None:
             return b""
         text = b"%d" % number if isinstance(number, int) else number
-        code = _CODES.get(error.code, error.kind.status)
-        message = json.encode(error.text)
-        body = b'{"code":%d,"message":%b,"data":{%b}}' % (code, message, error_fields(error))
+        body = error_object(error)
         # Errors are never compressed. The error for a write that was forwarded to the primary may
         # contain a large value, and the CPU time for compressing it would be charged to no client.
         return self._wrap_plain(b'{"jsonrpc":"2.0","id":%b,"error":%b}' % (text, body))

@@ -14,7 +14,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json, structs
 
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.json_values import encode_entry, fields_of, key_of, pattern_of
-from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
+from nuntwist.database.queries.query import Query
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import (
@@ -27,11 +27,11 @@ from nuntwist.protocol.calls.requests import (
     Write,
     session_name,
 )
-from nuntwist.protocol.calls.results import Counted, Entries, JobState, Watching, Written
+from nuntwist.protocol.calls.results import Counted, Entries, JobState, Written
 from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of, query_with
+from nuntwist.protocol.jsonrpc.query_functions import FunctionParams, read_call
+from nuntwist.protocol.jsonrpc.watches import WatchParams, unwatch, watch
 
-MAX_PATTERNS: Final = 1_000
-"""The maximum number of patterns in one request."""
 MAX_SESSIONS: Final = 200
 """The maximum number of sessions in one response to the method ``sessions``."""
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
@@ -169,18 +169,6 @@ class GetParams(QueryParams):
     """The parameters of ``get``, which reads a key or runs a query."""
 
     key: str | None = None
-
-
-class WatchParams(Struct, forbid_unknown_fields=True):
-    """The parameters of ``watch`` and ``unwatch``: either patterns or one live query.
-
-    :ivar since: a resume token; the client already has all changes of the patterns up to that point
-        in the log.
-    """
-
-    patterns: Annotated[list[str], Meta(max_length=MAX_PATTERNS)] | None = None
-    since: str = ""
-    query: QueryParams | None = None
 
 
 class PublishParams(Struct, forbid_unknown_fields=True):
@@ -340,13 +328,6 @@ def _respond(found: Entries | Counted, query: Query) -> bytes:
     return b'{"entries":[%b],%b,"position":"%b"}' % (entries, rest, found.position)
 
 
-def _watching(watching: Watching, *_: object) -> bytes:
-    window = b',"window":"%b"' % watching.window if watching.window else b""
-    reset = json.encode(watching.reset)
-    fields = b',"fields":' + json.encode(watching.fields) if watching.fields else b""
-    return b'{"position":"%b","reset":%b%b%b}' % (watching.position, reset, window, fields)
-
-
 def _removed(written: Written, *_: object) -> bytes:
     count, more = (value.encode() for value in written.values)
     return b'{"version":%b,"removed":%b,"more":%b}' % (json.encode(written.version), count, more)
@@ -404,28 +385,6 @@ def get(params: GetParams) -> Call:
         )
         raise wrong_parameters(f"`{next(given).encode_name}` needs `pattern`, not `key`")
     return Call("get", (key_of(params.key),), "json-get", _entry)
-
-
-def _watched(params: WatchParams) -> list[bytes] | Query:
-    if params.patterns is not None and params.query is None:
-        return [pattern_of(text) for text in dict.fromkeys(params.patterns)]
-    if params.patterns is not None or params.query is None:
-        raise wrong_parameters("give either `patterns` or `query`")
-    query = query_of(params.query)
-    if query.limit > MAX_IN_WINDOW:
-        raise wrong_parameters(f"the `limit` of a live query is {MAX_IN_WINDOW} at most")
-    return query
-
-
-def watch(params: WatchParams) -> Call:
-    """Build the call that watches patterns, or a live query."""
-    return Call("watch_json", (_watched(params), params.since), "json-watch", _watching)
-
-
-def _unwatch(params: WatchParams) -> Call:
-    watched = _watched(params)
-    names = [watched.name] if isinstance(watched, Query) else watched
-    return Call("unwatch", tuple(names), "json-unwatch")
 
 
 def remove_matching(pattern: str, numbering: Numbering | None = None) -> Call:
@@ -592,17 +551,22 @@ METHODS: Final = {
         "Reads a key, or runs a query.",
     ),
     "watch": Method(
-        WatchParams, watch, "[patterns] [query] [since]", "position reset [window] [fields]",
+        WatchParams, watch, "[patterns] [query] [call] [since] [digest]",
+        "position reset [window] [fields]",
         "Sends the changes that the client has missed, then each change.",
     ),
-    "unwatch": Method(WatchParams, _unwatch, "[patterns] [query]", "", "Ends watches."),
+    "unwatch": Method(WatchParams, unwatch, "[patterns] [query] [call]", "", "Ends watches."),
     "publish": Method(
         PublishParams, _publish, "key value", "", "Sends a message to watchers of a key.",
         over_http=True,
     ),
     "call": Method(
-        CallParams, _call, "name [args]", "value", "Runs a function of the application.",
+        CallParams, _call, "name [args]", "value", "Runs a transaction of the application.",
         over_http=True,
+    ),
+    "read_call": Method(
+        FunctionParams, read_call, "name [args]", "value position",
+        "Runs a query function once, as a read.", over_http=True,
     ),
     "command": Method(CommandParams, None, "text", "[messages]", "Runs a classic command."),
     "set_rules": Method(

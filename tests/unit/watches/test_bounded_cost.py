@@ -11,7 +11,7 @@ from msgspec import Raw, json
 from nuntwist.base.log_entry import PUBLISH
 from nuntwist.errors import NOT_PRIMARY
 from nuntwist.protocol.calls.requests import Published
-from nuntwist.sessions import subscriptions
+from nuntwist.sessions import subscriptions, topics
 from nuntwist.testing import PageConnection
 from nuntwist.watches import notifications
 from tests.support.memory_nodes.json_node import kind
@@ -69,7 +69,7 @@ def test_nested_live_queries_share_few_groups() -> None:
     page = site.visitor("ann")
     for name in NAMES[10:] + NAMES[:10]:
         page.call("watch", query={"pattern": f"cards/{name}*", "count": True})
-    assert len(site.node.node.pipeline.subscriptions._groups) == subscriptions.GROUP_LENGTHS + 1
+    assert len(site.node.node.pipeline.subscriptions.groups) == topics.GROUP_LENGTHS + 1
     site.set({f"cards/{NAMES[29]}": 1})
     (message,) = page.messages()
     assert [window["count"] for window in message["params"]["windows"]] == [1] * 30

@@ -1,0 +1,9 @@
+"""Query functions: Python code whose result a client reads once, or subscribes to.
+
+- ``definitions``  a declared query, and the pattern by which its result is shared
+- ``context``      ``QueryContext``, which records the *read set* of a run
+- ``calls``        the operations ``read_call`` and ``watch_call``
+
+:mod:`nuntwist.sessions.query_results` finds the results that a write makes stale, and
+:mod:`nuntwist.watches.reruns` runs them again.
+"""

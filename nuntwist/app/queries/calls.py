@@ -1,0 +1,194 @@
+"""The operations ``read_call`` and ``watch_call``, which run query functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+
+from msgspec import structs
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import UNRESTRICTED, Action
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.app.queries.context import QueryContext, Recording
+from nuntwist.app.queries.definitions import QueryFunction
+from nuntwist.app.transactions.calls import Functions, check_may_call
+from nuntwist.app.transactions.staged_writes import StagedWrites
+from nuntwist.client.values import encode
+from nuntwist.database.json_values import to_json, to_text
+from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
+from nuntwist.operations.common import selected
+from nuntwist.operations.reads import Reads
+from nuntwist.operations.watches import INTERRUPTED, Watches
+from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.validators import PluginCalls
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Returned, Watching
+from nuntwist.protocol.jsonrpc.query_functions import window_name
+from nuntwist.sessions.query_results import QueryResult, Run
+from nuntwist.sessions.session import Session
+from nuntwist.watches.resume import position_of
+
+_Result = TypeVar("_Result")
+_TOO_MANY_INDEXES: Final = Error(
+    ErrorKind.TOO_LARGE, b"there is no room for all the indexes that this query needs"
+)
+
+
+@dataclass(eq=False)
+class Queries:
+    """Runs the query functions of a node's applications.
+
+    A request that has waited for an index starts again, because its rights may have changed.
+    """
+
+    _functions: Functions
+    _reads: Reads
+    _watches: Watches
+    _calls: PluginCalls
+
+    @operation(Needs.DATABASE, waits=True)
+    def read_call(
+        self, session: Session, name: bytes, value: bytes
+    ) -> Returned | Deferred[Returned]:
+        """Run a query function once.
+
+        :param value: its arguments, as a JSON object.
+        """
+        self._functions.admit(session, name, value)
+        return self._read(session, name, value)
+
+    @operation(Needs.DATABASE, waits=True)
+    def watch_call(
+        self, session: Session, name: bytes, value: bytes, since: str = "", digest: str = ""
+    ) -> Watching | Deferred[Watching]:
+        """Send the result of a query function now, and whenever it changes.
+
+        :param value: its arguments, as a JSON object.
+        :param since: a position that this node must have reached.
+        :param digest: identifies the result that the client already has.
+        """
+        self._functions.admit(session, name, value)
+        start = partial(self._watch, session, name, value, since, digest)
+        return self._watches.when_reached(session, since, start)
+
+    def _read(
+        self, session: Session, name: bytes, arguments: bytes
+    ) -> Returned | Deferred[Returned]:
+        function, _ = self._authorise(session, name, arguments)
+        run = self._run(function, arguments, session, is_watched=False)
+        if run.index_built is not None:
+            return run.index_built.addCallback(lambda _: self._read(session, name, arguments))
+        if isinstance(run.outcome, Error):
+            raise CommandError(run.outcome)
+        journal = self._reads.journal
+        position = position_of(journal, session.watches.read_scope, journal.index)
+        return Returned(run.outcome, position)
+
+    def _watch(
+        self, session: Session, name: bytes, arguments: bytes, since: str, digest: str
+    ) -> Watching | Deferred[Watching]:
+        function, shared = self._authorise(session, name, arguments)
+        database = selected(session)
+        window = window_name(name, arguments)
+        audience = shared or structs.replace(session.identity.principal, expires=None)
+        result = QueryResult(
+            tracker=self._watches.subscriptions.tracker,
+            # A full sync replaces the key index, and the results of the old state must not be used.
+            key=(database.key_index, window, audience),
+            name=window,
+            function=name,
+            run=partial(self._run, function, arguments, is_watched=True),
+            totals=self._calls.counters.functions[database.name, "query", function.name],
+            argument_bytes=len(arguments),
+        )
+        index_built = self._watches.open_result(session, result, shared)
+        if index_built is None:
+            return self._watches.send_result(session, window, since, digest.encode())
+        return index_built.addCallback(
+            lambda _: self._watch(session, name, arguments, since, digest)
+        )
+
+    def _authorise(
+        self, session: Session, name: bytes, arguments: bytes
+    ) -> tuple[QueryFunction, bytes | None]:
+        """Check the rights and the arguments, and return the function and its shared pattern."""
+        if session.status.closed or session.status.revoked:
+            raise CommandError(INTERRUPTED)
+        function = self._find(session, name.decode())
+        policy = session.identity.policy
+        check_may_call(policy, name)
+        validate = partial(function.shared_pattern, arguments, isinstance(policy, VisitorPolicy))
+        # The validation is remembered apart from the run, whose count of crashes it would reset.
+        shared = self._call(session, function, b"validate " + arguments, validate)
+        if shared is not None:
+            policy.check(Action.LIST, shared)
+        return function, shared
+
+    def _find(self, session: Session, name: str) -> QueryFunction:
+        app = self._functions.apps.get(selected(session).name)
+        if app is None:
+            text = b"this node has no functions for this database: start it with --app"
+        elif name in app.queries:
+            return app.queries[name]
+        elif name in app.transactions:
+            text = b"%b is a transaction, not a query: use call" % name.encode()
+        else:
+            text = b"there is no such query: " + shorten(name.encode())
+        raise CommandError(text, ErrorKind.NOT_FOUND)
+
+    def _run(
+        self, function: QueryFunction, arguments: bytes, session: Session, is_watched: bool
+    ) -> Run:
+        database = selected(session)
+        if (unsorted := self._reads.indexes.when_sorted(database, session)) is not None:
+            return Run(SORTING, reads={}, index_built=unsorted)
+        began = self._reads.clock.seconds()
+        author = structs.replace(Author.of(session), policy=UNRESTRICTED)
+        staged = StagedWrites(self._reads, session, author, may_write=False)
+        recording = Recording(is_shared=function.shared is not None, is_watched=is_watched)
+        context = QueryContext(self._reads, session, staged, recording)
+        invoke = partial(self._invoke, function, context, arguments)
+        outcome: bytes | Error
+        try:
+            outcome = self._call(session, function, arguments, invoke)
+        except CommandError as error:
+            outcome = error.error
+        seconds = self._reads.clock.seconds() - began
+        self._calls.counters.note_call(database.name, "query", function.name, seconds)
+        # A later query of this run may have evicted the index of an earlier one.
+        if is_watched and not all(index.is_complete for index, _, _ in recording.reads):
+            return Run(_TOO_MANY_INDEXES, {}, is_temporary=True, index_built=recording.index_built)
+        return Run(
+            outcome=staged.failure or outcome,
+            reads=recording.reads,
+            is_temporary=recording.is_temporary,
+            index_built=recording.index_built,
+        )
+
+    def _invoke(self, function: QueryFunction, context: QueryContext, arguments: bytes) -> bytes:
+        # The arguments are decoded for each run, because the function may change them.
+        returned = function.function(context, **function.decode(arguments))
+        text = bytes(encode(function.result_filter.apply(returned)))
+        if len(text) > (limit := self._reads.limits.line):
+            reason = f"the result of {function.name} is too long: the limit is {limit} bytes"
+            raise CommandError(reason.encode(), ErrorKind.TOO_LARGE)
+        return to_json(to_text(text))
+
+    def _call(
+        self,
+        session: Session,
+        function: QueryFunction,
+        arguments: bytes,
+        step: Callable[[], _Result],
+    ) -> _Result:
+        """Run the application's code under the time limit and the watchdog."""
+        database = selected(session).name
+        fatal_calls = self._functions.fatal_calls
+        fatal_calls.begin(database, function.name, arguments)
+        try:
+            return self._calls.call(function.name, step, kind="query", database=database)
+        finally:
+            fatal_calls.end()

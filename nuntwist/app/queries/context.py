@@ -1,0 +1,145 @@
+"""The ``QueryContext`` through which a query function reads keys, and the record of its reads."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import Action, Principal
+from nuntwist.access.rules.lookups import Lookup
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.app.transactions.read_context import ReadContext
+from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+from nuntwist.base.log_entry import VALUE, LogEntry
+from nuntwist.database.json_values import key_of, to_json
+from nuntwist.database.queries.query import Selection
+from nuntwist.database.ranges import END, NEXT, clip, common_prefix, range_of
+from nuntwist.errors import SORTING, CommandError, ErrorKind, UsageError
+from nuntwist.operations.reads import Reads
+from nuntwist.sessions.query_results import ReadSet
+from nuntwist.sessions.session import Session
+
+_WRITES: Final = ("set", "add", "merge", "remove", "remove_matching", "schedule", "cancel")
+
+
+@dataclass(slots=True)
+class Recording:
+    """What one run has read, or was unable to read. ``Run`` describes the last three fields.
+
+    :ivar is_shared: whether the result serves several principals.
+    :ivar is_watched: whether the run belongs to a subscription.
+    """
+
+    is_shared: bool
+    is_watched: bool
+    reads: ReadSet = field(default_factory=dict)
+    is_temporary: bool = False
+    index_built: Deferred[None] | None = None
+
+
+class QueryContext(ReadContext):
+    """The database and the caller, for one run of a query function.
+
+    It may read all keys, and cannot write. The function runs again when anything that it has read
+    changes. In a shared query, ``user``, ``roles``, ``claims`` and ``require`` raise ValueError.
+    """
+
+    def __init__(
+        self, reads: Reads, session: Session, staged: StagedWrites, recording: Recording
+    ) -> None:
+        super().__init__(reads, session, staged)
+        self._recording = recording
+
+    # Type checkers must not see this method, or they would accept every attribute.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            if name == "now":
+                raise UsageError("a query has no `context.now`: pass the time as an argument")
+            if name in _WRITES:
+                raise UsageError(f"a query cannot call {name}(): use @app.transaction")
+            raise AttributeError(f"'QueryContext' object has no attribute {name!r}")
+
+    def require(self, action: RequiredAction, key: str) -> None:
+        """Refuse the query unless the caller could perform an action on a key directly. The query
+        runs again when a key changes that the rules have looked up for this decision."""
+        self._caller("require")
+        self._record_key(key_of(key))
+        policy = self._session.identity.policy
+        if not isinstance(policy, VisitorPolicy):
+            super().require(action, key)
+            return
+        looked_up: dict[Lookup, bool] = {}
+        policy.looked_up = looked_up
+        try:
+            super().require(action, key)
+        finally:
+            policy.looked_up = None
+            for lookup in looked_up:
+                self._record_lookup(lookup.wanted)
+
+    def _caller(self, member: str) -> Principal:
+        if self._recording.is_shared:
+            reason = f"a shared query serves many users, so it cannot use `context.{member}`"
+            raise UsageError(reason)
+        return self._session.identity.principal
+
+    def _find(self, key: bytes) -> LogEntry | None:
+        # A watched result depends only on its position, so an expired key is in it until the
+        # primary has logged the removal, as in a window.
+        return self._database.find(key) if self._recording.is_watched else super()._find(key)
+
+    def _read(self, key: bytes) -> bytes | None:
+        self._policy.check(Action.READ, key)
+        self._record_key(key)
+        entry = self._find(key)
+        value = None if entry is None else entry[VALUE]
+        self._charge_read(keys=1, size=len(value or b""))
+        return None if value is None else to_json(value)
+
+    def _scan(
+        self, pattern: str, params: dict[str, Any], limit: int
+    ) -> tuple[Selection, list[bytes]]:
+        selection = self._select(pattern, params)
+        names = selection.names(limit)
+        ranges = selection.ranges
+        if not ranges:
+            return selection, names
+        location = selection.sorted_index, common_prefix(ranges), False
+        # A write beyond the last row that was read cannot change the result.
+        if names and len(names) == limit:
+            if selection.query.reverse:
+                ranges = clip(ranges, names[-1], END)
+            else:
+                ranges = clip(ranges, b"", selection.end_of(names[-1]))
+        self._recording.reads.setdefault(location, []).extend(ranges)
+        return selection, names
+
+    def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
+        if self._staged.failure is not None:
+            raise CommandError(self._staged.failure)
+        try:
+            selection = self._find_index(pattern, params, keys_at_once=0)
+        except CommandError as error:
+            if error.error.kind not in (ErrorKind.TOO_LARGE, ErrorKind.RATE_LIMITED):
+                raise
+            self._recording.is_temporary = True
+            self._staged.abort(error.error)
+        if isinstance(selection, Deferred):
+            self._recording.index_built = selection
+            self._staged.abort(SORTING)
+        return selection
+
+    def _record_key(self, key: bytes) -> None:
+        # The keys count towards the limit of bytes, because an argument can make them long.
+        self._charge_read(size=len(key))
+        self._recording.reads[self._database.key_index, key, True] = [(key, key + NEXT)]
+
+    def _record_lookup(self, wanted: bytes) -> None:
+        if wanted.endswith(b"*"):
+            location = self._database.key_index, wanted[:-1], False
+            self._recording.reads.setdefault(location, []).append(range_of(wanted))
+        else:
+            self._record_key(wanted)

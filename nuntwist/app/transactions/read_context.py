@@ -1,0 +1,191 @@
+"""The reads that transactions and query functions have in common, and their limits."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Any, Final, NoReturn, Unpack, overload
+
+from msgspec import Raw, json
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import Action, Principal
+from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+from nuntwist.base.log_entry import VALUE, LogEntry
+from nuntwist.client.calls.arguments import check_fields
+from nuntwist.client.calls.options import Query, Range, params_of
+from nuntwist.client.database import Entries
+from nuntwist.client.values import decode
+from nuntwist.client.watches import T
+from nuntwist.database.json_values import key_of, parsed, to_json
+from nuntwist.database.queries.query import Selection
+from nuntwist.errors import Error, ErrorKind, UsageError
+from nuntwist.operations.common import selected
+from nuntwist.operations.reads import Reads, check_length
+from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
+from nuntwist.sessions.session import Session
+
+MAX_READS: Final = 10_000
+"""The maximum number of keys that one call may read. If a query needs an index that does not exist
+yet and covers at most this many keys, the index is built during the call."""
+MAX_READ_LINES: Final = 4
+"""Limits the total size of the values that one call may read, as a multiple of the maximum size of
+a request."""
+
+
+class ReadContext:
+    """The base of ``Context`` and ``QueryContext``. Use it as the type hint of a helper that both
+    transactions and queries call.
+
+    :ivar database: the name of the database.
+    """
+
+    _is_command = False
+
+    def __init__(self, reads: Reads, session: Session, staged: StagedWrites) -> None:
+        self._reads = reads
+        self._session = session
+        self._database = selected(session)
+        self._staged = staged
+        self._policy = staged.author.policy
+        self._read_keys = 0
+        self._read_bytes = 0
+        self.database = self._database.name.decode()
+
+    @cached_property
+    def user(self) -> str | None:
+        """The id of the calling visitor (an end user, anonymous or signed in); None for the admin,
+        the database's token and jobs."""
+        principal = self._caller("user")
+        return principal.name if principal.is_visitor else None
+
+    @cached_property
+    def roles(self) -> tuple[str, ...]:
+        """The roles of the calling visitor."""
+        return tuple(map(bytes.decode, self._caller("roles").roles))
+
+    @cached_property
+    def claims(self) -> Mapping[str, Any]:
+        """The claims of the calling end user's token, limited to those that ``[auth] claims`` in
+        the rules lists. This is empty for anonymous users, and for callers that are not end users,
+        such as the admin."""
+        claims: dict[str, Any] = parsed(self._caller("claims").claims or b"{}")
+        return claims
+
+    @overload
+    def get(self, key: str, default: object = None) -> Any: ...
+
+    @overload
+    def get(self, key: str, *, type: builtins.type[T]) -> T | None: ...
+
+    @overload
+    def get(self, key: str, default: T, *, type: builtins.type[T]) -> T: ...
+
+    def get(self, key: str, default: object = None, *, type: Any = None) -> Any:
+        """Return the value of a key. The result reflects the earlier writes of this call.
+
+        :param default: what is returned if the key does not exist.
+        :param type: a dataclass, a struct or another type to decode the value into.
+        """
+        text = self._read(self._single_key(key, instead="query"))
+        return default if text is None else decode(key, Raw(text), type)
+
+    def query(
+        self, pattern: str, *, type: builtins.type[T] | None = None, **options: Unpack[Query]
+    ) -> Entries[T]:
+        """Return the keys of a pattern with their values: all, or up to ``limit``.
+
+        :raise ValueError: if this call has written to a key of the pattern.
+        """
+        params = params_of(check_fields(Query, options, "query()"))
+        limit = min(options.get("limit") or MAX_READS + 1, MAX_READS + 1)
+        selection, names = self._scan(pattern, params, limit + 1)
+        entries: Entries[T] = Entries()
+        if len(names) > limit:
+            names.pop()
+            entries.next = cursor_of(selection.query, names[-1])
+        self._charge_read(keys=len(names) or 1)
+        for name in names:
+            stored_key = selection.sorted_index.key_of(name)
+            key = stored_key.decode("utf-8", "replace")
+            if selection.is_level(name):
+                entries.prefixes[key] = selection.count(name)
+            elif (entry := self._find(stored_key)) is not None:
+                text = entry[VALUE] or b""
+                self._charge_read(size=len(text))
+                entries[key] = (
+                    parsed(text) if type is None else decode(key, Raw(to_json(text)), type)
+                )
+        return entries
+
+    def count(self, pattern: str, **options: Unpack[Range]) -> int:
+        """Return the number of keys of a pattern, or of a range of them. This counts as one read.
+
+        :raise ValueError: if this call has written to a key of the pattern.
+        """
+        self._charge_read(keys=1)
+        params = params_of(check_fields(Range, options, "count()"))
+        selection, _ = self._scan(pattern, params | {"count": True}, limit=0)
+        return selection.count()
+
+    def require(self, action: RequiredAction, key: str) -> None:
+        """Refuse the call unless the calling client could perform an action on a key directly.
+
+        The check uses the caller's permission list or the conditions in the access rules, and sees
+        the data as it was before the call. The expressions in the rules' ``require`` are not
+        evaluated.
+
+        :param action: ``create`` also requires that the key is missing, and ``update`` that it
+            exists. ``set`` is whichever of the two applies.
+        :raise ValueError: if the action is unknown.
+        """
+        if not self._is_command:
+            self._charge_read(keys=1)
+        self._staged.require(action, key)
+
+    def _caller(self, member: str) -> Principal:
+        """Return the caller, for the use of a public ``member`` of the context."""
+        raise NotImplementedError
+
+    def _scan(
+        self, pattern: str, params: dict[str, Any], limit: int
+    ) -> tuple[Selection, list[bytes]]:
+        """Return the selection of a query, and its first ``limit`` rows; 0 stands for a count."""
+        raise NotImplementedError
+
+    def _find(self, key: bytes) -> LogEntry | None:
+        return self._reads.get(self._session, key)
+
+    def _find_index(
+        self, pattern: str, params: dict[str, Any], keys_at_once: int
+    ) -> Selection | Deferred[None]:
+        query = query_with(pattern, json.encode(params))
+        check_length(self._reads.limits, query.pattern)
+        self._policy.check(Action.LIST, query.pattern)
+        return self._reads.indexes.select(
+            self._session, self._database, query, policy=self._policy, keys_at_once=keys_at_once
+        )
+
+    def _single_key(self, key: str, instead: str) -> bytes:
+        if key.endswith("/*") and not self._is_command:
+            raise UsageError(f"the key is a pattern: use {instead}()", key)
+        return key_of(key)
+
+    def _read(self, key: bytes) -> bytes | None:
+        text = self._staged.text_of(key)
+        if not self._is_command:
+            self._charge_read(keys=1, size=len(text or b""))
+        return text
+
+    def _charge_read(self, keys: int = 0, size: int = 0) -> None:
+        self._read_keys += keys
+        self._read_bytes += size
+        if self._read_keys > MAX_READS:
+            self._exceed(f"read {MAX_READS:,} keys")
+        if self._read_bytes > (maximum := MAX_READ_LINES * self._reads.limits.line):
+            self._exceed(f"read {maximum:,} bytes")
+
+    def _exceed(self, limit: str) -> NoReturn:
+        text = f"a function may {limit} in one call: use a limit, or leave the work to a job"
+        self._staged.abort(Error(ErrorKind.TOO_LARGE, text.encode()))

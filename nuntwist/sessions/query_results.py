@@ -1,0 +1,250 @@
+"""The results of query functions, and the reads on which each result depends.
+
+A result is delivered like the window of a live query (:mod:`nuntwist.sessions.topics`). Its *read
+set* joins the groups through which a write finds the windows that it affects::
+
+    write ──▶ WindowGroup ──▶ ReadRange ──▶ QueryResult (stale) ──▶ ResultTopic ──▶ sessions
+
+A delivery never runs the function. :mod:`nuntwist.watches.reruns` does that for stale results.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from nuntwist.base.clock import cancel_timer
+from nuntwist.base.log_entry import LogEntry
+from nuntwist.base.metrics import FunctionTotals
+from nuntwist.database.key_index import SortedIndex
+from nuntwist.database.prefixes import adjust_count
+from nuntwist.database.queries.window import Difference
+from nuntwist.database.ranges import Range, Ranges, overlaps, union
+from nuntwist.errors import Error
+from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
+
+if TYPE_CHECKING:
+    from nuntwist.sessions.session import Session
+    from nuntwist.sessions.watch_set import ReadScope
+
+MAX_GROUPS: Final = 256
+"""A larger read set joins fewer groups with shorter prefixes, because each group takes time and
+memory. Its ranges remain exact, so this causes no additional runs."""
+_BASE: Final = 2_500
+_GROUP: Final = 900
+_RANGE: Final = 150
+"""The estimated bytes of a result itself, of each group that it joins, and of each range."""
+
+ReadSet: TypeAlias = dict[tuple[SortedIndex, bytes, bool], list[Range]]
+"""The ranges that a run has read, by the arguments of :meth:`WindowGroups.open`."""
+
+
+class Run(NamedTuple):
+    """One run of a query function.
+
+    :ivar outcome: the returned value as JSON text, or the error.
+    :ivar is_temporary: whether the error can disappear without a change of what was read.
+    :ivar index_built: if the run was abandoned for a missing index, fires when that index is built.
+    """
+
+    outcome: bytes | Error
+    reads: ReadSet
+    is_temporary: bool = False
+    index_built: Deferred[None] | None = None
+
+
+@dataclass(eq=False, slots=True)
+class ReadRange:
+    """The part of a result's read set that lies in one group.
+
+    :ivar matched: the sequence number of the last write that :meth:`match` has examined.
+    """
+
+    result: QueryResult
+    group: WindowGroup
+    ranges: Ranges = ()
+    matched: int = 0
+
+    def match(self) -> None:
+        """Mark the result as stale if one of the group's new writes lies in the ranges."""
+        group = self.group
+        if self.matched < group.last and not self.result.is_stale:
+            if overlaps(self.ranges, group.items_since(self.matched)):
+                self.result.invalidate()
+            self.matched = group.last
+
+
+@dataclass(eq=False, slots=True)
+class ResultWindow:
+    """A result in the shape of a ``Window`` that has no keys, and always changes as a whole.
+
+    :ivar pattern: describes the subscription to the admin.
+    :ivar text: the element of ``windows`` in a notification.
+    :ivar size: its share of the result's memory, in bytes.
+    """
+
+    pattern: bytes
+    text: bytes = b""
+    size: int = 0
+
+    def whole(self) -> bytes:
+        """Return the result as a JSON object."""
+        return self.text
+
+    def difference(self, known: int) -> Difference:
+        """Return the whole result, whichever earlier result a session has."""
+        return Difference(self.text, [])
+
+    def entries(self, keys: Iterable[bytes]) -> Iterator[LogEntry]:
+        """Yield nothing, because subscribers may have no right to the keys that were read."""
+        return iter(())
+
+    def encoded_entries(self, most: int) -> bytes | None:
+        """Return no entries; None if the result is longer than ``most`` bytes."""
+        return b"" if len(self.text) <= most else None
+
+
+class ResultTopic(LiveTopic):
+    """The subscribers of a result that have the same ``ReadScope``, and so can share messages."""
+
+    __slots__ = ("result", "scope")
+    window: ResultWindow
+
+    def __init__(self, result: QueryResult, scope: ReadScope) -> None:
+        super().__init__({})
+        self.result = result
+        self.scope = scope
+        self.window = ResultWindow(result.function + b"()")
+
+    def indexes(self) -> Iterable[SortedIndex]:
+        return self.result.indexes
+
+
+@dataclass(eq=False, slots=True)
+class QueryResult:
+    """The latest result of a query function for some arguments and, unless shared, one principal.
+
+    :ivar key: all that determines the result. Subscriptions with equal keys share it.
+    :ivar name: the id of its window in messages to clients.
+    :ivar run: runs the function on the current state, on behalf of one of the subscribers.
+    :ivar addresses: the number of subscribers at each IP address.
+    :ivar body: the field ``value`` or ``error`` as JSON text; ``digest`` is its hash.
+    :ivar size: the bytes that count against the node's limit for watches.
+    :ivar is_stale: whether it needs another run.
+    :ivar backoff: the seconds of the pause after its last run; 0 if that run needed no pause.
+    :ivar timer: ends that pause.
+    :ivar is_unavailable: whether the last run has ended with a temporary error.
+    """
+
+    tracker: ChangeTracker
+    key: Hashable
+    name: bytes
+    function: bytes
+    run: Callable[[Session], Run]
+    totals: FunctionTotals
+    argument_bytes: int
+    topics: dict[ReadScope, ResultTopic] = field(default_factory=dict)
+    addresses: dict[str, int] = field(default_factory=dict)
+    reads: dict[WindowGroup, ReadRange] = field(default_factory=dict)
+    indexes: tuple[SortedIndex, ...] = ()
+    body: bytes = b""
+    digest: bytes = b""
+    size: int = 0
+    is_stale: bool = True
+    backoff: float = 0.0
+    timer: IDelayedCall | None = None
+    is_unavailable: bool = False
+    _read_bytes: int = 0
+
+    def sessions(self) -> Iterator[Session]:
+        """Yield the subscribers."""
+        for topic in self.topics.values():
+            yield from topic.sessions
+
+    def add(self, session: Session) -> ResultTopic:
+        """Add a subscriber, and return its topic."""
+        scope = session.watches.read_scope
+        if scope not in self.topics:
+            self.topics[scope] = ResultTopic(self, scope)
+        self.topics[scope].sessions[session] = None
+        adjust_count(self.addresses, session.identity.address, 1)
+        self.totals.subscribers += 1
+        return self.topics[scope]
+
+    def remove(self, session: Session, topic: ResultTopic) -> None:
+        """Undo :meth:`add`."""
+        del topic.sessions[session]
+        if not topic.sessions:
+            del self.topics[topic.scope]
+        adjust_count(self.addresses, session.identity.address, -1)
+        self.totals.subscribers -= 1
+        if not self.topics:
+            cancel_timer(self.timer)
+
+    def invalidate(self) -> None:
+        """Ask for another run."""
+        self.is_stale = True
+        self.tracker.stale_results[self] = None
+
+    def match(self) -> bool:
+        """Examine the writes that no pass has examined yet; return whether the result is stale."""
+        if not self.is_stale:
+            for group in self.reads.keys() & self.tracker.window_sources.keys():
+                self.reads[group].match()
+        return self.is_stale
+
+    def follow(self, reads: ReadSet, groups: WindowGroups) -> None:
+        """Replace the read set by that of a run which has seen all writes so far."""
+        by_group: dict[WindowGroup, list[Range]] = {}
+        for location, ranges in _with_few_groups(reads).items():
+            by_group.setdefault(groups.open(*location), []).extend(ranges)
+        previous = self.reads
+        self.reads = {}
+        size = _GROUP * len(by_group)
+        for group, ranges in by_group.items():
+            read = previous.pop(group, None) or ReadRange(self, group)
+            read.ranges = union(ranges) if len(ranges) > 1 else tuple(ranges)
+            read.matched = group.last
+            group.reads[read] = None
+            self.reads[group] = read
+            for low, high in read.ranges:
+                size += _RANGE + len(low) + len(high)
+        for group, read in previous.items():
+            # A pass in progress may still visit this object.
+            read.ranges = ()
+            del group.reads[read]
+            groups.close_if_unused(group)
+        self.indexes = tuple({group.sorted_index: None for group in by_group})
+        self._read_bytes = size
+
+    def resize(self) -> int:
+        """Update ``size``, and return by how many bytes it has grown."""
+        before = self.size
+        copies = 1 + len(self.topics)
+        size = _BASE + self.argument_bytes + self._read_bytes + copies * len(self.body)
+        self.size = size if self.topics else 0
+        for topic in self.topics.values():
+            topic.window.size = size // len(self.topics)
+        return self.size - before
+
+    def encode(self, position: bytes, has_body: bool = True) -> bytes:
+        """Return the element of ``windows`` in a notification."""
+        head = b'"id":"%b","position":"%b","digest":"%b"' % (self.name, position, self.digest)
+        return b"{%b,%b}" % (head, self.body) if has_body else b"{%b}" % head
+
+
+def _with_few_groups(reads: ReadSet) -> ReadSet:
+    """Shorten the prefixes of a large read set to their first segment, or else to nothing."""
+    for keeps_segment in (True, False):
+        if len(reads) <= MAX_GROUPS:
+            break
+        merged: ReadSet = {}
+        for (sorted_index, prefix, _), ranges in reads.items():
+            length = prefix.find(b"/") + 1 if keeps_segment else 0
+            merged.setdefault((sorted_index, prefix[:length], False), []).extend(ranges)
+        reads = merged
+    return reads

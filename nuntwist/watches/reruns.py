@@ -1,0 +1,299 @@
+"""Runs query functions again when their results are stale (:mod:`nuntwist.sessions.query_results`).
+
+Reruns take place between batches, so each sees the state at one position. Together they get at most
+``SHARE`` of the thread, and the IP address whose reruns have recently used the least time is first.
+All writes that arrive while a result is queued are covered by its one run.
+
+The response to a write is parked until the stale results of its session have run, or for at most
+``MAX_WAIT``. Every second run serves such a result.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict, deque
+from dataclasses import dataclass
+from hashlib import blake2b
+from heapq import heappop, heappush
+from itertools import count, islice
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from nuntwist.base.clock import cancel_timer
+from nuntwist.base.recent import Recent
+from nuntwist.base.time_limit import QUERY_SECONDS
+from nuntwist.commit.fair_queue import least_used
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import MAX_CHARGE, Scheduler
+from nuntwist.errors import INTERNAL, CommandError, Error
+from nuntwist.protocol.jsonrpc.encoding import error_object
+from nuntwist.sessions.cpu_usage import REMEMBERED, Usage
+from nuntwist.sessions.query_results import QueryResult, ResultTopic, Run
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.watches.resume import position_of
+
+SHARE: Final = 1 / 3
+"""The fraction of the thread's time that reruns may take."""
+BURST: Final = 0.001
+"""For how many seconds reruns may exceed their share before they pause."""
+MAX_WAIT: Final = 0.2
+"""For how many seconds the response to a write waits for the results of its session."""
+MIN_BACKOFF: Final = 1.0
+MAX_BACKOFF: Final = 60.0
+"""The pause in seconds after a run that was too slow, or has failed temporarily. It doubles with
+each such run in a row."""
+COMPARED_ADDRESSES: Final = 16
+"""A result is queued for the least-served of this many addresses of its subscribers, so that one
+abusive subscriber cannot delay a shared result."""
+_MIN_COST: Final = 1e-6
+
+
+class _Queue:
+    """Stale results: by the usage of their address, and first in, first out within an address."""
+
+    def __init__(self) -> None:
+        self.queued: dict[QueryResult, Usage] = {}
+        self._by_address: dict[Usage, OrderedDict[QueryResult, None]] = {}
+        self._heap: list[tuple[float, int, Usage]] = []
+        self._numbers = count()
+
+    def add(self, result: QueryResult, address: Usage) -> None:
+        if result in self.queued:
+            return
+        self.queued[result] = address
+        if address not in self._by_address:
+            self._by_address[address] = OrderedDict()
+            heappush(self._heap, (address.level, next(self._numbers), address))
+        self._by_address[address][result] = None
+
+    def discard(self, result: QueryResult) -> None:
+        if (address := self.queued.pop(result, None)) is not None:
+            del self._by_address[address][result]
+        if not self.queued:
+            self._by_address.clear()
+            self._heap.clear()
+
+    def first(self) -> tuple[QueryResult, Usage]:
+        while not self._by_address[address := least_used(self._heap)]:
+            heappop(self._heap)
+            del self._by_address[address]
+        return next(iter(self._by_address[address])), address
+
+
+@dataclass(slots=True)
+class _Wait:
+    """The results for which the responses of a session are parked."""
+
+    results: dict[QueryResult, None]
+    timer: IDelayedCall
+
+
+class Reruns:
+    """The queue of a node's stale results.
+
+    :ivar waiting: the sessions whose responses wait for results.
+    :ivar released: the sessions whose wait has ended. ``ChangeSender`` sends them their results,
+        and then their responses.
+    """
+
+    def __init__(
+        self, journal: Journal, scheduler: Scheduler, subscriptions: Subscriptions
+    ) -> None:
+        self._journal = journal
+        self._scheduler = scheduler
+        self._subscriptions = subscriptions
+        self._tracker = subscriptions.tracker
+        self._usage = Recent[str, Usage](REMEMBERED)
+        self._awaited = _Queue()
+        self._stale = _Queue()
+        self._queues = deque([self._awaited, self._stale])
+        self._awaiting_index: set[QueryResult] = set()
+        self._waiters: dict[QueryResult, dict[Session, None]] = {}
+        self.waiting: dict[Session, _Wait] = {}
+        self.released: dict[Session, None] = {}
+        # This is a leaky bucket: the time at which the reruns so far will be within their share.
+        self._paid_at = -math.inf
+        self._is_pausing = False
+
+    # -- running -----------------------------------------------------------------------------
+
+    def run_slice(self) -> None:
+        """Run stale results while the share of time lasts. The current batch must be empty."""
+        self._remove_closed()
+        for result in self._tracker.stale_results:
+            if result.is_stale and result.topics and self._may_run(result):
+                self._stale.add(result, self._least_served(result))
+        self._tracker.stale_results.clear()
+        scheduler = self._scheduler
+        while (self._awaited.queued or self._stale.queued) and not self._is_pausing:
+            began = scheduler.seconds()
+            if self._paid_at > began + BURST / SHARE:
+                self._is_pausing = True
+                scheduler.call_later(self._paid_at - began, self._end_pause)
+                return
+            if not self._queues[0].queued:
+                self._queues.rotate()
+            result, address = self._queues[0].first()
+            self._queues.rotate()
+            self._rerun(result)
+            spent = min(scheduler.seconds() - began, MAX_CHARGE)
+            address.add(max(spent, _MIN_COST), began)
+            self._paid_at = max(self._paid_at, began) + spent / SHARE
+
+    def run_for_subscriber(self, session: Session, topic: ResultTopic) -> Deferred[None] | None:
+        """Bring a result up to date at once, as a part of a new subscriber's request.
+
+        :return: None if that is done; or a Deferred that fires when a missing index is built, and
+            fails with CommandError if it cannot be built.
+        """
+        result = topic.result
+        is_backing_off = result.is_unavailable and result.timer is not None
+        if result.match() and not is_backing_off:
+            index_built = self._run(result, session)
+            if index_built is not None:
+                return index_built
+        # The subscriber may have seen a later position than that of the last run.
+        self._encode(topic)
+        return None
+
+    def _rerun(self, result: QueryResult) -> None:
+        self._dequeue(result)
+        suspended = self._subscriptions.suspended
+        for session in result.sessions():
+            if not (session in suspended or session.status.closed or session.status.revoked):
+                break
+        else:
+            return
+        if (index_built := self._run(result, session)) is not None:
+            self._awaiting_index.add(result)
+            index_built.addBoth(self._end_index_wait, result)
+
+    def _run(self, result: QueryResult, session: Session) -> Deferred[None] | None:
+        began = self._scheduler.seconds()
+        run = result.run(session)
+        if run.index_built is None and result.topics:
+            self._store(result, run, is_slow=self._scheduler.seconds() - began > QUERY_SECONDS)
+        return run.index_built
+
+    def _store(self, result: QueryResult, run: Run, is_slow: bool = False) -> None:
+        self._dequeue(result)
+        result.follow(run.reads, self._subscriptions.groups)
+        if isinstance(run.outcome, Error):
+            body = b'"error":' + error_object(run.outcome)
+            result.is_unavailable = run.is_temporary or is_slow
+        else:
+            body = b'"value":' + run.outcome
+            result.is_unavailable = False
+        result.is_stale = result.is_unavailable
+        self._set_backoff(result, is_needed=is_slow or result.is_unavailable)
+        if body != result.body:
+            self._publish(result, body)
+        self._subscriptions.resize(result)
+        self._wake_waiters(result)
+
+    def _publish(self, result: QueryResult, body: bytes) -> None:
+        is_first = not result.body
+        result.body = body
+        result.digest = blake2b(body, digest_size=12).hexdigest().encode()
+        if is_first:
+            return
+        self._tracker.sequence += 1
+        for topic in result.topics.values():
+            self._encode(topic)
+            topic.mark(self._tracker.sequence)
+            self._tracker.announce(topic)
+
+    def _encode(self, topic: ResultTopic) -> None:
+        position = position_of(self._journal, topic.scope, self._journal.index)
+        topic.window.text = topic.result.encode(position)
+
+    # -- the queue ---------------------------------------------------------------------------
+
+    def _may_run(self, result: QueryResult) -> bool:
+        return result.timer is None and result not in self._awaiting_index
+
+    def _least_served(self, result: QueryResult) -> Usage:
+        usages = []
+        for address in islice(result.addresses, COMPARED_ADDRESSES):
+            usage = self._usage[address] = self._usage.get(address) or Usage()
+            usages.append(usage)
+        return min(usages, key=lambda usage: usage.level)
+
+    def _dequeue(self, result: QueryResult) -> None:
+        self._awaited.discard(result)
+        self._stale.discard(result)
+
+    def _remove_closed(self) -> None:
+        closed = self._subscriptions.closed_results
+        deadline = self._scheduler.seconds() + self._scheduler.turn_seconds
+        while closed and self._scheduler.seconds() <= deadline:
+            result = closed.pop()
+            result.follow({}, self._subscriptions.groups)
+            self._dequeue(result)
+            self._wake_waiters(result)
+
+    def _end_pause(self) -> None:
+        self._is_pausing = False
+        self._scheduler.open_turn()
+
+    def _set_backoff(self, result: QueryResult, is_needed: bool) -> None:
+        cancel_timer(result.timer)
+        if is_needed:
+            result.backoff = min(max(2 * result.backoff, MIN_BACKOFF), MAX_BACKOFF)
+            result.timer = self._scheduler.call_later(result.backoff, self._end_backoff, result)
+        else:
+            result.backoff = 0.0
+            result.timer = None
+
+    def _end_backoff(self, result: QueryResult) -> None:
+        result.timer = None
+        if result.is_stale:
+            result.invalidate()
+            self._scheduler.open_turn()
+
+    def _end_index_wait(self, failure: Failure | None, result: QueryResult) -> None:
+        self._awaiting_index.discard(result)
+        if failure is None:
+            result.invalidate()
+        elif result.topics:
+            error = failure.value.error if isinstance(failure.value, CommandError) else INTERNAL
+            self._store(result, Run(error, reads={}, is_temporary=True))
+        self._scheduler.open_turn()
+
+    # -- a session's own writes --------------------------------------------------------------
+
+    def must_wait(self, session: Session) -> bool:
+        """Whether the response to a session's write must be parked, because it has stale results.
+        If so, the session appears in ``released`` within ``MAX_WAIT``."""
+        for topic in session.watches.results.values():
+            result = topic.result
+            if not result.match() or result.timer is not None:
+                continue
+            if session not in self.waiting:
+                timer = self._scheduler.call_later(MAX_WAIT, self._release, session)
+                self.waiting[session] = _Wait({}, timer)
+                self.released.pop(session, None)
+                self._scheduler.open_turn()
+            self.waiting[session].results[result] = None
+            self._waiters.setdefault(result, {})[session] = None
+            if self._may_run(result):
+                self._awaited.add(result, self._least_served(result))
+        return session in self.waiting
+
+    def _wake_waiters(self, result: QueryResult) -> None:
+        for session in self._waiters.pop(result, ()):
+            del self.waiting[session].results[result]
+            if not self.waiting[session].results:
+                self._release(session)
+
+    def _release(self, session: Session) -> None:
+        wait = self.waiting.pop(session)
+        cancel_timer(wait.timer)
+        for result in wait.results:
+            del self._waiters[result][session]
+        self.released[session] = None
+        self._scheduler.open_turn()
