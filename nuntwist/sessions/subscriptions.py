@@ -509,7 +509,7 @@ class Subscriptions:
 
     def end_watches_of(self, sorted_index: SortedIndex) -> None:
         """End the watches of the sessions that use an index which can no longer be read, before
-        any further change is sent. Their clients watch again, and so get the error."""
+        any further change is sent. Their clients watch again, and wait or get an error."""
         self.suspect_guards[_UnreadableIndex(sorted_index)] = None
 
     def close_watchers_of(self, sorted_index: SortedIndex) -> None:
@@ -561,6 +561,9 @@ class _UnreadableIndex(NamedTuple):
     sorted_index: SortedIndex
 
     def take_affected(self) -> list[dict[Session, int]]:
+        # The removal of the sessions may be postponed, and a new subscriber must not trust these.
+        for result in _results_on(self.sorted_index):
+            result.invalidate()
         return [dict.fromkeys(watchers_of_index(self.sorted_index), 1)]
 
 

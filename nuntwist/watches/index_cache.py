@@ -71,6 +71,8 @@ SMALL_WORK: Final = 50_000
 large build cannot prevent small ones."""
 MIN_WORK: Final = 200
 """The fixed cost of building an index, in units of ``WORK``."""
+ARRAY_ITEMS_PER_TURN: Final = 8_000
+"""How many items of array indexes the writes of one reactor iteration may update at once."""
 _STEPS_AT_ONCE: Final = 2
 """How many steps of an index build run synchronously, within the request. Two steps complete a
 small index: one reads the keys, and one finds that there are no more."""
@@ -141,6 +143,7 @@ class IndexCache(NodePart):
     )
     _period_ends: float = 0.0
     _size: int = 0
+    _array_items_in_turn: int = 0
     _has_logged_oversized: bool = False
     _has_logged_refusal: bool = False
     _timer: Any = None
@@ -210,14 +213,37 @@ class IndexCache(NodePart):
         cached.used = self._scheduler.seconds()
         cached.has_trusted_user |= not session.identity.principal.is_visitor
         self._cached.move_to_end(identity)
+        if (built := self._when_built(cached.index, session)) is not None:
+            return built
         if isinstance(cached.index, ArrayIndex) and cached.index.oversized:
             # A function reads keys whose names its caller must not learn.
             raise self._oversized_error(cached.index, names_key=has_own_rights)
-        return self._when_built(cached.index, session) or Selection(query, cached.index, shown)
+        return Selection(query, cached.index, shown)
 
     def stop(self) -> None:
         """Stop the periodic eviction of unused indexes."""
         cancel_timer(self._timer)
+
+    # -- the owner of array indexes ------------------------------------------------------------
+
+    def may_update(self) -> bool:
+        """Whether this reactor iteration has time to index another array."""
+        return self._array_items_in_turn < ARRAY_ITEMS_PER_TURN
+
+    def count_updates(self, count: int) -> None:
+        """Count items against ``ARRAY_ITEMS_PER_TURN``."""
+        if count and not self._array_items_in_turn:
+            self._scheduler.call_later(0, self._reset_updates)
+        self._array_items_in_turn += count
+
+    def _reset_updates(self) -> None:
+        self._array_items_in_turn = 0
+
+    def on_unreadable(self, index: ArrayIndex) -> None:
+        """Make the clients of an index watch again, so that they wait for it or get its error."""
+        self._subscriptions.end_watches_of(index)
+        if not index.is_complete and index not in self._waiting:
+            self._start(index, index.apply_backlog())
 
     # -- building ------------------------------------------------------------------------------
 
@@ -252,8 +278,7 @@ class IndexCache(NodePart):
         self._make_room(count * EACH, session)
         index: FieldIndex
         if any(map(is_array, paths)):
-            end_watches = self._subscriptions.end_watches_of
-            index = ArrayIndex(database, prefix, ranges, shows, paths, end_watches)
+            index = ArrayIndex(database, prefix, ranges, shows, paths, owner=self)
         else:
             index = FieldIndex(database, prefix, ranges, shows, paths)
         cached = self._cached[identity] = _Cached(identity, index, address, 0.0)

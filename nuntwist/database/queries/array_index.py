@@ -7,15 +7,20 @@ Each item repeats the key and the other sort keys, so a short value could need a
 value that exceeds ``MAX_ELEMENTS`` or ``MAX_BYTES`` is *oversized*, and gets no items. An index
 must not be read while it covers such a value. To prevent that, the rules refuse to write one to an
 array that they list in ``where``.
+
+One request can change a thousand arrays, which is too much work for one reactor iteration. The
+index then keeps a *backlog* of the changed keys, and is incomplete until it has applied them in
+slices.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import Final
+from typing import Final, Protocol
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.database import StoredDatabase, is_secret
+from nuntwist.database.key_index import BATCH
 from nuntwist.database.queries.field_index import (
     BYTES_PER_KEY,
     EACH,
@@ -82,10 +87,23 @@ def items_of(key: bytes, value: object, paths: tuple[_Path, ...]) -> list[bytes]
     return [head + element + tail for element in elements]
 
 
+class IndexOwner(Protocol):
+    """The cache that holds array indexes. An index calls it in the middle of a write."""
+
+    def may_update(self) -> bool:
+        """Whether this reactor iteration has time to index another array."""
+
+    def count_updates(self, count: int) -> None:
+        """Record that a write has visited so many items."""
+
+    def on_unreadable(self, index: ArrayIndex) -> None:
+        """Called when an index gets its first oversized value, or becomes incomplete. The owner
+        must then run :meth:`ArrayIndex.apply_backlog`, unless the index is being built."""
+
+
 class ArrayIndex(FieldIndex):
     """A field index in which one of ``paths`` stands for the elements of an array.
 
-    :param on_oversized: is called during the write that gives the index its first oversized value.
     :ivar oversized: the keys that are missing from the index, because their values are oversized.
     """
 
@@ -96,10 +114,12 @@ class ArrayIndex(FieldIndex):
         ranges: Ranges,
         shows: Callable[[bytes], object] | None,
         paths: tuple[_Path, ...],
-        on_oversized: Callable[[ArrayIndex], None],
+        owner: IndexOwner,
     ) -> None:
         super().__init__(database, prefix, ranges, shows, paths)
-        self._on_oversized = on_oversized
+        self._owner = owner
+        # For each key whose change was postponed, the entry that the index still reflects.
+        self._backlog: dict[bytes, LogEntry | None] = {}
         self.oversized: dict[bytes, None] = {}
         # The items of long values, so that a removal need not parse the JSON again.
         self._items_of_long: dict[bytes, list[bytes]] = {}
@@ -133,15 +153,46 @@ class ArrayIndex(FieldIndex):
         return self._items_of(entry) or []
 
     def _update(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        was_readable = not self.oversized
+        was_complete = self.is_complete
+        had_oversized = bool(self.oversized)
+        if key not in self._backlog and self._owner.may_update():
+            self._owner.count_updates(self._apply(old, new))
+        else:
+            self.is_complete = False
+            if self._backlog.setdefault(key, old) is None and new is None:
+                del self._backlog[key]
+        if was_complete != self.is_complete or (self.oversized and not had_oversized):
+            self._owner.on_unreadable(self)
+
+    def _apply(self, old: LogEntry | None, new: LogEntry | None) -> int:
+        """Replace the items of one value by those of another; return how many were visited."""
         before = dict.fromkeys(self._unregister(old) if old else ())
         after = dict.fromkeys(self._register(new) if new else ())
-        for item in before | after:
+        items = before | after
+        for item in items:
             if (item in before) != (item in after):
                 self._put(item, item in after)
             self._notify(item, old, new)
-        if was_readable and self.oversized:
-            self._on_oversized(self)
+        return len(items)
+
+    def build(self, weight: int = 1) -> Iterator[int]:
+        yield from super().build(weight)
+        for _ in self.apply_backlog():
+            yield 0
+
+    def apply_backlog(self) -> Iterator[None]:
+        """Apply the postponed changes, one slice per step. The index is complete afterwards."""
+        self.is_complete = False
+        while self._backlog:
+            yield None
+            work = 0
+            while self._backlog and work < BATCH:
+                key, old = self._backlog.popitem()
+                entry = self._find(key)
+                text = entry and entry[VALUE]
+                work += 1 + len(text or b"") // BYTES_PER_KEY
+                work += self._apply(old, None if text is None else entry)
+        self.is_complete = True
 
     def _read(self, keys: list[bytes]) -> tuple[list[bytes], int]:
         items: list[bytes] = []

@@ -1,11 +1,11 @@
-"""Transaction functions that pass a client's arguments to ``Context`` methods, so that the stall
+"""Functions that pass a client's arguments to the methods of their context, so that the stall
 search can call those methods with extreme input."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from nuntwist.app import App, Context, Id
+from nuntwist.app import App, Context, Id, QueryContext
 
 APP: Final = App("site")
 
@@ -33,6 +33,22 @@ def clear(context: Context, pattern: str) -> int:
     return context.remove_matching(pattern)
 
 
+@APP.query
+def join(context: QueryContext, key: str, ids: list[Id]) -> list[Any]:
+    context.require("read", key)
+    return [context.get(key), *(context.get(f"{key}/{name}") for name in ids)]
+
+
+@APP.query
+def scan(context: QueryContext, pattern: str, order_by: str, value: Any) -> Any:
+    return [value, context.query(pattern, order_by=order_by)]
+
+
+@APP.query(shared="tagged/*")
+def tagged(context: QueryContext, tag: int) -> Any:
+    return context.query("tagged/*", where={"tags[]": tag})
+
+
 FUNCTION_RULES: Final = "".join(
-    f'\n[functions.{name}]\ncall = "anyone"\n' for name in APP.transactions
+    f'\n[functions.{name}]\ncall = "anyone"\n' for name in (*APP.transactions, *APP.queries)
 )

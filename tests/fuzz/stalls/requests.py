@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from nuntwist.database.queries.array_index import MAX_ELEMENTS
 from tests.fuzz.stalls.functions import APP
 from tests.fuzz.stalls.scenarios import METHODS, TEMPLATES, Flood, Scenario
 
@@ -81,6 +82,8 @@ def _instance(schema: dict[str, Any], size: int) -> Any:
         return {
             name: _instance(schema["properties"][name], size) for name in schema.get("required", ())
         }
+    if kind == "array":
+        return list(range(min(size, MAX_ELEMENTS)))
     return {"string": "x" * min(size, schema.get("maxLength", size)), "boolean": True}.get(kind, 1)
 
 
@@ -107,13 +110,27 @@ class Requests:
         kind = _type_info(method.params)
         size = self._flood.size
         params = self._struct(kind, method.takes.split(), user, number, size)
-        if self._flood.method == "call" and self._pick("is a function", *[True] * 9, False):
-            function = self._pick("function", *APP.transactions.values())
-            params["name"] = function.name
-            params["args"] = self._struct(
-                _type_info(function.arguments.struct), [], user, number, size
-            )
+        name = self._flood.method
+        if name.endswith("call") and self._pick("is a function", *[True] * 9, False):
+            return params | self._function_call(user, number)
+        if name.endswith("watch") and self._pick("is a query function", True, False):
+            return {"call": self._function_call(user, number)}
+        query = params.get("query", params if name == "get" else {})
+        if (
+            "pattern" in query
+            and "where" in self._rule
+            and self._pick("filters", True, True, False)
+        ):
+            query["pattern"] = user.key(self._flood.template, number).rpartition("/")[0] + "/*"
+            query["where"] = dict.fromkeys(self._rule["where"][0], number % MAX_ELEMENTS)
         return params
+
+    def _function_call(self, user: User, number: int) -> dict[str, Any]:
+        functions = APP.transactions if self._flood.method == "call" else APP.queries
+        function = self._pick("function", *functions.values())
+        kind = _type_info(function.arguments.struct)
+        arguments = self._struct(kind, [], user, number, self._flood.size)
+        return {"name": function.name, "args": arguments}
 
     def _choose(self, subject: str, *options: Any) -> Any:
         return Random(f"{self._flood.seed} {subject}").choice(options)

@@ -161,7 +161,8 @@ class _Visitors:
     def trigger(self) -> None:
         """Trigger work on the state that the floods have built up.
 
-        All users write, then keys expire, permissions are revoked, and all connections close.
+        All users write, then keys expire, arrays are removed, permissions are revoked, and all
+        connections close.
         """
         templates = TEMPLATES[self._scenario.rules]
         flooded = {flood.template for flood in self._scenario.floods}
@@ -173,6 +174,8 @@ class _Visitors:
                 self._write(template, rule)
         self.nodes.phase = "expiry"
         self.nodes.run(TTL_MS / 1_000)
+        self.nodes.phase = "removal of arrays"
+        self._call(next(iter(self._users.values())), "remove", pattern="tagged/*")
         self.nodes.phase = "lost right"
         for user, socket in reversed(self._users.items()):
             removals = [{"op": "remove", "key": key} for key in user.first_keys() if user.id in key]

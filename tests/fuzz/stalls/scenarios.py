@@ -11,7 +11,18 @@ from nuntwist.base.limits import Limits
 from nuntwist.testing import MemoryNode
 from tests.support.inputs.board import BOARD_RULES, ROOT
 
-RULES: Final = {"board": BOARD_RULES, "chat": (ROOT / "examples/chat/rules.toml").read_text()}
+_ARRAY_RULES: Final = """
+[keys."tagged/{id}"]
+list = "anyone"
+write = "anyone"
+order_by = ["at"]
+where = [["tags[]"]]
+schema = { required = ["tags"], properties.tags.type = "array" }
+"""
+RULES: Final = {
+    "board": BOARD_RULES + _ARRAY_RULES,
+    "chat": (ROOT / "examples/chat/rules.toml").read_text() + _ARRAY_RULES,
+}
 TEMPLATES: Final = {name: tomllib.loads(text)["keys"] for name, text in RULES.items()}
 METHODS: Final = MemoryNode().node.registry.methods
 FLOODS: Final = 5
@@ -90,7 +101,7 @@ def _flood(rules: str, rng: Random) -> Flood:
     weights = [
         0.2
         + min(len(method.takes.split()), 4)
-        + 8 * (name == "call" or "list[" in str(method.params.__annotations__))
+        + 8 * (name.endswith("call") or "list[" in str(method.params.__annotations__))
         for name, method in METHODS.items()
     ]
     sizes = {name: max(rng.choices(steps, k=2)) for name, steps in _FLOOD_SIZES.items()}

@@ -79,11 +79,13 @@ def test_memory_that_no_limit_counts_is_found(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.usefixtures("spent")
-def test_each_function_is_called_successfully() -> None:
-    floods = tuple(replace(FLOOD, method="call", seed=seed) for seed in range(20))
+@pytest.mark.parametrize("method", ["call", "read_call", "watch"])
+def test_each_function_is_called_successfully(method: str) -> None:
+    floods = tuple(replace(FLOOD, method=method, seed=seed) for seed in range(20))
     story = run.play(replace(SMALL, floods=floods)).story
     accepted = "".join(line for line in story if line.endswith("2 results, 0 errors"))
-    assert [name for name in APP.transactions if f'"name":"{name}"' not in accepted] == []
+    names = APP.transactions if method == "call" else APP.queries
+    assert [name for name in names if f'"name":"{name}"' not in accepted] == []
 
 
 def test_seeds_are_repeatable_and_reach_every_method() -> None:

@@ -115,3 +115,22 @@ def test_a_watcher_cannot_keep_an_index_that_has_outgrown_the_limit() -> None:
         page.call("set", key=key, value=FULL)
     node.clock.advance(SWEEP_SECONDS)
     assert kind(page.call("get", **QUERY)) == "too_large"
+
+
+def test_queries_wait_for_an_index_that_has_postponed_changes(
+    deployment: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nuntwist.watches.index_cache.ARRAY_ITEMS_PER_TURN", MAX_ELEMENTS)
+    page = deployment.page("t")
+    Windows(page).watch(**QUERY)
+    for numbers, change, count in (
+        (range(9), {"value": FULL}, 9),
+        (range(3), {"value": {"tags": [2]}}, 6),
+        (range(2, 7), {"op": "remove"}, 2),
+    ):
+        operations = [{"key": f"k/{number}", **change} for number in numbers]
+        deployment.call(deployment.admin, "transaction", operations=operations)
+        assert [message["method"] for message in page.messages()] == ["ended"]
+        page.notifications.clear()
+        windows = Windows(page)
+        assert len(windows.shown(windows.watch(**QUERY))) == count

@@ -330,3 +330,19 @@ def test_a_response_waits_briefly_for_own_results(own_results: int, is_complete:
     sent = sum(len(message["params"]["windows"]) for message in messages[:before_response])
     assert sent > 0
     assert (sent == own_results) == is_complete
+
+
+def test_a_result_is_not_shared_after_its_array_index_became_unreadable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    site = QuerySite(lambda context: context.count("n/*", where={"[]": 1}))
+    site.watcher("ann", "public")
+    subscriptions = site.node.node.pipeline.subscriptions
+    # Postpone the removal of the first subscriber, as happens when there are thousands.
+    monkeypatch.setattr(subscriptions, "defer_end", lambda *_: True)
+    site.set({"n/hidden": [1] * 300})
+    page = site.watcher("bob", "public")
+    assert "array in one of the keys is too large" in results(page)[0]
+    site.set({"n/hidden": [1]})
+    site.node.clock.advance(2)
+    assert results(page) == [1]
