@@ -161,30 +161,46 @@ def publish(name: str, token: str | None, as_json: bool, key: str, value: str | 
 @database_option
 @token_option
 @json_option
+@click.option("--read", is_flag=True, help="Run a query function, instead of a transaction")
 @click.argument("function")
 @click.argument("args", default="{}")
-def call(name: str, token: str | None, as_json: bool, function: str, args: str) -> None:
+def call(name: str, token: str | None, as_json: bool, read: bool, function: str, args: str) -> None:
     """Call the server function FUNCTION, and print its result as JSON.
 
     ARGS is a JSON object, such as '{"table":"t1"}'. With -, it is read from standard input.
     The data of a refusal is printed as JSON after its message.
     """
+    text = _arguments(args)
+    with database(name, token) as db:
+        run = db.read_call if read else db.call
+        try:
+            result = run(function, text, type=Raw)
+        except client.NuntwistError as error:
+            if not error.data.keys() - {"kind"}:
+                raise
+            raise CliError(_with_data(error)) from None
+    _say_result(result or Raw(b"null"), as_json)
+
+
+def _arguments(args: str) -> Raw:
     text = json_value(args)
     if not bytes(text).startswith(b"{"):
         raise CliError("""ARGS must be a JSON object, such as '{"table":"t1"}'.""")
-    with database(name, token) as db:
-        try:
-            result = _compact(db.call(function, text, type=Raw) or b"null")
-        except client.NuntwistError as error:
-            fields = {field: value for field, value in error.data.items() if field != "kind"}
-            if not fields:
-                raise
-            data = printable(json.encode(fields).decode())
-            raise CliError(f"{sentence(error)} Data: {data}") from None
+    return text
+
+
+def _with_data(error: client.NuntwistError) -> str:
+    fields = {field: value for field, value in error.data.items() if field != "kind"}
+    data = printable(json.encode(fields).decode())
+    return f"{sentence(error)} Data: {data}" if fields else sentence(error)
+
+
+def _say_result(result: Raw, as_json: bool) -> None:
+    text = _compact(result)
     if as_json:
-        say_json({"value": Raw(result)})
+        say_json({"value": Raw(text)})
     else:
-        say(printable(result.decode()))
+        say(printable(text.decode()))
 
 
 @click.command()
@@ -293,13 +309,30 @@ def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: boo
 @token_option
 @json_option
 @click.option("--messages", is_flag=True, help="Print published messages instead of values")
-@click.argument("pattern", default="*")
-def watch(name: str, token: str | None, as_json: bool, messages: bool, pattern: str) -> None:
+@click.option("--call", "function", metavar="FUNCTION", help="Watch a query function")
+@click.argument("target", metavar="[PATTERN | ARGS]", required=False)
+def watch(
+    name: str,
+    token: str | None,
+    as_json: bool,
+    messages: bool,
+    function: str | None,
+    target: str | None,
+) -> None:
     """Print the keys that match PATTERN, then each change until Ctrl-C.
+
+    With --call, print each result of a query function for ARGS, which is a JSON object.
 
     The watch resumes after a lost connection. If a key changes several times in quick succession,
     only its last value may be printed.
     """
+    if function is not None:
+        refuse_unused("with --call", "messages")
+        args = _arguments("{}" if target is None else target)
+        with suppress(KeyboardInterrupt), database(name, token, verbose=True) as db:
+            _say_results(db.watch_call(function, args, type=Raw), as_json)
+        return
+    pattern = "*" if target is None else target
     with suppress(KeyboardInterrupt), database(name, token, verbose=True) as db:
         if messages:
             for message in _while_read(db.listen(pattern, type=Raw)):
@@ -313,6 +346,16 @@ def watch(name: str, token: str | None, as_json: bool, messages: bool, pattern: 
                     say_json({"key": key, "removed": True})
                 else:
                     say(f"{printable(key)}\t(removed)")
+
+
+def _say_results(stream: client.Stream[client.CallResult[Raw]], as_json: bool) -> None:
+    for result in _while_read(stream):
+        if result.error is None:
+            _say_result(result.value, as_json)
+        elif as_json:
+            say_json({"error": {"message": str(result.error), "data": result.error.data}})
+        else:
+            remark(_with_data(result.error))
 
 
 def _while_read(stream: client.Stream[_Item]) -> Iterator[_Item]:

@@ -42,11 +42,12 @@ from nuntwist.client.errors import (
     WriteTimeout,
     WrongType,
 )
-from nuntwist.client.watches import Message, Picture
+from nuntwist.client.watches import CallResult, Message, Picture
 
 __all__ = [
     "REMOVE",
     "Admin",
+    "CallResult",
     "Closed",
     "Conflict",
     "Database",

@@ -203,7 +203,7 @@ class Admin:
         return InvalidValues(response.invalid, response.examples or {})
 
     async def functions(self, database: str) -> list[dict[str, Any]]:
-        """Return the node's transactions, jobs and routes, each with ``name`` and ``kind``."""
+        """Return the node's server functions, each with ``name`` and ``kind``."""
         return list((await self._call(database, "functions", Kind.READ)).functions)
 
     async def jobs(

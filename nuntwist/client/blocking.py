@@ -145,10 +145,12 @@ class Database(database.DatabaseWrapper):
     transaction = _blocking(database.Database.transaction)
     update = _blocking(database.Database.update)
     call = _blocking(database.Database.call)
+    read_call = _blocking(database.Database.read_call)
     command = _blocking(database.Database.command)
     publish = _blocking(database.Database.publish)
     close = _blocking(database.Database.close)
     watch = _streaming(database.Database.watch)
+    watch_call = _streaming(database.Database.watch_call)
 
     def listen(self, pattern: str, *, type: builtins.type[T] | None = None) -> Stream[Message[T]]:
         """Subscribe to the messages that other sessions publish to a key or a pattern. Messages

@@ -34,10 +34,18 @@ from nuntwist.client.connection import GiveUp, Status
 from nuntwist.client.driver import Driver, NetworkDriver
 from nuntwist.client.errors import Conflict, Invalid, NotFound, NuntwistError, Timeout, WrongType
 from nuntwist.client.requests import Kind, Reply, Request
-from nuntwist.client.state import Listener, Watch
+from nuntwist.client.state import CallWatch, Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
 from nuntwist.client.values.unset import encode_arguments, encode_patch
-from nuntwist.client.watches import Message, Picture, Stream, T, Wrapper, message_decoder
+from nuntwist.client.watches import (
+    CallResult,
+    Message,
+    Picture,
+    Stream,
+    T,
+    Wrapper,
+    message_decoder,
+)
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -155,6 +163,12 @@ def _write_of(pair: Any) -> dict[str, Any]:
         return {"key": key, "value": encode(pair[1])}
     except Invalid as error:
         raise _naming(key, error) from None
+
+
+def _arguments_of(args: object) -> Raw:
+    text = encode_arguments({} if args is None else args)
+    require_object("args", args, text)
+    return text
 
 
 class _KeyLocks:
@@ -331,6 +345,23 @@ class Database:
         """Return the number of keys of a pattern, or of a range of them."""
         params = {"pattern": pattern, **params_of(query), "count": True}
         return (await self._call("get", params, query, Kind.READ)).count
+
+    async def read_call(
+        self,
+        name: str,
+        args: object = None,
+        *,
+        type: builtins.type[T] | None = None,
+        **options: Unpack[Timed],
+    ) -> T:
+        """Run a query function once, as a read, and return its result.
+
+        :param args: the function's arguments by name, as a dict or a model.
+        """
+        params = {"name": name, "args": _arguments_of(args)}
+        response = await self._call("read_call", params, options, Kind.READ)
+        result: T = decode(name, response.value, type)
+        return result
 
     # -- writing -------------------------------------------------------------------------------
 
@@ -542,10 +573,8 @@ class Database:
             method = name
             params = {"key": key} if value is MISSING else {"key": key, "value": encode(value)}
         elif key is None and value is MISSING:
-            text = encode_arguments({} if args is None else args)
-            require_object("args", args, text)
             method = "call"
-            params = {"name": name, "args": text}
+            params = {"name": name, "args": _arguments_of(args)}
         else:
             raise WrongType("a function takes only `args`; a command takes a str as its `key`")
         response = await self._call(method, params, options)
@@ -595,6 +624,17 @@ class Database:
             params["count"] = True
         watch = Watch(pattern, {"pattern": pattern, **params} if params else None, since or "")
         return Stream(self._driver, watch, Picture(pattern, type).apply)
+
+    def watch_call(
+        self, name: str, args: object = None, *, type: builtins.type[T] | None = None
+    ) -> Stream[CallResult[T]]:
+        """Watch a query function. The stream yields its current result, and then each different
+        one. A program that is busy skips to the latest.
+
+        :param args: the function's arguments by name, as a dict or a model.
+        """
+        watch = CallWatch(name, _arguments_of(args))
+        return Stream(self._driver, watch, partial(CallResult, name, type))
 
     def listen(self, pattern: str, *, type: builtins.type[T] | None = None) -> Stream[Message[T]]:
         """Subscribe to the messages that other sessions publish to a key or a pattern. Messages

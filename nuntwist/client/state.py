@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from msgspec import Raw
+from msgspec import Raw, json, structs
 
 from nuntwist.client.errors import TEMPORARY, NuntwistError, RateLimited, TooLarge
 from nuntwist.client.requests import Requests
@@ -54,7 +54,8 @@ class Delta(NamedTuple):
 class Subscription:
     """The base class of watches and listeners.
 
-    :ivar query: the parameters of a live query; None for a key or a pattern.
+    :ivar query: the parameters of a live query or a query function; None for a key or a pattern.
+    :ivar window: the node's id for the result of that query; empty without one.
     :ivar position: the resume token to send after a reconnect. It is not updated while ``is_live``
         is true; ``State.position`` is the current token then.
     :ivar is_live: whether the current connection delivers its changes.
@@ -67,10 +68,20 @@ class Subscription:
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
         self.pattern = pattern
         self.query = query
+        self.window = ""
         self.position = since
         self.is_live = self.has_begun = False
         self.error: NuntwistError | None = None
         self.wake: Callable[[], object] = lambda: None
+
+    @property
+    def target(self) -> dict[str, Any]:
+        """The parameter of ``watch`` and ``unwatch`` that says what is watched."""
+        return {"patterns": [self.pattern]} if self.query is None else {"query": self.query}
+
+    def move(self, move: Move) -> None:
+        """Apply an update of the subscription's window."""
+        raise NotImplementedError
 
     def take(self, position: str) -> Any:
         """Remove and return the next update for the reader; None if there is none.
@@ -81,14 +92,10 @@ class Subscription:
 
 
 class Watch(Subscription):
-    """The watch of a key, of a pattern or of a live query.
-
-    :ivar window: the node's id for the result of its live query; empty without a query.
-    """
+    """The watch of a key, of a pattern or of a live query."""
 
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
         super().__init__(pattern, query, since)
-        self.window = ""
         self._knows_all = not since or query is not None
         self._versions: dict[str, str | None] = {}
         self._changes: dict[str, Raw] = {}
@@ -175,6 +182,38 @@ class Watch(Subscription):
         return delta
 
 
+class CallWatch(Subscription):
+    """The watch of a query function. It keeps only the latest result.
+
+    :param args: the function's arguments, as a JSON object.
+    :ivar digest: identifies the latest result, so that a node need not send it again.
+    """
+
+    def __init__(self, name: str, args: Raw) -> None:
+        # The node has one subscription for calls that differ only in the order of their arguments.
+        # They must be equal here too, or closing one stream would silence the other.
+        fields = json.decode(json.format(args, indent=-1), type=dict[str, Raw])
+        ordered = Raw(json.encode(fields, order="sorted"))
+        super().__init__(name, {"name": name, "args": ordered})
+        self.digest = ""
+        self._unread: Move | None = None
+
+    @property
+    def target(self) -> dict[str, Any]:
+        return {"call": self.query}
+
+    def move(self, move: Move) -> None:
+        if move.digest != self.digest and (move.value or move.error):
+            self.digest = move.digest
+            # Without the copy, the value would keep its whole message in memory.
+            self._unread = structs.replace(move, value=move.value.copy())
+
+    def take(self, position: str) -> Move | None:
+        unread = self._unread
+        self._unread = None
+        return unread
+
+
 class Listener(Subscription):
     """Collects the messages that are published to a key or a pattern.
 
@@ -223,7 +262,7 @@ class State:
         self._asking = 0
         self._by_pattern: dict[str, list[Subscription]] = {}
         self._prefix_lengths: Counter[int] = Counter()
-        self._by_window: dict[str, list[Watch]] = {}
+        self._by_window: dict[str, list[Subscription]] = {}
         self._changes: dict[str, Entry] = {}
         self._moves: list[Move] = []
 
@@ -260,8 +299,7 @@ class State:
         if pattern.endswith("*"):
             self._prefix_lengths -= Counter([len(pattern) - 1])
         if self._is_connected and all(other.query != query for other in others):
-            params = {"patterns": [pattern]} if query is None else {"query": query}
-            self._requests.ask("unwatch", params, lambda _: None)
+            self._requests.ask("unwatch", subscription.target, lambda _: None)
         subscription.wake()
 
     def _suspend(self, subscription: Subscription) -> None:
@@ -269,7 +307,7 @@ class State:
             return
         subscription.is_live = False
         subscription.position = self.position
-        if isinstance(subscription, Watch) and subscription.window:
+        if subscription.window:
             self._by_window[subscription.window].remove(subscription)
             if not self._by_window[subscription.window]:
                 del self._by_window[subscription.window]
@@ -314,7 +352,7 @@ class State:
         return self._asking > 0
 
     def _request(self, subscription: Subscription) -> None:
-        if isinstance(subscription, Watch):
+        if not isinstance(subscription, Listener):
             self._ask([subscription], subscription.position)
         elif not subscription.pattern.endswith("*"):
             self._ask([subscription], "")
@@ -326,15 +364,18 @@ class State:
     def _ask(
         self, subscriptions: list[Subscription], since: str, then: Subscription | None = None
     ) -> None:
-        """Send a ``watch`` request for several patterns, or for one live query.
+        """Send a ``watch`` request for several patterns, or for one live query or query function.
 
         :param then: a subscription to request next, using the resume token from this response.
         """
         params: dict[str, Any] = {
             "patterns": [subscription.pattern for subscription in subscriptions]
         }
-        if subscriptions and subscriptions[0].query is not None:
-            params = {"query": subscriptions[0].query}
+        if len(subscriptions) == 1:
+            (only,) = subscriptions
+            params = only.target
+            if isinstance(only, CallWatch) and only.digest:
+                params["digest"] = only.digest
         if subscriptions:
             params["since"] = since
         self._asking += 1
@@ -372,9 +413,9 @@ class State:
     def _begin(self, subscription: Subscription, response: Body) -> None:
         if isinstance(subscription, Watch):
             subscription.begin(response.reset, self._changes)
-            subscription.window = response.window
-            if response.window:
-                self._by_window.setdefault(response.window, []).append(subscription)
+        subscription.window = response.window
+        if response.window:
+            self._by_window.setdefault(response.window, []).append(subscription)
         subscription.is_live = subscription.has_begun = True
 
     # -- messages of the node ------------------------------------------------------------------

@@ -154,10 +154,12 @@ class Database(database.DatabaseWrapper):
     transaction = _deferred(database.Database.transaction)
     update = _deferred(database.Database.update)
     call = _deferred(database.Database.call)
+    read_call = _deferred(database.Database.read_call)
     command = _deferred(database.Database.command)
     publish = _deferred(database.Database.publish)
     close = _deferred(database.Database.close)
     watch = _streaming(database.Database.watch)
+    watch_call = _streaming(database.Database.watch_call)
     listen = _streaming(database.Database.listen)
 
     async def __aenter__(self) -> Self:

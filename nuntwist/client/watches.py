@@ -1,4 +1,4 @@
-"""The streams that ``watch`` and ``listen`` return, and the results and messages they yield."""
+"""The streams of ``watch``, ``watch_call`` and ``listen``, and the items that they yield."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from msgspec import Raw
 from nuntwist.client.calls.arguments import checked
 from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Driver
-from nuntwist.client.errors import Closed, Invalid, NuntwistError, Timeout
+from nuntwist.client.errors import Closed, Invalid, NuntwistError, Timeout, error_of
 from nuntwist.client.requests import Reply
 from nuntwist.client.state import Delta, Listener, Subscription
-from nuntwist.client.values import Body, decode
+from nuntwist.client.values import Body, Move, decode
 
 if TYPE_CHECKING:
     # Python 3.11's TypeVar has no ``default``. Type checkers always have typing_extensions.
@@ -132,6 +132,37 @@ class Picture(Mapping[str, T]):
         self.reset = delta.reset
         self.count = len(values) if delta.total is None else delta.total
         return self
+
+
+class CallResult(Generic[T]):
+    """The outcome of one run of a query function. An error does not end the stream: the function
+    runs again when something that it has read changes.
+
+    :ivar error: why there is no value: the function has refused or failed, or its result does not
+        have the requested type. Otherwise None.
+    :ivar position: the point in the node's log at which the function has run.
+    """
+
+    def __init__(self, name: str, kind: type[T] | None, update: Move) -> None:
+        self.position = update.position
+        self.error: NuntwistError | None = None
+        if update.error is not None:
+            self.error = error_of(update.error.message, update.error.data)
+            return
+        try:
+            self._value: T = decode(name, update.value, kind)
+        except Invalid as error:
+            self.error = error
+
+    @property
+    def value(self) -> T:
+        """What the function has returned. Reading it raises ``error`` if there is one."""
+        if self.error is not None:
+            raise self.error
+        return self._value
+
+    def __repr__(self) -> str:
+        return f"CallResult({self.error or self._value!r})"
 
 
 @dataclass(frozen=True, slots=True)

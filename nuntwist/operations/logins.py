@@ -36,7 +36,7 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.revocation import Access
 from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.requests import Credentials
+from nuntwist.protocol.calls.requests import Credentials, Visitor
 from nuntwist.protocol.calls.results import Authenticated, LoggedIn
 from nuntwist.protocol.classic.encoding import FRAMES
 from nuntwist.sessions.session import Session
@@ -156,6 +156,10 @@ class Logins:
                 token=new_token,
             )
 
+        if given.visitor is not None:
+            impersonate = partial(self._impersonate, given.visitor)
+            sent = (b"impersonate", given.database, user, token)
+            return self._throttled(session, impersonate, sent).addCallback(logged_in)
         if not user and (not token or user_ids.anonymous_secret(token)):
             if self.journal.staleness is Staleness.STARTING:
                 raise CommandError(NOT_CAUGHT_UP)
@@ -251,6 +255,25 @@ class Logins:
         self.access.make_admin(session)
         self.access.select(session, database, Principal())
         return succeed(None)
+
+    def _impersonate(
+        self, visitor: Visitor, session: Session, name: bytes, user: bytes, password: bytes
+    ) -> None:
+        """Check the admin's credentials, and give the session only the rights of a visitor."""
+        right_user = hmac.compare_digest(user, self.info.user)
+        right_password = self._accepts_password(session, password)
+        if not (right_user and right_password):
+            self._count_failure(session)
+            raise CommandError(b"only the admin may act as a visitor", ErrorKind.UNAUTHORIZED)
+        if self.journal.staleness is Staleness.STARTING:
+            raise CommandError(NOT_CAUGHT_UP)
+        self.visitors.impersonate(session, named(self.catalogue, name), visitor)
+        _logger.info(
+            "the admin at {peer} acts as the visitor {user!r} of {database}",
+            peer=session.identity.peer,
+            user=visitor.user,
+            database=name.decode(),
+        )
 
     def _auth(self, session: Session, user: bytes, password: bytes) -> Authenticated:
         right_user = hmac.compare_digest(user, self.info.user)

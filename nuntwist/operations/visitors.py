@@ -4,7 +4,7 @@ anonymous, or has a signed token."""
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -17,9 +17,11 @@ from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens import user_ids
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.openid import is_guest
+from nuntwist.access.tokens.verifier import without_unverified
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.revocation import Access
+from nuntwist.protocol.calls.requests import Visitor
 from nuntwist.sessions.session import Session
 
 NEEDS_TOKEN: Final = Error(
@@ -34,6 +36,24 @@ NO_MORE_VISITORS: Final = Error(
 )
 NO_USE_DB: Final = Error(ErrorKind.FORBIDDEN, b"visitors have only the JSON dialect and REST")
 NO_SUBJECT: Final = Error(ErrorKind.UNAUTHORIZED, b"sub of the token is missing or too long")
+
+
+def assumed_principal(
+    rules: Rules, user: bytes | None, roles: Sequence[bytes], claims: Mapping[str, Any] | None
+) -> Principal:
+    """Return the principal that a visitor whom the admin describes would have after a login.
+
+    :raise CommandError: if there are roles without a user, or the claims are too long.
+    """
+    if roles and user is None:
+        raise CommandError(b"only a user has roles: name one")
+    # Drop the roles that the rules never mention, as a real login does.
+    known_roles = tuple(sorted(rules.roles.intersection(roles)))
+    if claims is not None:
+        claims = without_unverified(claims)
+    listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
+    guest = is_guest(user or b"", claims or {}, rules.providers)
+    return Principal(user, rules=rules.digest, roles=known_roles, claims=listed, is_guest=guest)
 
 
 @dataclass(eq=False)
@@ -109,3 +129,15 @@ class Visitors:
             is_guest=is_guest(user, claims, rules.providers),
         )
         self.access.select(session, database, principal)
+
+    def impersonate(self, session: Session, database: StoredDatabase, visitor: Visitor) -> None:
+        """Log in as any visitor. The caller must have checked the admin's credentials.
+
+        :raise CommandError: if the database has no rules, or no such visitor could exist.
+        """
+        rules = rules_of(database)
+        if rules is None:
+            raise CommandError(b"this database has no rules, so it has no visitors")
+        user = visitor.user.encode() if visitor.user else None
+        roles = [role.encode() for role in visitor.roles]
+        self.access.select(session, database, assumed_principal(rules, user, roles, visitor.claims))

@@ -21,7 +21,7 @@ from nuntwist.operations.in_process.local_driver import LocalDriver
 class Database(blocking.Database):
     """The ``db`` argument of a job that is not ``async``, or of an HTTP route. It has admin rights.
 
-    It has the calls and the errors of the blocking Python client, except for ``watch``, ``listen``,
+    It has the calls and the errors of the blocking Python client, except for watches, ``listen``,
     ``command`` and ephemeral keys. Any thread except the reactor's may use it. Once the run has
     ended, every call raises ``Closed``.
 

@@ -86,6 +86,7 @@ class Jobs(NodePart):
         self._apps = apps
         self._writer = writer
         self._scheduler = scheduler
+        self._totals = calls.counters.functions
         self._errors = calls.recent_errors
         outcomes = Outcomes(writer, calls, info)
         isolation = Isolation()
@@ -214,8 +215,14 @@ class Jobs(NodePart):
         """List the functions that this node has for the selected database, and their errors."""
         database = selected(session).name
         app = self._apps.get(database)
+        views = [] if app is None else list(_views_of(app))
+        for view in views:
+            totals = self._totals[database, view.kind, view.name]
+            view.calls = totals.calls
+            view.seconds = totals.seconds
+            view.subscribers = totals.subscribers
         return FunctionList(
-            functions=[] if app is None else list(_views_of(app)),
+            functions=views,
             errors=self._errors.of(database),
             is_primary=self._writer.journal.not_primary is None,
         )
@@ -316,6 +323,8 @@ class Jobs(NodePart):
 
 
 def _views_of(app: App) -> Iterator[FunctionView]:
+    for name, query in app.queries.items():
+        yield FunctionView(name=name, kind="query", parameters=_parameters_of(query))
     for name, function in app.transactions.items():
         yield FunctionView(name=name, kind="transaction", parameters=_parameters_of(function))
     for name, job in app.jobs.items():

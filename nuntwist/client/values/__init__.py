@@ -48,8 +48,16 @@ class Level(Struct):
     count: int
 
 
+class Refusal(Struct):
+    """A JSON-RPC error object."""
+
+    message: str
+    data: dict[str, Any] = {}
+
+
 class Move(Struct):
-    """The ordered keys of a live query's result, or a change to them (docs/reference/json.md)."""
+    """The ordered keys of a live query's result, a change to them, or the result of a query
+    function (docs/reference/json.md)."""
 
     id: str
     keys: list[str] | None = None
@@ -57,6 +65,10 @@ class Move(Struct):
     placed: list[tuple[int, str]] = []
     prefixes: list[Level] = []
     count: int | None = None
+    position: str = ""
+    digest: str = ""
+    value: Raw = MISSING
+    error: Refusal | None = None
 
 
 class Body(Struct, gc=False):
@@ -98,13 +110,6 @@ class Body(Struct, gc=False):
     examples: dict[str, str] | None = None
     refusals: tuple[dict[str, Any], ...] = ()
     warnings: tuple[str, ...] = ()
-
-
-class Refusal(Struct):
-    """A JSON-RPC error object."""
-
-    message: str
-    data: dict[str, Any] = {}
 
 
 class Envelope(Struct, gc=False):

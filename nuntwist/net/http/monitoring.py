@@ -327,7 +327,7 @@ def _refusals(counts: Mapping[tuple[str, str, str, str], int]) -> Metric:
 
 def _of_functions(functions: Mapping[tuple[bytes, str, str], FunctionTotals]) -> Iterator[Metric]:
     for field, text in (
-        ("calls", "Calls of a transaction, a job or a route that have ended, with any outcome."),
+        ("calls", "Calls of a function of any kind that have ended, with any outcome."),
         ("errors", "Calls of a function that have ended with an exception or a timeout."),
         ("seconds", "Time that the calls of a function have taken."),
     ):
@@ -336,6 +336,15 @@ def _of_functions(functions: Mapping[tuple[bytes, str, str], FunctionTotals]) ->
         for (database, kind, name), totals in functions.items():
             family.add_metric([database.decode(), kind, name], getattr(totals, field))
         yield family
+    subscribers = GaugeMetricFamily(
+        "nuntwist_function_subscribers",
+        "Current subscriptions to a query function.",
+        labels=["database", "function"],
+    )
+    for (database, kind, name), totals in functions.items():
+        if kind == "query":
+            subscribers.add_metric([database.decode(), name], totals.subscribers)
+    yield subscribers
 
 
 def _of_jobs(summaries: Sequence[JobSummary]) -> list[Metric]:

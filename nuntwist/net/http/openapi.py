@@ -33,6 +33,7 @@ _RESULTS: Final[dict[str, Any]] = {
     "version": {"type": ["string", "null"]},
     "values": {"type": "array", "items": {"type": ["integer", "null"]}},
     "removed": {"type": ["integer", "null"]},
+    "position": {"type": "string"},
     "more": {"type": "boolean"},
 }
 """The schemas of result fields; a field that is not listed may be any JSON value."""

@@ -5,6 +5,7 @@
     POST                  /v1/db/DB/METHOD          a transaction, a message, any kind of write, or
                                                     a command of a plugin
     GET                   /v1/db/DB/events?watch=   each change, as it is made; also a live query
+    GET                   /v1/db/DB/events?call=    each result of a query function
 
 This module translates a request into a login and one call. ``rest_session`` runs them, and
 ``openapi`` describes the routes.
@@ -24,12 +25,12 @@ from twisted.web.server import Request
 from nuntwist.database.json_values import is_json, to_json
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
 from nuntwist.net.http.responses import respond, tags_in
-from nuntwist.net.http.rest_session import REFUSED, EventStream, HttpExchange, Problem
+from nuntwist.net.http.rest_session import REFUSED, EventStream, HttpExchange, Problem, ResultStream
 from nuntwist.net.http.server import count_client
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
-from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.requests import Visitor, Write
 from nuntwist.protocol.jsonrpc import methods, watches
 from nuntwist.protocol.jsonrpc.parser import call_of
 from nuntwist.protocol.jsonrpc.queries import QueryParams
@@ -53,7 +54,8 @@ _ROUTES: Final = {
 _WRITES: Final = {b"PUT": "set", b"PATCH": "merge", b"DELETE": "remove"}
 _BOOLEANS: Final = {"": True, "true": True, "1": True, "false": False, "0": False}
 _QUERY: Final = {field.encode_name: field.type for field in structs.fields(QueryParams)}
-_LOGIN: Final = ("token", "user")
+_LOGIN: Final = ("token", "user", "visitor")
+_STREAMS: Final = {"watch_json": EventStream, "watch_call": ResultStream}
 _raw = json.Decoder(Raw).decode
 
 
@@ -100,6 +102,15 @@ def _credentials(request: Request) -> dict[str, str]:
         user, _, token = text.partition(":")
         return {"user": user, "token": token}
     return {name: _argument(request, name.encode()) or "" for name in ("user", "token")}
+
+
+def _visitor(request: Request) -> Visitor | None:
+    """Return the visitor as whom the admin makes a request; None for an ordinary request."""
+    text = _argument(request, b"visitor")
+    try:
+        return None if text is None else json.decode(text, type=Visitor)
+    except (MsgspecError, RecursionError) as error:
+        raise Problem.of(ErrorKind.INVALID, f"`visitor` is invalid: {error}") from None
 
 
 def _value(request: Request) -> bytes:
@@ -155,7 +166,7 @@ class RestApi:
                 raise Problem.of(ErrorKind.TOO_LARGE, f"a body may have at most {longest} bytes")
             database, call = _translate(request, self._pipeline.dispatcher.registry)
             credentials = methods.LoginParams(database, **_credentials(request))
-            login = methods.login(credentials, may_be_new=False)
+            login = methods.login(credentials, may_be_new=False, visitor=_visitor(request))
             if not count_client(request, behind):
                 raise Problem.of(
                     ErrorKind.RATE_LIMITED, "there are too many requests from your address"
@@ -166,7 +177,7 @@ class RestApi:
         except CommandError as error:
             Problem(error.error).send(request)
             return
-        kind = EventStream if call.operation == "watch_json" else HttpExchange
+        kind = _STREAMS.get(call.operation, HttpExchange)
         exchange = kind(request, self._pipeline, peer)
         self._open[exchange] = None
         request.notifyFinish().addBoth(self._finished, exchange)
@@ -207,11 +218,30 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
         return database, _of_key(request, key)
     if route == "keys":
         return database, _of_pattern(request)
+    if method is None and _argument(request, b"call") is not None:
+        return database, call_of(registry.methods["watch"], _watch_call(request), registry.commands)
     if method is None:
         return database, watches.watch(_watch(request))
     if not (request.getHeader(b"content-type") or b"").lower().startswith(_JSON):
         raise Problem.of(ErrorKind.INVALID, "the content type must be application/json", 415)
     return database, call_of(method, _value(request), registry.commands)
+
+
+def _last_event_id(request: Request) -> str:
+    # A browser reconnects with the original URL, so Last-Event-ID overrides ?since=.
+    last = (request.getHeader(b"last-event-id") or b"").decode("latin-1")
+    return last or _argument(request, b"since") or ""
+
+
+def _watch_call(request: Request) -> bytes:
+    """Return the JSON parameters of ``watch`` for the stream of a query function."""
+    if query := _query(request, "call", "args", "since"):
+        raise Problem.of(ErrorKind.INVALID, f"a query function takes no `{min(query)}`")
+    args = _argument(request, b"args")
+    if args is not None and not (args.startswith("{") and is_json(args.encode())):
+        raise Problem.of(ErrorKind.INVALID, '`args` must be a JSON object, such as {"room": "a"}')
+    call = {"name": _argument(request, b"call"), "args": Raw(args or "{}")}
+    return json.encode({"call": call, "digest": _last_event_id(request)})
 
 
 def _watch(request: Request) -> watches.WatchParams:
@@ -220,9 +250,7 @@ def _watch(request: Request) -> watches.WatchParams:
         raise Problem.of(
             ErrorKind.INVALID, "say what to watch, with up to 1,000 patterns: ?watch=cards/*"
         )
-    # A browser reconnects with the original URL, so Last-Event-ID overrides ?since=.
-    last = (request.getHeader(b"last-event-id") or b"").decode("latin-1")
-    since = last or _argument(request, b"since") or ""
+    since = _last_event_id(request)
     query = _query(request, "watch", "since")
     if not query:
         return watches.WatchParams(patterns, since)

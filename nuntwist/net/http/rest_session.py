@@ -11,6 +11,7 @@ cannot read an error status and never reconnects after one, so it receives error
 
 from __future__ import annotations
 
+import re
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -41,6 +42,7 @@ REFUSED: Final = b"refused"
 """The name and id of the event that reports a permanent error. A browser that reconnects with this
 id gets status 204, which stops it from retrying."""
 RETRY_MS: Final = 2_000
+_DIGEST: Final = re.compile(rb'"digest":"([^"]*)"')
 _ENDED: Final = Error(ErrorKind.UNAVAILABLE, b"the session was ended")
 
 
@@ -82,14 +84,22 @@ def _as_event(method: bytes, position: bytes, fields: bytes) -> bytes:
     return b"event: %b\n%bdata: {%b}\n\n" % (method, known, fields)
 
 
+def _as_result_event(method: bytes, position: bytes, fields: bytes) -> bytes:
+    # The first match is the result's own digest, because that precedes the value.
+    digest = _DIGEST.search(fields)
+    return _as_event(method, digest[1] if digest else b"", fields)
+
+
 class HttpExchange(LocalSession):
     """The session of one REST request.
 
     :ivar is_over: whether the response was sent, or the connection is lost.
     """
 
+    _encode = staticmethod(_as_event)
+
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
-        super().__init__(pipeline, peer, _as_event, may_be_admin=admits_admin(request))
+        super().__init__(pipeline, peer, self._encode, may_be_admin=admits_admin(request))
         pipeline.scheduler.meter(self.session)
         channel: Any = request.channel
         self.session.use_slot(slot_of(channel.transport))
@@ -184,19 +194,22 @@ class EventStream(HttpExchange):
             self._problem = self._problem or Problem(result)
             self._end_soon()
         elif isinstance(result, Watching):
-            ready = _as_event(b"ready", result.position, b'"reset":' + json.encode(result.reset))
-            self.notified(b"id: %b\n\n" % result.position if self._is_ready else ready)
+            ready = self.notify(b"ready", result.position, b'"reset":' + json.encode(result.reset))
+            self.notified(self._heartbeat(result.position) if self._is_ready else ready)
             self._is_ready = True
             # Schedule a heartbeat. It is a watch without patterns, whose result gives the client an
             # up-to-date resume token as the event id.
             again = watches.watch(watches.WatchParams([]))
             self._timer = self.policy.call_later(PING_SECONDS, self.send, again)
 
+    def _heartbeat(self, position: bytes) -> bytes:
+        return b"id: %b\n\n" % position
+
     def notice(self, notice: Notice) -> bytes:
         method, position, fields = notification_of(notice)
         if method == b"ended":
             self._end_soon()
-        return _as_event(method, position, fields)
+        return self.notify(method, position, fields)
 
     def _end_soon(self) -> None:
         self.session.status.end()
@@ -254,3 +267,13 @@ class EventStream(HttpExchange):
 
     def stopProducing(self) -> None:
         """Do nothing; ``finished`` handles a lost connection."""
+
+
+class ResultStream(EventStream):
+    """The server-sent events of a query function. An event's id is the digest of its result, and
+    not a position, so that a client that reconnects does not receive an unchanged result again."""
+
+    _encode = staticmethod(_as_result_event)
+
+    def _heartbeat(self, position: bytes) -> bytes:
+        return b":\n\n"

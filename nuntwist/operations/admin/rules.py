@@ -11,21 +11,18 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.access.policy import Action, Principal
+from nuntwist.access.policy import Action
 from nuntwist.access.rule_compatibility import refuse_unreadable
 from nuntwist.access.rules import parser, value_checks
 from nuntwist.access.rules.definitions import Condition, KeyRule, Rules, ranges_of
 from nuntwist.access.rules.lint import warnings_of
 from nuntwist.access.rules.parser import rules_of
-from nuntwist.access.rules.requirements import listed_claims
 from nuntwist.access.rules.visitor_policy import (
     Attempt,
     VisitorPolicy,
     refuse_unbounded,
     rule_error,
 )
-from nuntwist.access.tokens.openid import is_guest
-from nuntwist.access.tokens.verifier import without_unverified
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -35,6 +32,7 @@ from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.admin.requirement_trials import try_requirements
 from nuntwist.operations.common import depends_on_all, selected
+from nuntwist.operations.visitors import assumed_principal
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Question
@@ -112,18 +110,8 @@ class RuleOperations(NodePart):
         database = selected(session)
         (user, roles, action, key, value, query, claims) = question
         rules = _required(database)
-        if roles and user is None:
-            raise CommandError(b"only a user has roles: name one")
+        principal = assumed_principal(rules, user, roles, claims)
         depends_on_all(session, database)
-        # Drop the roles that the rules never mention, as a real login does.
-        known_roles = tuple(sorted(rules.roles.intersection(roles)))
-        if claims is not None:
-            claims = without_unverified(claims)
-        listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
-        guest = is_guest(user or b"", claims or {}, rules.providers)
-        principal = Principal(
-            user, rules=rules.digest, roles=known_roles, claims=listed, is_guest=guest
-        )
         policy = VisitorPolicy(database, principal)
         now = self.writer.clock.wall()
         limit = self.writer.limits.line

@@ -45,7 +45,7 @@ class _AnyKey(database.Database):
 class LocalDatabase(twisted.Database):
     """One database, for code in the process of a node. ``NodeService.database`` creates it.
 
-    It has the calls of the Twisted client, except for ``watch``, ``listen``, ``command`` and
+    It has the calls of the Twisted client, except for watches, ``listen``, ``command`` and
     ephemeral keys. Call them in the thread of the reactor. Requests run in order, with admin rights
     and without a default timeout. On a secondary, writes are forwarded to the primary. Writes are
     subject to validators and quotas, and use the node's write concern.
@@ -154,5 +154,5 @@ def _both(error_class: type) -> Any:
 
 
 for _name, _method in (vars(twisted.Database) | vars(LocalDatabase)).items():
-    if not _name.startswith("_") and _name not in ("watch", "listen"):
+    if not _name.startswith("_") and _name not in ("watch", "watch_call", "listen"):
         setattr(LocalDatabase, _name, _with_request_failed(_method))

@@ -110,6 +110,18 @@ def session_name(secret: bytes) -> bytes:
     return sha256(secret).hexdigest()[:32].encode() if secret else b""
 
 
+class Visitor(Struct, forbid_unknown_fields=True):
+    """A visitor (end user) whom the admin impersonates.
+
+    :ivar user: the user id, such as ``signed:ann``; None for a visitor without one.
+    :ivar claims: the claims that the visitor's token would have.
+    """
+
+    user: str | None = None
+    roles: tuple[str, ...] = ()
+    claims: dict[str, Any] | None = None
+
+
 class Credentials(NamedTuple):
     """The arguments of a login to a database.
 
@@ -119,6 +131,7 @@ class Credentials(NamedTuple):
     :ivar may_be_new: whether an empty token creates a new anonymous user; False over REST.
     :ivar is_optional: whether the request goes on without a user if its signed token is wrong, as
         that of an HTTP route does. This does not count as a failed login.
+    :ivar visitor: whom the session becomes; the credentials must then be the admin's.
     """
 
     database: bytes
@@ -127,6 +140,7 @@ class Credentials(NamedTuple):
     session: bytes = b""
     may_be_new: bool = True
     is_optional: bool = False
+    visitor: Visitor | None = None
 
 
 class Question(NamedTuple):

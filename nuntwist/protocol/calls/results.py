@@ -566,24 +566,30 @@ class FunctionView(Struct):
 
     :ivar every: the interval of a repeating job, in seconds.
     :ivar cron: the cron expression of a repeating job, followed by its time zone.
-    :ivar parameters: the name of each parameter of a transaction, and whether it is required.
+    :ivar parameters: each parameter of a query or a transaction, and whether it is required.
     :ivar path: the path of a route.
     :ivar methods: the HTTP methods of a route.
+    :ivar calls: the runs that have ended in this process.
+    :ivar seconds: the time that they have taken together.
+    :ivar subscribers: the current subscriptions to a query in this process.
     """
 
     name: str
-    kind: Literal["transaction", "job", "route"]
+    kind: Literal["query", "transaction", "job", "route"]
     every: float | None = None
     cron: str | None = None
     parameters: dict[str, bool] | None = None
     path: str | None = None
     methods: tuple[str, ...] | None = None
+    calls: int = 0
+    seconds: float = 0.0
+    subscribers: int = 0
 
 
 class FunctionError(Struct):
     """An exception that a function has raised, one or more times, with the same traceback.
 
-    :ivar kind: ``transaction``, ``job`` or ``route``.
+    :ivar kind: ``query``, ``transaction``, ``job`` or ``route``.
     :ivar time: when it was last raised, in seconds since 1970.
     :ivar message: the type and the text of the last exception.
     """

@@ -24,6 +24,7 @@ from nuntwist.protocol.calls.requests import (
     Question,
     SessionFilter,
     Transaction,
+    Visitor,
     Write,
     session_name,
 )
@@ -359,14 +360,19 @@ def _struct(result: Struct, *_: object) -> bytes:
 # -- calls -----------------------------------------------------------------------------------------
 
 
-def login(params: LoginParams, may_be_new: bool = True, is_optional: bool = False) -> Call:
+def login(
+    params: LoginParams,
+    may_be_new: bool = True,
+    is_optional: bool = False,
+    visitor: Visitor | None = None,
+) -> Call:
     """Build the call of a login. :class:`Credentials` explains the flags."""
     database = params.database.encode()
     token = params.token.encode()
     user = params.user.encode()
     words = (database, user, token) if user else (database, token, b"")
     credentials = Credentials(
-        database, token, user, params.session.encode(), may_be_new, is_optional
+        database, token, user, params.session.encode(), may_be_new, is_optional, visitor
     )
     return Call("login", (credentials,), "json-login", _struct, words)
 

@@ -60,7 +60,7 @@ def call_in_folder(folder: str, function: Callable[..., _Result], *arguments: An
 
 
 class StepsInFolder(TimeLimit):
-    """A time limit that runs an application's transactions and ``async`` jobs in its folder.
+    """A time limit that runs queries, transactions and ``async`` jobs in their folder.
 
     :param names: the names of the application's functions.
     """

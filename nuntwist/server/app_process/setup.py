@@ -64,7 +64,7 @@ def set_up_app(config: NodeConfig, counters: Counters, reactor: Any, clock: IClo
     prepare_environment(config.app_data)
     setup = AppSetup(config, call_in_folder(config.app, app_plugins, config))
     for app in setup.apps:
-        setup.time_limit = StepsInFolder(config.app, {*app.transactions, *app.jobs})
+        setup.time_limit = StepsInFolder(config.app, {*app.queries, *app.transactions, *app.jobs})
         # Workers and other readers never become primary, so they run no jobs.
         runs_jobs = config.role != "reader" and not all(job.is_async for job in app.jobs.values())
         if app.routes or runs_jobs:

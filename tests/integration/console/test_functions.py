@@ -9,13 +9,13 @@ from urllib.request import urlopen
 
 import pytest
 
-from nuntwist.client import connect
+from nuntwist.client import Admin, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.console import Console, check_accessible
 from tests.support.browsers.console import console as console  # a fixture
-from tests.support.processes.harness import Process, wait_until
+from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 
 FUNCTIONS = """
 from nuntwist.app import App
@@ -31,6 +31,10 @@ def invite(context, addresses: list[str], after: int = 0) -> None:
 def divide(context, total: int, parts: int = 1) -> dict[str, int]:
     context.set("share", total // parts)
     return {"share": total // parts}
+
+@app.query
+def viewer(context) -> str:
+    return f"{context.user} on {context.claims.get('plan')}"
 
 @app.route("/hooks/pay", methods=["POST"])
 def payment_hook(db, request):
@@ -90,6 +94,29 @@ def test_a_transaction_is_called_and_errors_are_listed(console: Console) -> None
     expect(errors).to_contain_text(["ZeroDivisionError", "LookupError: <b>no such customer</b>"])
     errors.first.get_by_role("button", name="Traceback").click()
     expect(dialog).to_contain_text('context.set("share", total // parts)')
+
+
+def test_a_query_shows_its_subscribers_and_is_called_as_a_visitor(console: Console) -> None:
+    url = console.url.removesuffix("/console")
+    rules = 'auth.claims = ["plan"]\nfunctions.viewer.call = "role staff"'
+    Admin(url, USER, PASSWORD).set_rules("app", rules)
+    with connect(url, "app", token="tok") as db, db.watch_call("viewer"):
+        page = console.open("functions?db=app")
+        cells = page.get_by_role("row").filter(has_text="viewer").get_by_role("cell")
+        expect(cells).to_contain_text(["Query", "1 subscriber", "1", "s each"])
+
+    page.get_by_role("button", name="Call viewer").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_label("Roles")).to_be_hidden()
+    dialog.get_by_label("Run as").select_option("A visitor")
+    dialog.get_by_label("User").fill("signed:ann")
+    dialog.get_by_label("Claims").fill('{"plan": "pro"}')
+    dialog.get_by_role("button", name="Call").click()
+    expect(dialog).to_contain_text("The rules do not allow call")
+    dialog.get_by_label("Roles").fill("staff")
+    dialog.get_by_role("button", name="Call").click()
+    expect(dialog.locator("pre")).to_have_text('"signed:ann on pro"')
+    check_accessible(page)
 
 
 def test_failed_jobs_are_listed_retried_and_discarded(console: Console) -> None:

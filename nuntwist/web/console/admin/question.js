@@ -13,7 +13,7 @@ const WITH_CLAIMS = ["create", "update", "delete"];
 
 /** Parse the JSON text of a form field; returns undefined if the field is empty.
  * @param {{value: string}} control @param {string} name what it holds, for the error */
-function parsed({ value }, name) {
+export function parsed({ value }, name) {
   try {
     return value.trim() ? JSON.parse(value) : undefined;
   } catch (error) {

@@ -1,8 +1,9 @@
-// The dialog in which the admin calls a transaction, an atomic server function of the application.
+// The dialog in which the admin calls a query or a transaction, as the admin or as a visitor.
 
+import { parsed } from "../admin/question.js";
 import { fill, h } from "../ui/dom.js";
 import { coloured, faultOf, indented } from "../ui/json.js";
-import { dialog, explain, field, form, notice, submitButton } from "../ui/ui.js";
+import { dialog, explain, field, form, input, notice, submitButton } from "../ui/ui.js";
 
 /** @import { Context } from "../views.js" */
 /** @import { FunctionInfo } from "./functions.js" */
@@ -13,7 +14,8 @@ const MAX_SHOWN = 30_000;
 /** Show what a call has returned. It stays text, so that long numbers keep their digits.
  * @param {string} response the JSON object with the `value` */
 function result(response) {
-  const value = /^\{\s*"value"\s*:(.*)\}\s*$/s.exec(response)?.[1] ?? response;
+  const value =
+    /^\{\s*"value"\s*:(.*?)(?:,"position":"[^"]*")?\}\s*$/s.exec(response)?.[1] ?? response;
   if (value === "null") return notice("good", "The call has succeeded, and returned nothing.");
   const isLong = value.length > MAX_SHOWN;
   const text = isLong ? `${value.slice(0, MAX_SHOWN)}…` : coloured(indented(value));
@@ -23,14 +25,44 @@ function result(response) {
   ];
 }
 
+/** Make the fields that choose the caller. `search` returns the query string for that caller. */
+function callerFields() {
+  const choice = h("select", {}, h("option", {}, "The admin"), h("option", {}, "A visitor"));
+  const user = input({ value: "anon:someone", class: "mono" });
+  const roles = input({ placeholder: "none" });
+  const claims = input({ class: "mono", placeholder: '{"plan": "pro"}' });
+  const details = h(
+    "div",
+    { class: "stack", hidden: true },
+    field("User", user, "Such as signed:ann, or empty for no user. The rules apply."),
+    field("Roles", roles),
+    field("Claims", claims),
+  );
+  choice.onchange = () => {
+    details.hidden = choice.selectedIndex === 0;
+  };
+  const search = () => {
+    if (details.hidden) return "";
+    const visitor = {
+      user: user.value.trim() || null,
+      roles: roles.value.split(/[\s,]+/).filter(Boolean),
+      claims: parsed(claims, "The claims"),
+    };
+    return `?visitor=${encodeURIComponent(JSON.stringify(visitor))}`;
+  };
+  return { fields: [field("Run as", choice), details], search };
+}
+
 /** Open the dialog.
  * @param {Context} context @param {FunctionInfo} info
  * @param {() => void} onCalled runs after each call, also one that has failed */
-export function openCall({ session, database }, { name, parameters }, onCalled) {
+export function openCall({ session, database }, { name, kind, parameters }, onCalled) {
+  const isQuery = kind === "query";
+  const caller = callerFields();
   const all = Object.entries(parameters ?? {});
   const required = all.filter(([, isRequired]) => isRequired).map(([key]) => [key, null]);
   const optional = all.filter(([, isRequired]) => !isRequired).map(([key]) => key);
-  const area = h("textarea", { rows: 6, spellcheck: "false", autocapitalize: "off" });
+  const area = h("textarea", { rows: 4, spellcheck: "false", autocapitalize: "off" });
   area.value = JSON.stringify(Object.fromEntries(required), null, 2);
   const hint = `A JSON object.${optional.length ? ` Optional: ${optional.join(", ")}.` : ""}`;
   const outcome = h("div", { class: "problem stack", role: "status" });
@@ -43,13 +75,15 @@ export function openCall({ session, database }, { name, parameters }, onCalled) 
       throw new Error(`The arguments are not JSON. ${explain(fault)}`);
     }
     const body = `{"name":${JSON.stringify(name)},"args":${area.value}}`;
+    const path = (isQuery ? "read_call" : "call") + caller.search();
     try {
-      const response = await session.rest(database, "call", { body });
+      const response = await session.rest(database, path, { body });
       fill(outcome, result(await response.text()));
+      outcome.scrollIntoView({ block: "nearest" });
     } catch (/** @type {any} */ error) {
       // If the node did not respond, the call may have run. Warn the user, because calling again
       // could repeat its writes.
-      if (error.kind && !error.data?.cause) throw error;
+      if (isQuery || (error.kind && !error.data?.cause)) throw error;
       throw new Error("There was no response. The call may have run, so check before repeating it");
     } finally {
       onCalled();
@@ -57,10 +91,15 @@ export function openCall({ session, database }, { name, parameters }, onCalled) 
   };
   dialog(
     `Call ${name}`,
-    h("p", { class: "hint" }, `It runs as the admin, and its writes to ${database} are real.`),
+    h(
+      "p",
+      { class: "hint" },
+      isQuery ? "A query only reads." : `Its writes to ${database} are real.`,
+    ),
     form(
       submit,
       field("Arguments", area, hint),
+      ...caller.fields,
       outcome,
       h("div", { class: "row end" }, submitButton("Call")),
     ),

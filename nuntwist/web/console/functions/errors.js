@@ -1,4 +1,4 @@
-// The latest exceptions of a database's transactions, jobs and routes.
+// The latest exceptions of a database's server functions.
 
 import { h } from "../ui/dom.js";
 import { ask, below, panel, records, withId } from "../admin/panels.js";
@@ -6,12 +6,12 @@ import { moment } from "../ui/time.js";
 import { badge, button, card, clipped, dialog, empty, notice, number } from "../ui/ui.js";
 
 /** @import { Context } from "../views.js" */
-/** @typedef {{name: string, kind: "transaction" | "job" | "route", time: number, count: number,
+/** @typedef {{name: string, kind: keyof typeof KINDS, time: number, count: number,
  *   message: string, traceback: string}} FunctionError */
 
 const REFRESH_MS = 3_000;
 const COLUMNS = ["Time", "Function", "Error", "Details"];
-const KINDS = { transaction: "Transaction", job: "Job", route: "Route" };
+const KINDS = { query: "Query", transaction: "Transaction", job: "Job", route: "Route" };
 
 /** Open a dialog with the traceback of an error. @param {FunctionError} error */
 function showTraceback({ name, message, traceback }) {
@@ -49,7 +49,8 @@ async function loadErrors({ db, signal }) {
     lacksPrimary = !remote;
   }
   errors.sort((first, second) => second.time - first.time);
-  return { errors, lacksPrimary, hasRoutes: functions.some(({ kind }) => kind === "route") };
+  const isPartial = functions.some(({ kind }) => kind === "route" || kind === "query");
+  return { errors, lacksPrimary, isPartial };
 }
 
 /** Make the card with the errors. @param {Context} context */
@@ -57,15 +58,15 @@ export function errorsCard(context) {
   const missing =
     "The primary runs all transactions and jobs, but has not reported its errors. See its log.";
   const elsewhere =
-    "A route's errors on other secondaries or workers than this one are only in their logs.";
+    "Errors of queries and routes on other secondaries or workers are only in their logs.";
   const nothing = "When a function raises an exception, it appears here with its traceback.";
   const load = () => loadErrors(context);
-  const listed = panel(context.signal, REFRESH_MS, load, ({ errors, lacksPrimary, hasRoutes }) => [
+  const listed = panel(context.signal, REFRESH_MS, load, ({ errors, lacksPrimary, isPartial }) => [
     lacksPrimary && notice("warn", missing),
     errors.length
       ? records("Errors", COLUMNS, errors.map(errorRow))
       : !lacksPrimary && empty("check", "No errors", nothing),
-    hasRoutes && h("p", { class: "hint foot" }, elsewhere),
+    isPartial && h("p", { class: "hint foot" }, elsewhere),
   ]);
   const text = "Up to five for each function, kept in memory by the node that ran it.";
   return {
