@@ -21,8 +21,8 @@ call = "role staff"
 """
 
 
-def shop_node() -> MemoryNode:
-    """Return a node whose database ``board`` has the application."""
+def shop_app() -> App:
+    """Return the application, for the database ``board``."""
     app = App(database="board")
 
     @app.query
@@ -41,7 +41,12 @@ def shop_node() -> MemoryNode:
         context.set("buyer", context.user)
         return [context.user, list(context.roles), context.claims]
 
-    node = MemoryNode(plugins=[app])
+    return app
+
+
+def shop_node() -> MemoryNode:
+    """Return a node with the application, its database and its rules."""
+    node = MemoryNode(plugins=[shop_app()])
     node.admin("create-db board tok")
     memory_admin(node).set_rules("board", RULES)
     return node

@@ -10,7 +10,8 @@ from urllib.parse import urlencode
 import pytest
 
 from nuntwist.testing import PASSWORD, USER, Connection, MemoryNode
-from tests.support.memory_nodes.shop_app import shop_node
+from tests.support.memory_nodes.shop_app import RULES, shop_app, shop_node
+from tests.support.memory_sets.memory_set import MemorySet
 
 ANN = {"user": "signed:ann", "roles": ["staff"], "claims": {"plan": "pro", "unlisted": 1}}
 
@@ -86,3 +87,20 @@ def test_nobody_else_may_act_as_a_visitor(node: MemoryNode, user: str, token: st
 @pytest.mark.parametrize("visitor", [None, "ann", {"role": "staff"}, {"roles": ["staff"]}])
 def test_a_malformed_visitor_is_refused(node: MemoryNode, visitor: object) -> None:
     assert call_as(node, visitor)["status"] == 400
+
+
+def test_a_secondary_forwards_the_call_as_that_visitor() -> None:
+    nodes = MemorySet(plugins=lambda _: [shop_app()])
+    nodes.run(5)
+    primary = nodes.nodes[nodes.primary()]
+    secondary = next(node for node in nodes.nodes.values() if node is not primary)
+    primary.admin("create-db board tok")
+    nodes.run(1)
+    primary.page("board", PASSWORD, user=USER).call("set_rules", text=RULES)
+    nodes.run(1)
+    query = urlencode({"user": USER, "token": PASSWORD, "visitor": json.dumps(ANN)})
+    head = f"POST /v1/db/board/call?{query} HTTP/1.0\r\nContent-Type: application/json"
+    client = Connection(secondary, secondary.site)
+    client.deliver(head.encode() + b'\r\nContent-Length: 14\r\n\r\n{"name":"buy"}')
+    nodes.run(1)
+    assert b'["signed:ann",["staff"],{"plan":"pro"}]' in client.taken()
