@@ -1,13 +1,66 @@
 """The server functions of the team chat. rules.toml says who may call them."""
 
-from nuntwist.app import App, Context, Database, Id
+from dataclasses import dataclass
+
+from nuntwist.app import App, Context, Database, Id, QueryContext
 
 app = App()
+
+MAX_UNREAD = 30
+PREVIEW_LENGTH = 100
+
+
+@dataclass
+class RoomSummary:
+    """A row of the sidebar. ``has_more`` says that ``unread`` has stopped at its limit."""
+
+    room: str
+    name: str
+    preview: str
+    unread: int
+    has_more: bool
 
 
 def id_of(key: str) -> str:
     """Return the last segment of a key."""
     return key.rpartition("/")[2]
+
+
+def author_of(message_key: str) -> str:
+    """Return the user who has written a message."""
+    return message_key.split("/")[2]
+
+
+def preview_of(context: QueryContext, room: str) -> str:
+    """Return the beginning of a room's last message, with the name of its author."""
+    last = context.query(f"messages/{room}/*", order_by="at", reverse=True, limit=1)
+    for key, message in last.items():
+        author = context.get(f"users/{author_of(key)}") or {"name": "Unknown user"}
+        return f"{author['name']}: {message['text'][:PREVIEW_LENGTH] or 'Image'}"
+    return "No messages yet"
+
+
+@app.query
+def my_rooms(context: QueryContext) -> list[RoomSummary]:
+    """Return the caller's rooms, each with its last message and the number of unread ones."""
+    summaries = []
+    for key, joined in context.query(f"joined/{context.user}/*").items():
+        room = id_of(key)
+        # A user can write any room into `joined`, so only the membership grants access.
+        if not context.get(f"members/{room}/{context.user}"):
+            continue
+        unseen = context.query(
+            f"messages/{room}/*", order_by="at", from_=joined["seen"] + 1, limit=MAX_UNREAD
+        )
+        summary = RoomSummary(
+            room=room,
+            name=context.get(f"rooms/{room}")["name"],
+            preview=preview_of(context, room),
+            unread=sum(author_of(message_key) != context.user for message_key in unseen),
+            has_more=len(unseen) == MAX_UNREAD,
+        )
+        summaries.append(summary)
+    return summaries
 
 
 def other_user(context: Context, pattern: str) -> str | None:

@@ -85,4 +85,10 @@ export interface Schema {
       returns: null;
     };
   };
+  queries: {
+    my_rooms: {
+      args: { [name: string]: never };
+      returns: Array<{ room: string; name: string; preview: string; unread: number; has_more: boolean }>;
+    };
+  };
 }

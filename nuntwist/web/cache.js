@@ -59,8 +59,8 @@ const SLICE = 200;
 /** The estimated storage overhead of one IndexedDB record, in addition to the length of its
  * text. */
 const OVERHEAD_BYTES = 100;
-/** The key of an extra row, which holds a live query's order and the fields that the node fills in.
- * It cannot collide with a database key, because those are never empty. */
+/** The key of an extra row, which holds a live query's order, a query function's result, and the
+ * fields that the node fills in. It cannot collide with a database key, which is never empty. */
 const DETAILS = "";
 /** The key of a special record in the object store `rows`, which holds the total size of all stored
  * watches. */
@@ -415,7 +415,7 @@ export class Cache {
     if (!before || hasMoved || fields !== before.fields) {
       const prefixes = [...(window?.prefixes ?? [])].map(([prefix, count]) => ({ prefix, count }));
       const listed = window && { id, keys: [...window.keys], count: window.count, prefixes };
-      const value = { fields, window: listed };
+      const value = { fields, window: listed && { ...listed, ...window.result } };
       entries.set(DETAILS, { value });
       if (JSON.stringify(value) !== JSON.stringify(before)) unsaved.add(DETAILS);
     }

@@ -10,7 +10,7 @@ import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Session } from "./session.js";
 import { Users } from "./users.js";
-import { checked, checkOperation, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
+import { checked, checkOperation, copyOf, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 
@@ -56,6 +56,14 @@ export { NuntwistError, REMOVE };
  * only the metadata has changed.
  * @typedef {{pending: Set<string>, fromCache: boolean}} Metadata */
 /** @typedef {(error: NuntwistError) => void} OnError */
+/** The callback of `watchCall`. `value` is undefined when the last result must no longer be shown,
+ * because the user has changed or has lost the right. A callback that declares `metadata` is also
+ * called when only that has changed.
+ * @template T
+ * @typedef {(value: T | undefined, metadata: {fromCache: boolean}) => void} OnResult */
+/** The error callback of `watchCall`. `isSubscribed` is true if a run of the function has failed,
+ * and false if the node has refused the subscription.
+ * @typedef {(error: NuntwistError, isSubscribed: boolean) => void} OnCallError */
 /** A merge patch: some fields of a value, at any depth; null removes a field.
  * @template T
  * @typedef {unknown extends T ? any : {[Name in keyof T]?: Patch<T[Name]> | null}} Patch */
@@ -329,8 +337,26 @@ export class Database {
       return (await this.#write(name, { key, value, signal })).value;
     }
     const [args = {}, options] = rest;
-    if (!isObject(args)) throw invalid("args", "must be an object");
     return (await this.#write("call", checked({ name, args }, options))).value;
+  }
+
+  /** Run a query function once, after this client's earlier writes; returns its result.
+   * @template [T=any]
+   * @param {string} name @param {object} [args] @param {{signal?: AbortSignal}} [options]
+   * @returns {Promise<T>} */
+  async readCall(name, args = {}, options) {
+    return (await this.#read(checked({ name, args }, options), "read_call")).value;
+  }
+
+  /** Watch the result of a query function. `callback` gets the first result, and each one that
+   * differs from the last. Pending writes do not show in it. If a run fails, `onError` is called,
+   * and the watch continues. Returns a function that ends the watch.
+   * @template [T=any]
+   * @param {string} name @param {object} args @param {OnResult<T>} callback
+   * @param {OnCallError} [onError] @returns {() => void} */
+  watchCall(name, args, callback, onError) {
+    checked({ name, args, callback }, { onError }, "onError");
+    return this.#watches.watchCall(name, args, callback, onError);
   }
 
   /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
@@ -455,8 +481,8 @@ export class Database {
   }
 
   /** @param {any} params the request's parameters, plus an optional abort `signal` */
-  async #read({ signal, ...params }) {
-    const call = { method: "get", params: copyOf(params) };
+  async #read({ signal, ...params }, method = "get") {
+    const call = { method, params: copyOf(params) };
     for (;;) {
       const session = this.#session;
       try {

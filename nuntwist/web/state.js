@@ -11,7 +11,8 @@ import { levelsOf, matches } from "./values.js";
  * the initial state has arrived. `fields` is plain JSON, from the node's response to `watch`.
  * `isLoading` is true while the offline cache is read. `since` is the log position of the data
  * loaded from that cache, and is cleared when the node responds.
- * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
+ * With `isCall`, `query` has the name and arguments of a query function, and `pattern` is empty.
+ * @typedef {{pattern: string, query?: object, isCall?: boolean, id?: string, hasState: boolean,
  *   isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean, since?: string}} Source */
 /** The fields that the node fills in for keys that match a template, in which `*` is any segment.
  * `initial` has their values for a new key. `created` and `updated` name the fields for times.
@@ -19,10 +20,13 @@ import { levelsOf, matches } from "./values.js";
  * All names are dotted paths.
  * @typedef {{template: string, initial: object, created?: string, updated?: string,
  *   settable?: string[]}} NodeFields */
+/** What a query function has returned or raised. The node computes `digest` from that.
+ * @typedef {{digest: string, value?: any, error?: any}} CallResult */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
- * groups deeper keys by sub-prefix; `prefixes` has the size of each group.
+ * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
+ * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
- *   count?: number}} Window */
+ *   count?: number, result?: CallResult}} Window */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string) => void} onKey The entry of a key is about to change.
@@ -68,8 +72,9 @@ export class State {
   #position = "";
   /** Changes buffered until a message with a log position ends their batch. @type {any[]} */
   #held = [];
-  /** The `watch` requests in flight, each with the keys received so far.
-   * @type {Set<{names: string[], keys: Set<string>, isResumed: boolean}>} */
+  /** The `watch` requests in flight, each with the keys received so far, and with the `result`
+   * whose digest it has passed.
+   * @type {Set<{names: string[], keys: Set<string>, isResumed: boolean, result?: CallResult}>} */
   #arriving = new Set();
 
   /** @param {Connection} connection @param {StateEvents} events */
@@ -157,14 +162,14 @@ export class State {
 
   /** @param {string} name */
   unwatch(name) {
-    const { query } = this.#sources.get(name) ?? {};
+    const { query, isCall } = this.#sources.get(name) ?? {};
     this.cache?.release(this.#sources.get(name));
     this.#sources.delete(name);
     // Keep the keys until the response, because the node may send more changes before it.
     const forget = () => this.#forget(query ? [] : [name]);
     if (this.#connection.isReady)
       this.#connection
-        .ask("unwatch", query ? { query } : { patterns: [name] })
+        .ask("unwatch", query ? { [isCall ? "call" : "query"]: query } : { patterns: [name] })
         .then(forget, forget);
     else forget();
   }
@@ -272,8 +277,9 @@ export class State {
    * @param {string[]} names several patterns, or one live query @param {string} [since] */
   async #fetch(names, since = "") {
     const sources = names.map((name) => /** @type {Source} */ (this.#sources.get(name)));
-    const [{ pattern, query, hasState, isKnown, since: stored }] = sources;
-    const state = { names, keys: new Set(), isResumed: hasState && !!isKnown && !stored };
+    const [{ pattern, query, isCall, hasState, isKnown, since: stored }] = sources;
+    const result = this.windowOf(names[0])?.result;
+    const state = { names, keys: new Set(), isResumed: hasState && !!isKnown && !stored, result };
     this.#arriving.add(state);
     try {
       if (!hasState && pattern.endsWith("*")) {
@@ -282,7 +288,8 @@ export class State {
       }
       const patterns = query ? [] : names.filter((name) => this.#sources.has(name));
       const { position, reset, window, fields } = await this.#connection.ask("watch", {
-        ...(query ? { query } : { patterns }),
+        ...(query ? { [isCall ? "call" : "query"]: query } : { patterns }),
+        digest: result?.digest,
         since: stored ?? since,
       });
       this.#applyHeld();
@@ -333,8 +340,9 @@ export class State {
 
   /** Update the result of a live query, from a full list (`keys`) or a diff (`left`, `placed`).
    * @param {{id: string, keys?: string[], count?: number, left?: string[],
-   *   placed?: [number, string][], prefixes?: {prefix: string, count: number}[]}} message */
-  #move({ id, keys, count, left = [], placed = [], prefixes }) {
+   *   placed?: [number, string][], prefixes?: {prefix: string, count: number}[]} &
+   *   Partial<CallResult>} message */
+  #move({ id, keys, count, left = [], placed = [], prefixes, digest, value, error }) {
     /** @type {Window} */
     const window = this.#windows.get(id) ?? { keys: [], keySet: new Set(), prefixes: new Map() };
     const moved = new Set([...left, ...placed.map(([, key]) => key)]);
@@ -350,6 +358,14 @@ export class State {
     }
     for (const [prefix, number] of levelsOf(prefixes)) window.prefixes.set(prefix, number);
     window.count = count;
+    if (digest && (value !== undefined || error)) {
+      window.result = { digest, value, error };
+    } else if (digest) {
+      // The node confirms the result that a `watch` has named. The window may hold another one by
+      // now, from an equal subscription that has just ended.
+      const request = [...this.#arriving].find(({ result }) => result?.digest === digest);
+      if (request) window.result = request.result;
+    }
     this.#events.onWindow(window);
   }
 }

@@ -3,6 +3,7 @@
 // `S` is the schema that `nun-db types` writes, and `K` is the type of a key or of a pattern.
 
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
+import type { OnCallError, OnResult } from "./nuntwist.js";
 
 /** The type of the property `Name`, taken from each member of the union `T`. */
 type Part<T, Name> = T extends unknown ? T[Name & keyof T] : never;
@@ -121,6 +122,10 @@ type TypedOperation<S, K> = Omit<Options, "signal"> & { key: KnownKey<S, K> } & 
 
 type Abortable = Pick<Options, "signal">;
 type Signature<S, Name> = Part<Part<S, "functions">, Name>;
+/** The names of the query functions. A schema without any has no `queries`. */
+export type QueryName<S> = S extends { queries: infer Queries } ? keyof Queries : never;
+export type QueryArguments<S, Name> = Part<Part<Part<S, "queries">, Name>, "args">;
+export type QueryResult<S, Name> = Part<Part<Part<S, "queries">, Name>, "returns">;
 type CallArguments<Args> = {} extends Args
   ? [args?: Args, options?: Abortable]
   : [args: Args, options?: Abortable];
@@ -182,7 +187,7 @@ interface TypedMethods<S> {
   ): ReturnType<Database["transaction"]>;
   /** Run the command of a plugin. Commands are not in the schema. */
   call<Name extends string>(
-    name: Exclude<Name, keyof Part<S, "functions">>,
+    name: Exclude<Name, keyof Part<S, "functions"> | QueryName<S>>,
     key: string,
     value?: any,
     options?: Abortable,
@@ -192,6 +197,18 @@ interface TypedMethods<S> {
     name: Name,
     ...rest: CallArguments<Part<Signature<S, Name>, "args">>
   ): Promise<Part<Signature<S, Name>, "returns">>;
+  /** Run a query function once; returns its result. */
+  readCall<Name extends QueryName<S>>(
+    name: Name,
+    ...rest: CallArguments<QueryArguments<S, Name>>
+  ): Promise<QueryResult<S, Name>>;
+  /** Watch the result of a query function; returns a function that ends the watch. */
+  watchCall<Name extends QueryName<S>>(
+    name: Name,
+    args: QueryArguments<S, Name>,
+    callback: OnResult<QueryResult<S, Name>>,
+    onError?: OnCallError,
+  ): () => void;
   /** Change a value with compare-and-set: `change` is called again after a concurrent write. */
   update<K extends string, const Result extends Updated<Accepted<S, K>>>(
     key: KnownKey<S, K>,

@@ -1,11 +1,10 @@
 // The callbacks of watches and listeners: when they are called, and with which arguments.
 
-import { invalid, safely } from "./errors.js";
+import { invalid, NuntwistError, safely } from "./errors.js";
 import { fieldAt, placeOf } from "./order.js";
-import { cloneOf, compare, copyOf, encodeWhere, matches } from "./values.js";
+import { cloneOf, compare, copyOf, encode, encodeWhere, matches } from "./values.js";
 
-/** @import { NuntwistError } from "./errors.js" */
-/** @import { OnError, Query } from "./nuntwist.js" */
+/** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
 /** @import { Pending } from "./pending.js" */
 /** @import { Source, State, Window } from "./state.js" */
 /** A watch or a listener. `name` identifies its subscription at the node (`source`). A watch has
@@ -177,6 +176,61 @@ export class Watches {
     /** @type {Watch} */
     const watch = { name, pattern, source, changed: new Set(), reset, onError };
     reset();
+    return this.#add(watch);
+  }
+
+  /** Begin to watch the result of a query function; returns a function that ends the watch.
+   * @param {string} functionName @param {object} args @param {OnResult<any>} callback
+   * @param {OnCallError} [onError] */
+  watchCall(functionName, args, callback, onError) {
+    // The node ignores the order of the arguments, so such calls must share one subscription.
+    const sorted = Object.entries(copyOf(args)).sort(([left], [right]) => compare(left, right));
+    const query = { name: functionName, args: Object.fromEntries(sorted) };
+    // The space keeps this name from being mistaken for a key or a pattern.
+    const name = `call ${encode(query)}`;
+    const report =
+      onError ?? ((error) => console.error(`nuntwist: the query ${functionName} failed:`, error));
+    /** The last value or error that was reported.
+     * @type {{digest: string, fromCache: boolean} | undefined} */
+    let last;
+    const clear = () => {
+      if (!watch.isShown) return;
+      watch.isShown = false;
+      safely(() => callback(undefined, { fromCache: false }));
+    };
+    const show = () => {
+      const result = this.#state.windowOf(name)?.result;
+      if (!result) return;
+      const fromCache = this.#state.isCached(name);
+      const hasChanged = result.digest !== last?.digest;
+      const hasNewMetadata = callback.length > 1 && fromCache !== last?.fromCache;
+      last = { digest: result.digest, fromCache };
+      watch.isNotified = true;
+      if (result.error && hasChanged) {
+        const error = new NuntwistError(cloneOf(result.error));
+        if (isAboutRights(error)) clear();
+        report(error, true);
+      } else if (!result.error && (hasChanged || hasNewMetadata)) {
+        watch.isShown = true;
+        callback(cloneOf(result.value), { fromCache });
+      }
+    };
+    const reset = () => {
+      last = undefined;
+      watch.isNotified = false;
+      clear();
+    };
+    const source = { pattern: "", query, isCall: true, hasState: true };
+    /** @type {Watch} */
+    const watch = {
+      name,
+      pattern: "",
+      source,
+      changed: new Set(),
+      show,
+      reset,
+      onError: (error) => report(error, false),
+    };
     return this.#add(watch);
   }
 

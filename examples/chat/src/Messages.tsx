@@ -5,13 +5,12 @@ import { authorOf, db, idOf, type Message, type MessageKey, removeMessage } from
 import { Picture } from "./images";
 import { Avatar, IconButton, Name, useOnline } from "./parts";
 
-export const PAGE_SIZE = 30;
+const PAGE_SIZE = 30;
 const GROUP_MS = 5 * 60 * 1000;
 
 type Props = { room: string; isModerator: boolean };
 
-export const useLatest = (room: string | null) =>
-  useWatch(db, room ? `messages/${room}/*` : null, { order_by: "at", last: PAGE_SIZE });
+export const useLatest = (room: string) => useWatch(db, `messages/${room}/*`, { order_by: "at", last: PAGE_SIZE });
 
 export const Messages = (props: Props) => (
   <div className="messages" role="log" aria-label="Messages" tabIndex={0}>

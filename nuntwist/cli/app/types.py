@@ -16,6 +16,7 @@ import click
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.parser import parse
 from nuntwist.app import App
+from nuntwist.app.signatures.function import Function
 from nuntwist.cli.app.apply import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.signatures import arguments_schema, result_schema
@@ -72,15 +73,20 @@ def declarations(rules: str, app: App | None) -> str:
         rule.template.text: _of_key(rule, tables[rule.template.text].get("schema"))
         for rule in parsed.keys
     }
-    functions = {
+    members = {"keys": keys, "functions": _signatures(app.transactions if app else {})}
+    if app and app.queries:
+        members["queries"] = _signatures(app.queries)
+    return f"{_HEADER}\n\nexport interface Schema {_block(members)}\n"
+
+
+def _signatures(functions: Mapping[str, Function]) -> dict[str, dict[str, str]]:
+    return {
         name: {
             "args": type_of(arguments_schema(function.arguments)),
             "returns": type_of(result_schema(function.returns)),
         }
-        for name, function in (app.transactions if app else {}).items()
+        for name, function in functions.items()
     }
-    body = _block({"keys": keys, "functions": functions})
-    return f"{_HEADER}\n\nexport interface Schema {body}\n"
 
 
 def _of_key(rule: KeyRule, schema: dict[str, Any] | None) -> dict[str, str]:

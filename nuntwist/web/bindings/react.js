@@ -1,10 +1,11 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
 import { useEffect, useMemo, useState, useSyncExternalStore } from "react";
-import { follow, keepWatching } from "./watching.js";
+import { follow, keepSubscribed } from "./watching.js";
 import { invalid } from "../errors.js";
+import { checked, copyOf } from "../values.js";
 
-/** @import { Callback } from "./watching.js" */
+/** @import { Callback, Subscribe } from "./watching.js" */
 /** @import { Database } from "../types/nuntwist.js" */
 /** @typedef {import("../types/react.js").Watched<unknown>} Watched */
 /**
@@ -58,6 +59,18 @@ const textsOf = (options) =>
     .map(([name, value]) => [name, name === "where" ? filterTextOf(value) : textOf(value)])
     .sort();
 
+/** Serialise each argument of a query function, so that they can be compared between renders.
+ * @param {any} args */
+function argumentTextsOf(args) {
+  try {
+    const fields = Object.entries(copyOf(checked({ args }).args));
+    return fields.map(([name, value]) => [`args.${name}`, JSON.stringify(value)]).sort();
+  } catch (error) {
+    // `watchCall` throws the same error, which the hook then returns.
+    return [["args", String(error)]];
+  }
+}
+
 /**
  * Return an error if the hook's arguments change in every render, and otherwise undefined. Each
  * result would then cause a render that starts a new watch, so the hook would never finish loading.
@@ -75,14 +88,14 @@ function instabilityOf({ unseen, args: before = {} }, args) {
  * Make the store of one watch, in the form that `useSyncExternalStore` takes. The watch begins
  * only when React subscribes, so a render that React discards or runs on a server costs nothing.
  * @param {Database | null | undefined} db
- * @param {string | null | undefined} pattern
- * @param {any} options @param {History} history
+ * @param {Subscribe | undefined} start undefined to watch nothing
+ * @param {string[][]} texts the name and the text of each argument @param {History} history
  */
-function watchStore(db, pattern, options, history) {
-  const isSkipped = pattern === null || pattern === undefined;
-  const args = { db, pattern, ...Object.fromEntries(textsOf(options)) };
+function watchStore(db, start, texts, history) {
+  const isSkipped = !start;
+  const args = { db, ...Object.fromEntries(texts) };
   const instability = isSkipped ? undefined : instabilityOf(history, args);
-  /** @type {ReturnType<typeof keepWatching> | undefined} */
+  /** @type {ReturnType<typeof keepSubscribed> | undefined} */
   let watch;
   let notify = () => {};
   let isSubscribed = false;
@@ -99,8 +112,8 @@ function watchStore(db, pattern, options, history) {
   }
 
   function begin() {
-    if (!db || isSkipped) return;
-    watch = keepWatching(db, pattern, options, {
+    if (!db || !start) return;
+    watch = keepSubscribed(db, start, {
       tell: (data, _changed, prefixes, metadata) => show({ data, prefixes, ...metadata }),
       onError: (error) => show({ error }),
       onOtherUser: () => show({ loading: true }),
@@ -143,12 +156,53 @@ export function useWatch(db, pattern, options) {
   const { keepPreviousData, ...rest } = options ?? {};
   // Options that are not an object are passed on as text, which the client refuses.
   const query = typeof (options ?? {}) === "object" ? rest : String(options);
+  const texts = [["pattern", textOf(pattern)], ...textsOf(query)];
+  /** @type {Subscribe | undefined} */
+  const start =
+    pattern == null
+      ? undefined
+      : (db, tell, onError) => db.watch(pattern, /** @type {any} */ (query), tell, onError);
+  return useResult(db, start, texts, keepPreviousData);
+}
+
+/**
+ * @param {Database | null | undefined} db
+ * @param {string | null | undefined} name
+ * @param {object | null} [args]
+ * @param {{keepPreviousData?: boolean} | null} [options]
+ */
+export function useCall(db, name, args = {}, options) {
+  const { keepPreviousData, ...unknown } = options ?? {};
+  const texts = [["name", textOf(name)], ...argumentTextsOf(args), ...textsOf(unknown)];
+  /** @type {Subscribe | undefined} */
+  let start;
+  if (name != null && args !== null) {
+    start = (db, /** @type {Function} */ tell, onError) => {
+      checked({}, options, "keepPreviousData");
+      return db.watchCall(
+        name,
+        args,
+        (value, metadata) => tell(value, undefined, undefined, metadata),
+        onError,
+      );
+    };
+  }
+  return useResult(db, start, texts, keepPreviousData);
+}
+
+/**
+ * Return the current result of a watch, which begins again when `db` or `texts` changes.
+ * @param {Database | null | undefined} db @param {Subscribe | undefined} start
+ * @param {string[][]} texts @param {boolean} [keepPreviousData]
+ * @returns {Watched}
+ */
+function useResult(db, start, texts, keepPreviousData) {
   const [history] = useState(() => /** @type {History} */ ({ unseen: 0 }));
-  // An inline object is new in each render, so the options are compared by their content.
-  const content = JSON.stringify(textsOf(query));
+  // An inline object is new in each render, so the arguments are compared by their content.
+  const content = JSON.stringify([!start, texts]);
   // Make a new store when the arguments change, so that the old watch's data is never returned.
   // oxlint-disable-next-line react/exhaustive-deps
-  const store = useMemo(() => watchStore(db, pattern, query, history), [db, pattern, content]);
+  const store = useMemo(() => watchStore(db, start, texts, history), [db, content]);
   const result = useSyncExternalStore(store.subscribe, store.read, store.readOnServer);
   // `db.id` changes with the database and the user. It keeps `keepPreviousData` from showing the
   // data of one database or user to another.

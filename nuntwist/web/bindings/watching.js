@@ -3,6 +3,10 @@
 /** @import { Database, NuntwistError, Tell } from "../types/nuntwist.js" */
 /** @typedef {"onstatus" | "onuser" | "onpending" | "onerror"} Callback */
 
+/** Begins a watch, and returns a function that ends it.
+ * @typedef {(db: Database, tell: Tell<any>,
+ *   onError: (error: NuntwistError, isSubscribed?: boolean) => void) => () => void} Subscribe */
+
 /**
  * The listeners added by `follow`, by callback name and database.
  * @type {Record<Callback, WeakMap<Database, Set<Function>>>}
@@ -44,19 +48,29 @@ export function follow(db, callback, notify) {
 }
 
 /**
- * Call `db.watch`, and restart the watch whenever the permissions may have changed. It restarts for
+ * Call `db.watch` through `keepSubscribed`.
+ * @param {Database} db @param {string} pattern @param {any} options
+ * @param {Parameters<typeof keepSubscribed>[2]} to
+ */
+export const keepWatching = (db, pattern, options, to) =>
+  keepSubscribed(db, (_, tell, onError) => db.watch(pattern, options, tell, onError), to);
+
+/**
+ * Begin a watch, and restart the watch whenever the permissions may have changed. It restarts for
  * each new user. After a `forbidden` error, it also restarts when the user's roles change or a
  * pending write finishes.
- * @param {Database} db @param {string} pattern @param {any} options
+ * @param {Database} db @param {Subscribe} subscribe
  * @param {{tell: Tell<any>, onError: (error: NuntwistError) => void, onOtherUser?: () => void}} to
- *   `onError` also gets the errors that `db.watch` throws.
+ *   `onError` also gets the errors that `subscribe` throws.
  * @returns {{end: () => void, retry: () => void}} `retry` begins again after any error.
  */
-export function keepWatching(db, pattern, options, { tell, onError, onOtherUser }) {
+export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
   let { id, pending } = db;
   let stop = () => {};
   /** Why the watch is refused. @type {NuntwistError | undefined} */
   let refusal;
+  /** Whether `refusal` is from a run of a query function, which the node repeats by itself. */
+  let recoversAlone = false;
   let hasResult = false;
   /** Whether the rights may have changed since the watch began. */
   let mayHaveRights = false;
@@ -70,7 +84,7 @@ export function keepWatching(db, pattern, options, { tell, onError, onOtherUser 
     mayHaveRights = false;
     if (isEnded) return;
     try {
-      stop = db.watch(pattern, options, show, refuse);
+      stop = subscribe(db, show, refuse);
     } catch (/** @type {any} */ error) {
       refuse(error);
     }
@@ -88,7 +102,9 @@ export function keepWatching(db, pattern, options, { tell, onError, onOtherUser 
   }
 
   /** @param {NuntwistError} error */
-  function refuse(error) {
+  function refuse(error, isSubscribed = false) {
+    recoversAlone = isSubscribed;
+    hasResult ||= isSubscribed;
     // Try again if the permissions may have changed since the watch began. The node may have
     // checked the watch before it applied a write that grants access.
     if (mayHaveRights && !hasResult && error.kind === "forbidden") return begin();
@@ -98,7 +114,7 @@ export function keepWatching(db, pattern, options, { tell, onError, onOtherUser 
 
   function reconsider() {
     mayHaveRights = true;
-    if (refusal?.kind === "forbidden") begin();
+    if (refusal?.kind === "forbidden" && !recoversAlone) begin();
   }
 
   const unfollows = [

@@ -61,6 +61,10 @@ export type Metadata = {
     fromCache: boolean;
 };
 export type OnError = (error: NuntwistError) => void;
+export type OnResult<T> = (value: T | undefined, metadata: {
+    fromCache: boolean;
+}) => void;
+export type OnCallError = (error: NuntwistError, isSubscribed: boolean) => void;
 export type Patch<T> = unknown extends T ? any : {
     [Name in keyof T]?: Patch<T[Name]> | null;
 };
@@ -209,6 +213,20 @@ export declare class Database {
     call(name: string, key: string, value?: any, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
+    /** Run a query function once, after this client's earlier writes; returns its result.
+     * @template [T=any]
+     * @param {string} name @param {object} [args] @param {{signal?: AbortSignal}} [options]
+     * @returns {Promise<T>} */
+    readCall<T = any>(name: string, args?: object, options?: {
+        signal?: AbortSignal;
+    }): Promise<T>;
+    /** Watch the result of a query function. `callback` gets the first result, and each one that
+     * differs from the last. Pending writes do not show in it. If a run fails, `onError` is called,
+     * and the watch continues. Returns a function that ends the watch.
+     * @template [T=any]
+     * @param {string} name @param {object} args @param {OnResult<T>} callback
+     * @param {OnCallError} [onError] @returns {() => void} */
+    watchCall<T = any>(name: string, args: object, callback: OnResult<T>, onError?: OnCallError): () => void;
     /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
      * for `ready`, and fails as `unavailable` while the client is offline.
      * @param {string} path such as `/invoices/7` @param {RequestInit} [options] as for `fetch`

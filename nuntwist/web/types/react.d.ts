@@ -2,7 +2,7 @@
 
 import type { Database, NuntwistError, Query, Status } from "./nuntwist.js";
 import type { AnyDatabase, HasSchema, Known, StoredValue } from "./typed.js";
-import type { TypedQuery, WatchedValue } from "./typed.js";
+import type { QueryArguments, QueryName, QueryResult, TypedQuery, WatchedValue } from "./typed.js";
 
 /** What `useWatch` returns. It is the same object until something in it changes. */
 export interface Watched<Data> {
@@ -94,6 +94,30 @@ export function useWatch<Schema, Key extends string>(
   pattern: Known<Schema, Key> | Nothing,
   options: TypedQuery<Schema, Key> & HookOptions,
 ): Watched<Map<string, StoredValue<Schema, Key>>>;
+
+/** What `useCall` returns. `error` is also set while the function refuses or fails. */
+export type WatchedCall<Data> = Omit<Watched<Data>, "prefixes" | "pending">;
+
+/**
+ * Keep the result of a query function current. Pending writes do not show in it.
+ * @param db Without a database, the result is `loading`.
+ * @param name Without a name, nothing is watched and the result is not `loading`.
+ * @param args They are compared by content. With `null`, nothing is watched either.
+ */
+export function useCall<Value = any>(
+  db: Database | Nothing,
+  name: string | Nothing,
+  args?: object | null,
+  options?: HookOptions,
+): WatchedCall<Value>;
+/** Keep the result of a query function current, with the types of a schema. */
+export function useCall<Schema, Name extends QueryName<Schema> & string>(
+  db: HasSchema<Schema> | Nothing,
+  name: Name | Nothing,
+  ...rest: {} extends QueryArguments<Schema, Name>
+    ? [args?: QueryArguments<Schema, Name> | null, options?: HookOptions]
+    : [args: QueryArguments<Schema, Name> | null, options?: HookOptions]
+): WatchedCall<QueryResult<Schema, Name>>;
 
 /**
  * Follow the status of a connection. It is `connecting` on a server and without a database.

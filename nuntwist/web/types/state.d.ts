@@ -4,6 +4,7 @@ import type { NuntwistError } from "./errors.js";
 export type Source = {
     pattern: string;
     query?: object;
+    isCall?: boolean;
     id?: string;
     hasState: boolean;
     isKnown?: boolean;
@@ -18,11 +19,17 @@ export type NodeFields = {
     updated?: string;
     settable?: string[];
 };
+export type CallResult = {
+    digest: string;
+    value?: any;
+    error?: any;
+};
 export type Window = {
     keys: string[];
     keySet: Set<string>;
     prefixes: Map<string, number>;
     count?: number;
+    result?: CallResult;
 };
 export type StateEvents = {
     /**

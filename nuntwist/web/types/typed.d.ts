@@ -1,4 +1,5 @@
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
+import type { OnCallError, OnResult } from "./nuntwist.js";
 /** The type of the property `Name`, taken from each member of the union `T`. */
 type Part<T, Name> = T extends unknown ? T[Name & keyof T] : never;
 type SegmentMatches<Given, Segment> = Segment extends `{${string}}` ? Given extends "" | `${string}${"/" | "*" | "{" | "}"}${string}` ? false : true : Given extends Segment ? true : false;
@@ -76,6 +77,12 @@ type TypedOperation<S, K> = Omit<Options, "signal"> & {
 });
 type Abortable = Pick<Options, "signal">;
 type Signature<S, Name> = Part<Part<S, "functions">, Name>;
+/** The names of the query functions. A schema without any has no `queries`. */
+export type QueryName<S> = S extends {
+    queries: infer Queries;
+} ? keyof Queries : never;
+export type QueryArguments<S, Name> = Part<Part<Part<S, "queries">, Name>, "args">;
+export type QueryResult<S, Name> = Part<Part<Part<S, "queries">, Name>, "returns">;
 type CallArguments<Args> = {} extends Args ? [args?: Args, options?: Abortable] : [args: Args, options?: Abortable];
 /** The methods of `Database` that a schema restricts. `Database` describes them in full. */
 interface TypedMethods<S> {
@@ -105,9 +112,13 @@ interface TypedMethods<S> {
         [Index in keyof Keys]: TypedOperation<S, Keys[Index]>;
     }, options?: Abortable): ReturnType<Database["transaction"]>;
     /** Run the command of a plugin. Commands are not in the schema. */
-    call<Name extends string>(name: Exclude<Name, keyof Part<S, "functions">>, key: string, value?: any, options?: Abortable): Promise<any>;
+    call<Name extends string>(name: Exclude<Name, keyof Part<S, "functions"> | QueryName<S>>, key: string, value?: any, options?: Abortable): Promise<any>;
     /** Run a function of the application, once and in order with the writes; returns its result. */
     call<Name extends keyof Part<S, "functions">>(name: Name, ...rest: CallArguments<Part<Signature<S, Name>, "args">>): Promise<Part<Signature<S, Name>, "returns">>;
+    /** Run a query function once; returns its result. */
+    readCall<Name extends QueryName<S>>(name: Name, ...rest: CallArguments<QueryArguments<S, Name>>): Promise<QueryResult<S, Name>>;
+    /** Watch the result of a query function; returns a function that ends the watch. */
+    watchCall<Name extends QueryName<S>>(name: Name, args: QueryArguments<S, Name>, callback: OnResult<QueryResult<S, Name>>, onError?: OnCallError): () => void;
     /** Change a value with compare-and-set: `change` is called again after a concurrent write. */
     update<K extends string, const Result extends Updated<Accepted<S, K>>>(key: KnownKey<S, K>, change: (value: StoredValue<S, K> | undefined) => Result | Promise<Result>, options?: Parameters<Database["update"]>[2]): Promise<InputValue<S, K> | undefined>;
     /** Add a value under a new key that begins with a prefix; returns the key. */

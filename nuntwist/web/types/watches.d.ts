@@ -1,5 +1,5 @@
-import type { NuntwistError } from "./errors.js";
-import type { OnError, Query } from "./nuntwist.js";
+import { NuntwistError } from "./errors.js";
+import type { OnCallError, OnError, OnResult, Query } from "./nuntwist.js";
 import type { Pending } from "./pending.js";
 import type { Source, State, Window } from "./state.js";
 export type Watch = {
@@ -32,6 +32,10 @@ export declare class Watches {
      * @param {string} pattern @param {Query} options @param {Function} callback
      * @param {OnError} [onError] */
     watch(pattern: string, options: Query, callback: Function, onError?: OnError): () => void;
+    /** Begin to watch the result of a query function; returns a function that ends the watch.
+     * @param {string} functionName @param {object} args @param {OnResult<any>} callback
+     * @param {OnCallError} [onError] */
+    watchCall(functionName: string, args: object, callback: OnResult<any>, onError?: OnCallError): () => void;
     /** Begin to listen; returns a function that ends it.
      * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
     listen(pattern: string, hear: Function, onError?: OnError): () => void;

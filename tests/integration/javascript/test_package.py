@@ -25,6 +25,7 @@ from tests.support.documents import ROOT, blocks
 from tests.support.npm import BUILT, add_nuntwist, link_packages, run
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
+from tests.support.processes.spending import spending_node
 from tests.support.processes.wire import create_with_rules
 
 ROOMS = """
@@ -229,6 +230,11 @@ def run_script(directory: Path, node: Process, name: str) -> None:
 def test_the_javascript_tests_of_the_react_hooks_pass(react: Path) -> None:
     with started(react / "node") as node:
         run_script(react, node, "react.test.mjs")
+
+
+def test_the_javascript_tests_of_query_functions_pass(project: Path, tmp_path: Path) -> None:
+    with spending_node(tmp_path) as node:
+        run_script(project, node, "calls.test.mjs")
 
 
 def test_the_javascript_tests_of_the_tanstack_collection_pass(project: Path, node: Process) -> None:

@@ -44,6 +44,14 @@ def sit(context, room: Id, seat: int = 0) -> list[int]:
 @app.transaction
 def leave(context) -> None:
     pass
+
+@app.query
+def seated(context, room: Id) -> list[str]:
+    return []
+
+@app.query
+def total(context) -> int:
+    return 0
 """
 
 RIGHT = """
@@ -85,6 +93,9 @@ db.transaction([id].map((key) => ({ op: "remove", key })));
 db.transaction([{ key: "games/1", value: "a" }, ...[id].map((key) => ({ key, value: 1 }))]);
 (await db.call("sit", { room: id }))[0].toFixed();
 db.call("leave");
+(await db.readCall("seated", { room: id }))[0].length;
+(await db.readCall("total")).toFixed();
+db.watchCall("seated", { room: id }, (users, { fromCache }) => fromCache && users?.[0].length);
 db.update("rooms/1", async (old) => old && { ...old, state: "open", tags: [id] });
 db.update("rooms/1", (old) => ({ name: id, tags: [...(old?.tags ?? []), id] }));
 db.transaction([{ op: "merge", key: `rooms/${id}`, value: { state: "open", tags: [id] } }]);
@@ -132,6 +143,13 @@ db.transaction([{ op: "increment", key: `games/${id}` }]);
 db.update("rooms/1", async (old) => old && { ...old, state: "shut" });
 db.call("sitt", { room: id });
 db.call("sit");
+db.call("seated", { room: id });
+db.call("seated", id);
+db.readCall("sit", { room: id });
+db.readCall("seated");
+db.watchCall("leave", {}, () => {});
+db.watchCall("seated", { room: 1 }, () => {});
+db.watchCall("total", {}, (total) => total.toFixed());
 db.call("sit", id);
 db.call("sit", { room: 1 });
 db.call("sit", { room: id, sead: 1 });
@@ -141,7 +159,7 @@ db.call("leave", { room: id });
 
 RIGHT_IN_BINDINGS = """
 import { createCollection } from "@tanstack/db";
-import { useStatus, useUser, useWatch } from "nuntwist/react";
+import { useCall, useStatus, useUser, useWatch } from "nuntwist/react";
 import { nuntwistCollectionOptions } from "nuntwist/tanstack";
 import { NuntwistProvider } from "nuntwist/yjs";
 import { Doc } from "yjs";
@@ -150,12 +168,18 @@ useWatch(id ? db : null, id ? `rooms/${id}` : null).data?.name.length;
 useWatch(db, `seats/${id}/*`).data?.size;
 useWatch(db, "rooms/*", { order_by: "at", keepPreviousData: true }).data?.get(id)?.at;
 useWatch(db, "rooms/*", { count: true }).data?.toFixed();
+useCall(db, "seated", id ? { room: id } : null, { keepPreviousData: true }).data?.[0].length;
+useCall(db, id ? "total" : null).data?.toFixed();
 const rooms = createCollection(nuntwistCollectionOptions({ db, pattern: "rooms/*" }));
 rooms.insert({ id, name: "a" });
 """
 
 WRONG_IN_BINDINGS = """
 useWatch(db, `room/${id}`);
+useCall(db, "sit", { room: id });
+useCall(db, "seated");
+useCall(db, "seated", { room: 1 });
+useCall(db, "total").data?.length;
 useWatch(db, id ? `rooms/${id}` : null).data?.title;
 useWatch(db, "rooms/*", { order_by: "name" });
 nuntwistCollectionOptions({ db, pattern: "room/*" });

@@ -142,8 +142,11 @@ def talk(ann: Page, ben: Page, cem: Page) -> None:
     expect(cem.get_by_title("Unread messages")).to_have_text("2")
     submit(cem, "Your name", "Cemal")
     follow(cem, "Design")
-    for page in (ann, ben, cem):
-        expect(page.get_by_title("Unread messages")).to_have_count(0)
+    # The open room has no badge, so leave it to see that its messages were marked as read.
+    wait_until_stored(cem, "cache", '"preview":"Ann: Welcome","unread":0')
+    follow(cem, "Your account")
+    expect(cem.get_by_role("link", name="Design")).to_have_text("DesignAnn: Welcome")
+    follow(cem, "Design")
 
     act_on(message(ben, "Helo"), "Edit")
     editor = ben.get_by_label("Edited message")
@@ -196,6 +199,7 @@ def reload_offline(ann: Page, cem: Page, db: Database, network: Network) -> None
     submit(cem, "Message", "In a tunnel")
     wait_until_stored(cem, "outbox", "In a tunnel")
     cem.reload()
+    expect(cem.get_by_role("link", name="Design")).to_be_visible()
     expect_note(cem, "Agenda: colours")
     append_to_note(cem, ", fonts")
     submit(cem, "Message", "Still there")

@@ -124,17 +124,20 @@ JOB_TEST = """
 def test_the_job(nuntwist_app):
     nuntwist_app.visitor().add("notes/", {"text": "Hello"})
     assert nuntwist_app.count("notes/*") == 1
+    assert nuntwist_app.visitor().read_call("search", {"word": "Hell"}) == ["Hello"]
     nuntwist_app.run_job_now("clear_notes")
     assert nuntwist_app.count("notes/*") == 0
 """
 
 
-def test_the_cron_job_removes_the_notes_of_a_new_application(tmp_path: Path) -> None:
+def test_the_query_and_the_cron_job_work_in_a_new_application(tmp_path: Path) -> None:
     _program, job = blocks(ROOT / "README.md", "python")
     python(tmp_path, "-m", "nuntwist.cli", "init", "notes")
     folder = tmp_path / "notes"
     with (folder / "functions.py").open("a") as functions:
         functions.write(job)
+    with (folder / "rules.toml").open("a") as rules:
+        rules.write('[functions.search]\ncall = "anyone"\n')
     (folder / "test_job.py").write_text(JOB_TEST)
     assert "1 passed" in python(folder, *PYTEST, "test_job.py")
 

@@ -90,6 +90,13 @@ def test_an_outsider_reads_nothing(chat: Chat) -> None:
         assert outcome(chat.eve, "get", key=key) == "forbidden", key
 
 
+def test_the_sidebar_counts_the_messages_of_others_in_the_rooms_of_a_member(chat: Chat) -> None:
+    (room,) = chat.ben.call("read_call", name="my_rooms")["value"]
+    assert (room["name"], room["preview"], room["unread"]) == ("Room", "Unknown user: Hello", 1)
+    assert write(chat.eve, {f"joined/{EVE}/r": {"seen": 0}}) == "ok"
+    assert chat.eve.call("read_call", name="my_rooms")["value"] == []
+
+
 def test_an_outsider_cannot_join_or_change_a_room_without_an_invite(chat: Chat) -> None:
     for changes in (
         {f"members/r/{EVE}": True},

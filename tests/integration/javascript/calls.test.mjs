@@ -1,0 +1,142 @@
+// `watchCall`, `readCall` and `useCall` against the node of tests/support/processes/spending.py.
+// test_package.py runs this file.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Window } from "happy-dom";
+import { connect } from "nuntwist";
+import { useCall } from "nuntwist/react";
+import { createElement, StrictMode } from "react";
+
+globalThis.window = new Window();
+globalThis.document = window.document;
+globalThis.navigator ??= window.navigator;
+const { flushSync } = await import("react-dom");
+const { createRoot } = await import("react-dom/client");
+
+/** Connect for one test. `sent(method)` returns the parameters of that method's requests. */
+async function open(t, token) {
+  const requests = [];
+  const sockets = [];
+  class Recording extends WebSocket {
+    send(text) {
+      sockets.push(this);
+      requests.push(JSON.parse(text));
+      super.send(text);
+    }
+  }
+  const db = connect({ url: process.env.NUNTWIST_URL, database: "app", token, WebSocket: Recording });
+  t.after(() => db.close());
+  await until(() => db.status === "online");
+  const sent = (name) => requests.filter(({ method }) => method === name).map(({ params }) => params);
+  return { db, sent, disconnect: () => sockets.at(-1).onclose() };
+}
+
+async function until(condition) {
+  const deadline = Date.now() + 30_000;
+  while (!condition()) {
+    assert.ok(Date.now() < deadline, `this never became true: ${condition}`);
+    await new Promise((resolve) => setTimeout(resolve, 2));
+  }
+}
+
+/** Watch a call. `next` asserts which values and kinds of error it reports next. */
+function record(db, name, args) {
+  const seen = [];
+  const stop = db.watchCall(name, args, (value) => seen.push(value), ({ kind }) => seen.push(kind));
+  async function next(...expected) {
+    await until(() => seen.length >= expected.length);
+    assert.deepEqual(seen.splice(0), expected);
+  }
+  return { stop, next };
+}
+
+test("a result follows its keys through errors, a reconnect and a change of user", async (t) => {
+  const { db, sent, disconnect } = await open(t);
+  const { next } = record(db, "spending", { group: "a" });
+  await next("forbidden");
+  await db.set(`members/a/${db.user}`, true);
+  await next({});
+  await db.set("expenses/a/1", { payer: "ann", cents: 5 });
+  await next({ Unknown: 5 });
+  await db.set("expenses/a/2", {});
+  await next("internal");
+  await db.remove("expenses/a/2");
+  await next({ Unknown: 5 });
+
+  disconnect();
+  assert.deepEqual(await db.readCall("spending", { group: "a" }), { Unknown: 5 });
+  assert.ok(sent("watch").at(-1).digest);
+  disconnect();
+  await db.set("names/ann", "Ann");
+  await next({ Ann: 5 });
+
+  await db.remove(`members/a/${db.user}`);
+  await next(undefined, "forbidden");
+  await db.set(`members/a/${db.user}`, true);
+  await next({ Ann: 5 });
+  await db.signOut({ forget: true });
+  await next(undefined, "forbidden");
+});
+
+test("equal calls share a subscription, which can end and begin at once", async (t) => {
+  const { db, sent } = await open(t, "app-token");
+  const watches = [{ value: null, other: 1 }, { other: 1, value: null }].map((args) => record(db, "echo", args));
+  for (const { next } of watches) await next(null);
+  for (const { stop } of watches) stop();
+  const call = { name: "echo", args: { other: 1, value: null } };
+  assert.deepEqual(sent("unwatch"), [{ call }]);
+  await record(db, "echo", call.args).next(null);
+});
+
+test("a refused subscription is tried again for the next user", async (t) => {
+  const { db } = await open(t);
+  const { next } = record(db, "echo", { value: 0 });
+  await next("forbidden");
+  await db.signIn("app-token");
+  await next(0);
+});
+
+test("readCall is a read, and wrong calls are refused", async (t) => {
+  const { db, sent } = await open(t, "app-token");
+  assert.equal(await db.readCall("echo"), null);
+  assert.deepEqual(sent("read_call"), [{ name: "echo", args: {} }]);
+  await assert.rejects(db.call("echo"), /readCall/);
+  await assert.rejects(db.readCall("echo", [1]), { kind: "invalid" });
+  assert.throws(() => db.watchCall("echo", () => {}), { kind: "invalid" });
+  assert.throws(() => db.watchCall("echo", { value: NaN }, () => {}), { kind: "invalid" });
+  await record(db, "spending", {}).next("invalid");
+  await record(db, "missing", {}).next("not_found");
+});
+
+test("useCall compares arguments by content, and subscribes once despite errors", async (t) => {
+  const { db, sent } = await open(t);
+  const root = createRoot(document.createElement("div"));
+  t.after(() => root.unmount());
+  const results = [];
+  const last = () => results.at(-1);
+  const Probe = ({ args }) => void results.push(useCall(db, ...args));
+  const render = (...args) =>
+    flushSync(() => root.render(createElement(StrictMode, null, createElement(Probe, { args }))));
+
+  render("spending", null);
+  assert.deepEqual([last().loading, last().error], [false, undefined]);
+  render("spending", { group: "b" });
+  await until(() => last().error?.kind === "forbidden");
+  const subscriptions = sent("watch").length;
+  await db.set("expenses/b/1", { payer: "ben", cents: 7 });
+  await db.set(`members/b/${db.user}`, true);
+  await until(() => last().data?.Unknown === 7 && !last().error);
+  render("spending", { group: "b" }, { keepPreviousData: true });
+  assert.equal(sent("watch").length, subscriptions);
+
+  flushSync(() => void db.signIn("app-token"));
+  assert.deepEqual([last().loading, last().data], [true, undefined]);
+  render("echo", { value: [1] });
+  await until(() => last().data?.[0] === 1);
+  render("echo", { value: [null] }, { keepPreviousData: true });
+  assert.deepEqual([last().loading, last().data], [true, [1]]);
+  await until(() => last().data[0] === null);
+  render("echo", { value: [NaN] });
+  await until(() => last().error?.kind === "invalid");
+});

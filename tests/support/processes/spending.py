@@ -1,0 +1,39 @@
+"""A real node with the query function ``spending`` of docs/guide/query-functions.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.documents import ROOT, blocks
+from tests.support.processes.harness import Process
+from tests.support.processes.wire import create_with_rules
+
+GUIDE = ROOT / "docs/guide/query-functions.md"
+RULES = """
+auth.anonymous = "600/hour"
+keys."members/{group}/{user}".write = "{user}"
+keys."expenses/{group}/{id}".write = "anyone"
+keys."names/{user}".write = "anyone"
+"""
+ECHO = """
+from typing import Any
+
+@app.query
+def echo(context, value: Any = None, other: int = 0):
+    return value
+"""
+
+
+@contextmanager
+def spending_node(directory: Path) -> Iterator[Process]:
+    """Start the node. Its database is ``app``, and only the back end may use the query ``echo``."""
+    folder = directory / "app"
+    folder.mkdir(parents=True)
+    rules = RULES + blocks(GUIDE, "toml")[0]
+    (folder / "rules.toml").write_text(rules)
+    (folder / "functions.py").write_text(blocks(GUIDE, "python")[0] + ECHO)
+    with Process(directory / "node", variables={"NUN_APP": str(folder)}) as node:
+        create_with_rules(node, "app", rules)
+        yield node
