@@ -108,10 +108,10 @@ def _idle(bench: Bench, each: int) -> Row:
     with ExitStack() as running:
         plain = _start(bench, running)
         watched = _start(bench, running)
-        pages = [
-            _subscribe(running, watched, *map(_inbox, range(first, first + each)))
-            for first in range(0, 10 * each, each)
-        ]
+        pages = []
+        for first in range(0, 10 * each, each):
+            pages.append(_subscribe(running, watched, *map(_inbox, range(first, first + each))))
+            keep_open(pages)
         turns = [partial(_write_elsewhere, watched, pages), partial(_write_elsewhere, plain, [])]
         title = f"An unrelated write among {10 * each:,} subscriptions, beside none"
         return Row("functions-idle", title, "µs", *take_turns(turns, bench.settings.rounds))
