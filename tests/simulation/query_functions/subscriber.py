@@ -10,6 +10,7 @@ from typing import Any
 
 from nuntwist.protocol.jsonrpc.query_functions import window_name
 from nuntwist.testing import MemoryNode, PageConnection
+from nuntwist.watches.reruns import MAX_WAIT
 from tests.simulation.query_functions.model import History, Position
 from tests.support.memory_nodes.signed_tokens import NOW, signed
 
@@ -48,7 +49,7 @@ class Subscriber:
             for call in calls
         }
         self._ids = count()
-        self._requests: dict[int, tuple[str, dict[str, Any]]] = {}
+        self._requests: dict[int, tuple[str, dict[str, Any], float]] = {}
         self._since = ""
 
     def connect(self, node: MemoryNode) -> None:
@@ -68,7 +69,7 @@ class Subscriber:
         """Send a request without waiting for its response."""
         assert self.page is not None
         number = next(self._ids)
-        self._requests[number] = method, params
+        self._requests[number] = method, params, self.page.node.clock.seconds()
         self.page.send(json.dumps({"id": number, "method": method, "params": params}))
 
     def receive(self) -> bool:
@@ -89,13 +90,16 @@ class Subscriber:
         return is_usable
 
     def _on_response(self, message: Any) -> bool:
-        method, params = self._requests.pop(message["id"])
+        assert self.page is not None
+        method, params, sent_at = self._requests.pop(message["id"])
         if "error" in message:
             return method not in ("login", "watch")
         if method == "watch":
             self._since = message["result"]["position"]
             self._results[message["result"]["window"]].is_live = True
-        elif method == "set":
+        # A response stops waiting for the results after a time, or when the node disconnects.
+        is_late = self.page.node.clock.seconds() - sent_at >= MAX_WAIT
+        if method == "set" and not (is_late or self.page.closed):
             self._check_own_write(self._history.written_at[params["value"]["serial"]])
         return True
 

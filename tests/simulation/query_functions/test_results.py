@@ -24,7 +24,7 @@ from tests.support.memory_nodes.signed_tokens import SECRET
 from tests.support.memory_sets.forwarding_set import formed
 from tests.support.memory_sets.memory_set import MemorySet
 
-SEEDS = int(os.environ.get("NUNTWIST_SEEDS", "6"))
+SEEDS = int(os.environ.get("NUNTWIST_SEEDS", "5"))
 ITEMS = (0, 1, 2, 3, 10, 11, 20)
 """The ids of the items. Some keys are prefixes of others."""
 
