@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -27,9 +27,9 @@ from nuntwist.database.ranges import Range, Ranges, overlaps, union
 from nuntwist.errors import Error
 from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
 
-if TYPE_CHECKING:
-    from nuntwist.sessions.session import Session
-    from nuntwist.sessions.watch_set import ReadScope
+Session: TypeAlias = Any
+ReadScope: TypeAlias = Any
+"""These stand for the classes of the same names, whose import would make a cycle."""
 
 MAX_GROUPS: Final = 256
 """A larger read set joins fewer groups with shorter prefixes, because each group takes time and
