@@ -42,7 +42,7 @@ from nuntwist.operations.reads import (
 from nuntwist.pipeline.batches import Batches
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Watching
-from nuntwist.sessions.query_results import QueryResult
+from nuntwist.sessions.changes.query_results import QueryResult
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 from nuntwist.watches.index_cache import IndexCache

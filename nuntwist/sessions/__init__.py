@@ -27,8 +27,7 @@ In reading order:
 - ``lifecycle``      connects, closes and disconnects sessions, and selects their databases
 - ``subscriptions``  registers watches, turns a log entry into events, and limits watch memory
 - ``delivery``       sends responses and events once the log entries they depend on are visible
-- ``topics``         records changes for watchers of the JSON dialect, to be sent later
-- ``query_results``  the results of query functions, and what each has read
+- ``changes/``       records changes for watchers of the JSON dialect, to be sent later
 - ``guards``         detects when a rule condition that allowed a visitor's watch may have changed
 - ``eviction``       chooses the connections to close when a shared memory limit is exceeded
 - ``cpu_usage``      the CPU time that IP addresses and visitors have used recently

@@ -6,7 +6,8 @@ key may be merged into one. (Classic watchers get one event per write, from
 
 - A *position* identifies a point in the log. A client that was sent a position has the state of its
   watched keys at that point, and can resume from it after a reconnect.
-- A *topic* is a key, pattern or live query with its watchers (:mod:`nuntwist.sessions.topics`).
+- A *topic* is a key, pattern or live query with its watchers
+(:mod:`nuntwist.sessions.changes.topics`).
 - A *window* is the current result of a live query, or of a query function.
 - A *pass* sends the recorded changes of one topic to its watchers.
 - A session is *behind* if passes skip it, and it is brought up to date separately.

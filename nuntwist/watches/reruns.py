@@ -1,4 +1,5 @@
-"""Runs query functions again when their results are stale (:mod:`nuntwist.sessions.query_results`).
+"""Runs query functions again when their results are stale
+(:mod:`nuntwist.sessions.changes.query_results`).
 
 Reruns take place between batches, so each sees the state at one position. Together they get at most
 ``SHARE`` of the thread, and the IP address whose reruns have recently used the least time is first.
@@ -30,8 +31,8 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import MAX_CHARGE, Scheduler
 from nuntwist.errors import INTERNAL, CommandError, Error
 from nuntwist.protocol.jsonrpc.encoding import error_object
+from nuntwist.sessions.changes.query_results import QueryResult, ResultTopic, Run
 from nuntwist.sessions.cpu_usage import REMEMBERED, Usage
-from nuntwist.sessions.query_results import QueryResult, ResultTopic, Run
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.resume import position_of

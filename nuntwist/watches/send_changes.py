@@ -1,10 +1,10 @@
 """Sends changes to watchers of the JSON dialect. Under load, it merges them into fewer messages.
 
-A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the reactor iteration,
-each changed *topic* (a watched key, pattern or live query) begins a *pass* over its sessions. A
-session gets one message with the latest values for all its watches and the current log position, so
-it never sees part of a transaction at a position. Sessions that are missing the same changes share
-one encoded message.
+A write is only recorded (:mod:`nuntwist.sessions.changes.topics`). At the end of the reactor
+iteration, each changed *topic* (a watched key, pattern or live query) begins a *pass* over its
+sessions. A session gets one message with the latest values for all its watches and the current log
+position, so it never sees part of a transaction at a position. Sessions that are missing the same
+changes share one encoded message.
 
 A pass over many sessions runs in slices, and newly begun passes go first. Afterwards the topic
 *rests* for at least twice as long as the pass took, and changes during the rest are merged into the
@@ -32,10 +32,17 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.json_values import encode_entry
 from nuntwist.protocol.calls.requests import Transaction, Write
+from nuntwist.sessions.changes.topics import (
+    KeyTopic,
+    LiveTopic,
+    Source,
+    Topic,
+    WindowGroup,
+    WindowTopic,
+)
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
-from nuntwist.sessions.topics import KeyTopic, LiveTopic, Source, Topic, WindowGroup, WindowTopic
 from nuntwist.watches.catch_up import CatchUp
 from nuntwist.watches.notifications import BEHIND, Notifications
 from nuntwist.watches.reruns import Reruns

@@ -27,7 +27,7 @@ from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Returned, Watching
 from nuntwist.protocol.jsonrpc.query_functions import window_name
-from nuntwist.sessions.query_results import QueryResult, Run
+from nuntwist.sessions.changes.query_results import QueryResult, Run
 from nuntwist.sessions.session import Session
 from nuntwist.watches.resume import position_of
 

@@ -18,7 +18,7 @@ from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END, NEXT, clip, common_prefix, range_of
 from nuntwist.errors import SORTING, CommandError, ErrorKind, UsageError
 from nuntwist.operations.reads import Reads
-from nuntwist.sessions.query_results import ReadSet
+from nuntwist.sessions.changes.query_results import ReadSet
 from nuntwist.sessions.session import Session
 
 _WRITES: Final = ("set", "add", "merge", "remove", "remove_matching", "schedule", "cancel")

@@ -12,8 +12,8 @@ import pytest
 
 from nuntwist.app.queries.context import QueryContext
 from nuntwist.protocol.calls.requests import Concern
-from nuntwist.sessions import query_results
-from nuntwist.sessions.query_results import QueryResult
+from nuntwist.sessions.changes import query_results
+from nuntwist.sessions.changes.query_results import QueryResult
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from nuntwist.watches import reruns

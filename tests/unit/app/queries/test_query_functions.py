@@ -10,7 +10,7 @@ import pytest
 
 from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.limits import Limits
-from nuntwist.sessions.query_results import MAX_GROUPS
+from nuntwist.sessions.changes.query_results import MAX_GROUPS
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.busy_node import BusyClock, send
 from tests.support.memory_nodes.rules import Site

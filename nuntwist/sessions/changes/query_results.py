@@ -1,7 +1,7 @@
 """The results of query functions, and the reads on which each result depends.
 
-A result is delivered like the window of a live query (:mod:`nuntwist.sessions.topics`). Its *read
-set* joins the groups through which a write finds the windows that it affects::
+A result is delivered like the window of a live query (:mod:`nuntwist.sessions.changes.topics`). Its
+*read set* joins the groups through which a write finds the windows that it affects::
 
     write ──▶ WindowGroup ──▶ ReadRange ──▶ QueryResult (stale) ──▶ ResultTopic ──▶ sessions
 
@@ -25,7 +25,7 @@ from nuntwist.database.prefixes import adjust_count
 from nuntwist.database.queries.window import Difference
 from nuntwist.database.ranges import Range, Ranges, overlaps, union
 from nuntwist.errors import Error
-from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
+from nuntwist.sessions.changes.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
 
 Session: TypeAlias = Any
 ReadScope: TypeAlias = Any
