@@ -121,9 +121,13 @@ def thread_times() -> Times:
 @dataclass(slots=True)
 class Stopwatch:
     """Measures how long a call of application code has been computing or blocking. It is read at
-    each timer signal."""
+    each timer signal.
+
+    :ivar offset: the seconds for which the call had already run at ``first``.
+    """
 
     first: Times
+    offset: float = 0.0
     _latest: float | None = None
     _elapsed: float = 0.0
 
@@ -137,7 +141,7 @@ class Stopwatch:
         # the CPU time still shows it.
         self._elapsed += min(now.monotonic - previous, 2 * TICK_SECONDS)
         starved = now.starved - self.first.starved
-        return max(now.cpu - self.first.cpu, self._elapsed - starved)
+        return self.offset + max(now.cpu - self.first.cpu, self._elapsed - starved)
 
 
 @dataclass(slots=True)
@@ -167,7 +171,7 @@ class TimeLimit:
         self._fatal_seconds = 0.0
         self._needs_timer = False
         self._name: str | None = None
-        self._is_query = False
+        self._query_began: float | None = None
         self._long_step: _LongStep | None = None
         self._used_up_at: dict[str, float] = {}
 
@@ -222,11 +226,11 @@ class TimeLimit:
 
     def run_query(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
         """Call a function as :meth:`run` does, but limit it to ``QUERY_SECONDS``."""
-        self._is_query = True
+        self._query_began = time.monotonic()
         try:
             return self.run(name, function, *arguments)
         finally:
-            self._is_query = False
+            self._query_began = None
 
     @types.coroutine
     def run_steps(
@@ -270,7 +274,10 @@ class TimeLimit:
         step = self._long_step
         if step is None:
             limit = self._limit_of(name, now.monotonic)
-            self._long_step = _LongStep(Stopwatch(now), limit, sys.gettrace())
+            # The limit of a query is only two ticks, so the time before the first one matters.
+            began = now.monotonic if self._query_began is None else self._query_began
+            stopwatch = Stopwatch(now, offset=min(now.monotonic - began, TICK_SECONDS))
+            self._long_step = _LongStep(stopwatch, limit, sys.gettrace())
             return
         seconds = step.stopwatch.read(now)
         if seconds < max(step.limit, step.repeat_at):
@@ -295,7 +302,7 @@ class TimeLimit:
             raise Interrupted(step.reason)
 
     def _limit_of(self, name: str, now: float) -> float:
-        if self._is_query:
+        if self._query_began is not None:
             return min(QUERY_SECONDS, self._seconds)
         same_name_at = self._used_up_at.get(name, -math.inf)
         any_name_at = max(self._used_up_at.values(), default=-math.inf)
@@ -310,7 +317,7 @@ class TimeLimit:
             line = own_frames[0].f_lineno or code.co_firstlineno
             place = f"{os.path.basename(code.co_filename)}, line {line}"
         reason = f"interrupted in {place}, after blocking the node for {limit:g} s"
-        if limit < self._seconds and not self._is_query:
+        if limit < self._seconds and self._query_began is None:
             reason += f" (the limit is lower because code has just blocked for {self._seconds:g} s)"
         return reason
 

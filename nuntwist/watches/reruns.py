@@ -153,7 +153,8 @@ class Reruns:
         """
         result = topic.result
         is_backing_off = result.is_unavailable and result.timer is not None
-        if result.match() and not is_backing_off:
+        has_other_limits = result.refused_address not in (None, session.identity.address)
+        if result.match() and (has_other_limits or not is_backing_off):
             index_built = self._run(result, session)
             if index_built is not None:
                 return index_built
@@ -163,24 +164,35 @@ class Reruns:
 
     def _rerun(self, result: QueryResult) -> None:
         self._dequeue(result)
-        suspended = self._subscriptions.suspended
-        for session in result.sessions():
-            if not (session in suspended or session.status.closed or session.status.revoked):
-                break
-        else:
+        if (session := self._choose_subscriber(result)) is None:
             return
         if (index_built := self._run(result, session)) is not None:
             self._awaiting_index.add(result)
-            index_built.addBoth(self._end_index_wait, result)
+            index_built.addBoth(self._end_index_wait, result, session)
+
+    def _choose_subscriber(self, result: QueryResult) -> Session | None:
+        """Return the session on whose behalf a result runs; None if all are about to leave."""
+        suspended = self._subscriptions.suspended
+        chosen = None
+        for session in result.sessions():
+            if not (session in suspended or session.status.closed or session.status.revoked):
+                chosen = session
+                if session.identity.address != result.refused_address:
+                    break
+        return chosen
 
     def _run(self, result: QueryResult, session: Session) -> Deferred[None] | None:
         began = self._scheduler.seconds()
         run = result.run(session)
         if run.index_built is None and result.topics:
-            self._store(result, run, is_slow=self._scheduler.seconds() - began > QUERY_SECONDS)
+            is_slow = self._scheduler.seconds() - began > QUERY_SECONDS
+            self._store(result, run, session, is_slow)
         return run.index_built
 
-    def _store(self, result: QueryResult, run: Run, is_slow: bool = False) -> None:
+    def _store(
+        self, result: QueryResult, run: Run, session: Session, is_slow: bool = False
+    ) -> None:
+        result.refused_address = session.identity.address if run.is_temporary else None
         self._dequeue(result)
         result.follow(run.reads, self._subscriptions.groups)
         if isinstance(run.outcome, Error):
@@ -242,6 +254,9 @@ class Reruns:
         self._scheduler.open_turn()
 
     def _set_backoff(self, result: QueryResult, is_needed: bool) -> None:
+        # A run for a new subscriber must not lengthen the pause of the others.
+        if is_needed and result.timer is not None:
+            return
         cancel_timer(result.timer)
         if is_needed:
             result.backoff = min(max(2 * result.backoff, MIN_BACKOFF), MAX_BACKOFF)
@@ -256,13 +271,15 @@ class Reruns:
             result.invalidate()
             self._scheduler.open_turn()
 
-    def _end_index_wait(self, failure: Failure | None, result: QueryResult) -> None:
+    def _end_index_wait(
+        self, failure: Failure | None, result: QueryResult, session: Session
+    ) -> None:
         self._awaiting_index.discard(result)
         if failure is None:
             result.invalidate()
         elif result.topics:
             error = failure.value.error if isinstance(failure.value, CommandError) else INTERNAL
-            self._store(result, Run(error, reads={}, is_temporary=True))
+            self._store(result, Run(error, reads={}, is_temporary=True), session)
         self._scheduler.open_turn()
 
     # -- a session's own writes --------------------------------------------------------------

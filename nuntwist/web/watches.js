@@ -12,10 +12,11 @@ import { cloneOf, compare, copyOf, encode, encodeWhere, matches } from "./values
  * and restarts it. `isTouched` says that its live query's result or the pending writes of its
  * pattern may have changed, and `isShown` that it has had a result. A listener has `hear`, its
  * message callback. `refusal` is the kind of the error that was last reported, until the node
- * accepts the watch.
+ * accepts the watch. `timer` tries a watch again that has exceeded a rate.
  * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isNotified?: boolean,
  *   isTouched?: boolean, isShown?: boolean, show?: (changed: Set<string>) => void,
- *   reset?: () => void, hear?: Function, onError?: OnError, refusal?: string}} Watch */
+ *   reset?: () => void, hear?: Function, onError?: OnError, refusal?: string,
+ *   timer?: ReturnType<typeof setTimeout>}} Watch */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const FRAME_MS = 100;
@@ -114,11 +115,15 @@ export class Watches {
 
   /** Try the refused watches again, because a login may have brought other rights. */
   retry() {
-    for (const watch of this.#refused) {
-      this.#watches.add(watch);
-      this.#state.watch(watch.name, { ...watch.source });
-    }
-    this.#refused.clear();
+    for (const watch of [...this.#refused]) this.#retry(watch);
+  }
+
+  /** @param {Watch} watch */
+  #retry(watch) {
+    clearTimeout(watch.timer);
+    if (!this.#refused.delete(watch)) return;
+    this.#watches.add(watch);
+    this.#state.watch(watch.name, { ...watch.source });
   }
 
   /** Begin a watch; returns a function that ends it.
@@ -308,15 +313,18 @@ export class Watches {
   }
 
   /** Call `onError` of the watches that the node has refused, unless the same kind of error was
-   * already reported. A watch is retried after the next login if that can help, and ends otherwise.
+   * already reported. A watch is retried after the next login, or after the wait of a rate limit,
+   * if that can help. Otherwise it ends.
    * @param {string | undefined} name of their subscription; undefined for all
    * @param {NuntwistError} error */
   refuse(name, error) {
     const refused = [...this.#watches].filter((watch) => name === undefined || watch.name === name);
-    const mayRecover = isAboutRights(error) || error.kind === "not_found";
+    const wait = error.data.retry_after_ms;
+    const mayRecover = isAboutRights(error) || error.kind === "not_found" || wait > 0;
     for (const watch of refused) {
       this.#watches.delete(watch);
       if (mayRecover) this.#refused.add(watch);
+      if (wait > 0) watch.timer = setTimeout(() => this.#retry(watch), wait);
     }
     for (const ended of new Set(refused.map((watch) => watch.name))) this.#state.unwatch(ended);
     for (const watch of refused) {
@@ -336,6 +344,7 @@ export class Watches {
     this.#ended ??= error;
     const watches = [...this.#watches];
     this.#watches.clear();
+    for (const { timer } of this.#refused) clearTimeout(timer);
     this.#refused.clear();
     for (const { reset, onError } of isRefused ? watches : []) {
       if (isAboutRights(error)) reset?.();
@@ -355,6 +364,7 @@ export class Watches {
       this.notifySoon();
     }
     return () => {
+      clearTimeout(watch.timer);
       this.#refused.delete(watch);
       if (!this.#watches.delete(watch)) return;
       if (![...this.#watches].some((other) => other.name === name)) this.#state.unwatch(name);

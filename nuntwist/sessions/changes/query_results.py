@@ -138,6 +138,8 @@ class QueryResult:
     :ivar backoff: the seconds of the pause after its last run; 0 if that run needed no pause.
     :ivar timer: ends that pause.
     :ivar is_unavailable: whether the last run has ended with a temporary error.
+    :ivar refused_address: the address for which the last run was refused an index. The limits of
+        indexes apply to each address, so a run for another subscriber may succeed.
     """
 
     tracker: ChangeTracker
@@ -158,6 +160,7 @@ class QueryResult:
     backoff: float = 0.0
     timer: IDelayedCall | None = None
     is_unavailable: bool = False
+    refused_address: str | None = None
     _read_bytes: int = 0
 
     def sessions(self) -> Iterator[Session]:

@@ -140,3 +140,13 @@ test("useCall compares arguments by content, and subscribes once despite errors"
   render("echo", { value: [NaN] });
   await until(() => last().error?.kind === "invalid");
 });
+
+test("a watch that exceeds the rate begins when the rate allows it", async (t) => {
+  const { db } = await open(t);
+  const errors = [];
+  const values = new Set();
+  for (const value of [1, 2, 3, 4, 5, 6])
+    db.watchCall("limited", { value }, (result) => values.add(result), ({ kind }) => errors.push(kind));
+  await until(() => values.size === 6);
+  assert.ok(errors.every((kind) => kind === "rate_limited"));
+});

@@ -16,12 +16,19 @@ auth.anonymous = "600/hour"
 keys."members/{group}/{user}".write = "{user}"
 keys."expenses/{group}/{id}".write = "anyone"
 keys."names/{user}".write = "anyone"
+[functions.limited]
+call = "anyone"
+rate = "4/second"
 """
 ECHO = """
 from typing import Any
 
 @app.query
 def echo(context, value: Any = None, other: int = 0):
+    return value
+
+@app.query
+def limited(context, value: int):
     return value
 """
 

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
+import signal
+from types import SimpleNamespace
+
 import pytest
 
-from nuntwist.base.time_limit import TICK_SECONDS, Stopwatch, Times
+from nuntwist.base import time_limit
+from nuntwist.base.time_limit import TICK_SECONDS, Interrupted, Stopwatch, TimeLimit, Times
 
 
 def after_a_second_of_ticks(*, cpu: float, starved: float) -> float:
@@ -29,3 +34,22 @@ def test_a_suspended_process_is_charged_two_ticks() -> None:
 
 def test_computing_counts_although_no_tick_has_arrived() -> None:
     assert Stopwatch(Times(0.0, 0.0, 0.0)).read(Times(3.0, 3.0, 0.0)) == 3.0
+
+
+def test_a_query_is_charged_for_the_time_before_the_first_tick(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    limit = TimeLimit()
+    monkeypatch.setattr(limit, "_seconds", 1.0)
+    ticks: list[float] = []
+    monkeypatch.setattr(time_limit, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr(time_limit, "thread_times", lambda: Times(ticks[-1], ticks[-1], 0.0))
+
+    def query() -> None:
+        for seconds in (0.04, 0.09, 0.139, 0.19):
+            ticks.append(seconds)
+            limit._tick(signal.SIGALRM, inspect.currentframe())
+
+    with pytest.raises(Interrupted):
+        limit.run_query("query", query)
+    assert ticks[-1] == 0.139

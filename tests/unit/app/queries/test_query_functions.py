@@ -346,3 +346,36 @@ def test_a_result_is_not_shared_after_its_array_index_became_unreadable(
     site.set({"n/hidden": [1]})
     site.node.clock.advance(2)
     assert results(page) == [1]
+
+
+@pytest.mark.parametrize("joins_first", [False, True])
+def test_the_index_limit_of_one_address_does_not_block_a_shared_result(joins_first: bool) -> None:
+    def body(context: QueryContext) -> Any:
+        return context.get("open") and context.count(f"{site.runs[-1]}/*", where={"a": 1})
+
+    site = QuerySite(body, indexes=8)
+    other = site.visitor("bob")
+    other.protocol.session.identity.peer = "192.0.2.7:1"
+    other.protocol.session.identity.set_address("192.0.2.7")
+    for room in "bc":
+        site.back_end.call("watch", query={"pattern": f"{room}/*", "where": {"a": 1}, "limit": 1})
+    site.watcher("ann", "public")
+    if joins_first:
+        watch(other, "public")
+    site.set({"open": True})
+    if joins_first:
+        site.node.clock.advance(1.1)
+    else:
+        watch(other, "public")
+    assert results(other)[-1] == 0
+
+
+def test_new_subscribers_do_not_lengthen_the_pause_of_a_slow_result() -> None:
+    site = QuerySite(lambda context: context.get("x"))
+    site.seconds = 0.11
+    page = site.watcher("ann", "public")
+    for number in range(4):
+        watch(site.back_end, "public")
+        site.set({"x": number})
+    site.node.clock.advance(1.1)
+    assert results(page)[-1] == 3
