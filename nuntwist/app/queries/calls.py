@@ -159,8 +159,12 @@ class Queries:
         seconds = self._reads.clock.seconds() - began
         self._calls.counters.note_call(database.name, "query", function.name, seconds)
         # A later query of this run may have evicted the index of an earlier one.
-        if is_watched and not all(index.is_complete for index, _, _ in recording.reads):
-            return Run(_TOO_MANY_INDEXES, {}, is_temporary=True, index_built=recording.index_built)
+        needs_indexes = is_watched or recording.index_built is not None
+        if needs_indexes and not all(index.is_complete for index, _, _ in recording.reads):
+            # Do not wait for the new index, because the next run would evict it in turn.
+            if recording.index_built is not None:
+                recording.index_built.addErrback(lambda failure: failure.trap(CommandError))
+            return Run(_TOO_MANY_INDEXES, {}, is_temporary=True)
         return Run(
             outcome=staged.failure or outcome,
             reads=recording.reads,

@@ -15,6 +15,7 @@ export type Watch = {
     hear?: Function;
     onError?: OnError;
     refusal?: string;
+    timer?: ReturnType<typeof setTimeout>;
 };
 /** The watches and listeners of a client. */
 export declare class Watches {
@@ -58,7 +59,8 @@ export declare class Watches {
      *   shown would be overwritten by the next one. */
     notify(isTyping?: boolean): void;
     /** Call `onError` of the watches that the node has refused, unless the same kind of error was
-     * already reported. A watch is retried after the next login if that can help, and ends otherwise.
+     * already reported. A watch is retried after the next login, or after the wait of a rate limit,
+     * if that can help. Otherwise it ends.
      * @param {string | undefined} name of their subscription; undefined for all
      * @param {NuntwistError} error */
     refuse(name: string | undefined, error: NuntwistError): void;

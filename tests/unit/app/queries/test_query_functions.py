@@ -379,3 +379,12 @@ def test_new_subscribers_do_not_lengthen_the_pause_of_a_slow_result() -> None:
         site.set({"x": number})
     site.node.clock.advance(1.1)
     assert results(page)[-1] == 3
+
+
+def test_large_indexes_that_evict_each_other_are_not_built_again_and_again() -> None:
+    site = QuerySite(lambda c: [c.count("n/*", where={field: 1}) for field in "abc"], indexes=8)
+    site.fill(3_000)
+    refusal = site.visitor("ann").call("read_call", name="private")
+    assert "no room for all the indexes" in refusal["message"]
+    assert "no room for all the indexes" in results(site.watcher())[0]
+    assert len(site.runs) <= 6
