@@ -11,10 +11,11 @@ import pytest
 from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.limits import Limits
 from nuntwist.sessions.changes.query_results import MAX_GROUPS
-from nuntwist.testing import MemoryNode, PageConnection
+from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
 from tests.support.memory_nodes.busy_node import BusyClock, send
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_nodes.signed_tokens import signed
+from tests.support.memory_sets.sites import World
 
 RULES = """
 [auth]
@@ -323,6 +324,7 @@ def test_a_response_waits_briefly_for_own_results(own_results: int, is_complete:
         watch(page, room=f"r{number}")
     windows(page)
     site.seconds = 0.01
+    site.node.page("d", "t").call("set", key="x", value=0)
     send(page, "set", key="x", value=1)
     site.node.clock.advance(0.215)
     messages = page.messages()
@@ -388,3 +390,21 @@ def test_large_indexes_that_evict_each_other_are_not_built_again_and_again() -> 
     assert "no room for all the indexes" in refusal["message"]
     assert "no room for all the indexes" in results(site.watcher())[0]
     assert len(site.runs) <= 6
+
+
+def test_a_write_at_a_linked_site_changes_a_result() -> None:
+    app = App("shop")
+
+    @app.query
+    def red(context: QueryContext) -> list[str]:
+        return list(context.query("n/*", where={"tags[]": "red"}))
+
+    world = World()
+    here = world.site("here", plugins=[app])
+    there = world.site("there")
+    here.link(there)
+    page = here.node.page("shop", PASSWORD, user=USER)
+    watch(page, "red")
+    there.do('set n/1 {"tags":["blue","red"]}')
+    world.run()
+    assert results(page) == [[], ["n/1"]]
