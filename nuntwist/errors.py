@@ -110,6 +110,10 @@ UNCOMMITTED: Final = Error(
     b"unavailable: the result depends on a write that no majority has confirmed",
     retry=True,
 )
+LINKED_FILES: Final = Error(
+    ErrorKind.INVALID,
+    b"links do not carry files, so a linked database cannot have rules with `file`",
+)
 SORTING: Final = Error(
     ErrorKind.UNAVAILABLE, b"this node is building its key index: try again soon", retry=True
 )

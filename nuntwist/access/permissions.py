@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nuntwist.database.patterns import matches
+from nuntwist.database.queries.patterns import matches
 from nuntwist.database.ranges import NEXT, Ranges, intersection, range_of, union
 from nuntwist.errors import CommandError, ErrorKind
 

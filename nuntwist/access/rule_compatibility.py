@@ -16,9 +16,11 @@ from nuntwist.errors import CommandError
 
 NEW_SETTINGS: Final = (
     "auth.accounts",
+    "auth.file_quota",
     "auth.growth",
     "auth.providers.*.guest",
     "functions",
+    "keys.*.file",
     "keys.*.updated",
     "keys.*.where.[]",
 )

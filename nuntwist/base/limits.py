@@ -174,6 +174,7 @@ class Limits:
     :ivar key: bytes of a key that is set or watched.
     :ivar quota: the maximum size of each database.
     :ivar memory: the maximum estimated memory of all databases, in bytes; 0 for unlimited.
+    :ivar file_bytes: bytes of the uploaded files of one database; 0 for no limit.
     :ivar jobs: stored jobs of one database, in any state.
     :ivar output_high_water: bytes of replies that one session may produce in a reactor iteration.
         Its next commands wait until a later one, and until those replies were read.
@@ -223,6 +224,7 @@ class Limits:
     key: int = 4096
     quota: Quota = UNLIMITED
     memory: int = 0
+    file_bytes: int = 100 << 30
     jobs: int = 100_000
     output_high_water: int = 256 << 10
     output_limit: int = OUTPUT_LIMIT

@@ -413,6 +413,10 @@ class Settings:
         "Estimated memory of all data, beyond which writes that add data are refused; 0 for no"
         " limit. auto is half of the memory that an empty process leaves free",
     )
+    max_files_size: int = setting(
+        "NUN_MAX_FILES_SIZE", size(0, 1 << 60), "100GiB",
+        "Quota for the uploaded files of each database; 0 for no limit",
+    )
     max_database_size: int = setting(
         "NUN_MAX_DATABASE_SIZE", size(0, 1 << 50), "0",
         "Quota for the keys and values of each database; 0 for no limit. It allows one key for"

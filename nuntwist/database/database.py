@@ -21,6 +21,7 @@ from nuntwist.base.heap import permanent_dicts
 from nuntwist.base.limits import Usage
 from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.expired_sessions import EXPIRED_PREFIX, ExpiredSessions
+from nuntwist.database.files import FILE_PREFIX, StoredFiles, named_file
 from nuntwist.database.jobs import StoredJobs
 from nuntwist.database.key_index import KeyIndex
 from nuntwist.database.lifetimes import Lifetimes
@@ -78,6 +79,7 @@ SERVER_PREFIXES = (
     LINK_PREFIX,
     JOB_PREFIX,
     JOBS_HELD_KEY,
+    FILE_PREFIX,
 )
 """Prefixes of internal keys. Only the server writes them, and they have no meaning in another
 replica set."""
@@ -148,6 +150,7 @@ class StoredDatabase:
     :ivar arbiters: the sessions on this node that have offered to decide version conflicts.
     :ivar lifetimes: the TTLs and owners of its expiring and ephemeral keys.
     :ivar jobs: the entries of its stored jobs, by key.
+    :ivar files: the records of its uploaded files.
     :ivar links: its replication state with other sites; None if it is not linked.
     :ivar sessions: the size of each key that saves responses for retried writes
         (``SESSION_PREFIX``), least recently written first. It is an OrderedDict because a plain
@@ -182,6 +185,7 @@ class StoredDatabase:
     arbiters: dict[Session, None] = field(default_factory=dict)
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
     jobs: StoredJobs = field(default_factory=StoredJobs)
+    files: StoredFiles = field(default_factory=StoredFiles)
     links: LinkState | None = None
     sessions: OrderedDict[bytes, int] = field(default_factory=OrderedDict)
     session_bytes: int = 0
@@ -221,6 +225,14 @@ class StoredDatabase:
         """The value of a key; None if it has none."""
         entry = self.find(key)
         return None if entry is None else entry[VALUE]
+
+    def file_of(self, key: bytes) -> str | None:
+        """Return the id of the file that a key has; None if it has none."""
+        file_id = named_file(self.value(key) or b"")
+        record = self.files.records.get(file_id)
+        if record is None or record.expires or record.key.encode() != key:
+            return None
+        return file_id
 
     def store(self, entry: LogEntry) -> LogEntry | None:
         """Apply a SET or REMOVE log entry.
@@ -376,6 +388,8 @@ class StoredDatabase:
             self._index_session(key, value)
         elif key.startswith(JOB_PREFIX):
             self.jobs.apply(entry)
+        elif key.startswith(FILE_PREFIX):
+            self.files.update(key, value)
         elif key == RULES_KEY:
             self.rules = value
 

@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Action
+from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
@@ -26,7 +27,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import LAG_PREFIX, LINEAGE_KEY, LINK_PREFIX, PEER_PREFIX
 from nuntwist.database.versions import version_of
-from nuntwist.errors import SORTING, CommandError, ErrorKind
+from nuntwist.errors import LINKED_FILES, SORTING, CommandError, ErrorKind
 from nuntwist.links.dialer import Dial, Dialer
 from nuntwist.links.exchange import Exchange, Parts, agreed_lineage_id, check_room
 from nuntwist.links.messages import Hello, LinkEnded, decode, malformed, parse_frame
@@ -279,6 +280,8 @@ class Links(NodePart):
             return site, Hello(site.links.site, site.links.lineage_id, site.links.is_open, limit)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be linked")
+        if (rules := rules_of(database)) is not None and rules.has_files:
+            raise CommandError(LINKED_FILES)
         if database.links is not None:
             text = b"the database is still removing its old links: try again soon"
             raise CommandError(text, ErrorKind.UNAVAILABLE)

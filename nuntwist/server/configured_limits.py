@@ -146,6 +146,7 @@ def node_limits(config: NodeConfig, *, has_app_process: bool = False) -> Limits:
         partitions=config.s3_number_of_partitions,
         quota=Quota(config.max_keys, config.max_database_size),
         memory=memory_limit(config, has_app_process=has_app_process),
+        file_bytes=config.max_files_size,
         jobs=config.max_jobs,
     )
 

@@ -61,6 +61,7 @@ from nuntwist.operations.admin.status import Status
 from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
 from nuntwist.operations.connection import Connection
+from nuntwist.operations.files import FileOperations
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.in_process.local_driver import CallFromThread
 from nuntwist.operations.in_process.local_requests import LocalRequests
@@ -431,6 +432,7 @@ class Node:
             self.presence,
             self.rules,
             watches,
+            FileOperations(self.writer, check_room=lambda size: None),
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             Connection(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nuntwist.access.permissions import Permissions
 from nuntwist.database.json_values import whole_number
-from nuntwist.database.patterns import matches
+from nuntwist.database.queries.patterns import matches
 from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
 from nuntwist.errors import CommandError
 from nuntwist.operations.connection import MAX_MS, parse_concern

@@ -19,7 +19,7 @@ PACKAGE = ROOT / "nuntwist"
 BASE = {"", "base", "errors", "interfaces", "config"}
 PURE = BASE | {"database", "access", "protocol"}
 PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
-OPERATIONS = PIPELINE | {"client", "links", "storage", "operations"}
+OPERATIONS = PIPELINE | {"client", "files", "links", "storage", "operations"}
 TOP = OPERATIONS | {"net", "cluster", "server", "app"}
 
 MAY_IMPORT = {
@@ -35,9 +35,10 @@ MAY_IMPORT = {
     "watches": PURE | {"sessions", "commit"},
     "pipeline": PIPELINE,
     "storage": PIPELINE,
+    "files": PIPELINE | {"storage"},
     "links": PIPELINE | {"storage", "client"},
     "operations": OPERATIONS,
-    "net": PIPELINE | {"operations", "app"},
+    "net": PIPELINE | {"operations", "app", "files"},
     "cluster": PIPELINE | {"storage", "net"},
     "web": set(),
     "accounts": {"errors"},

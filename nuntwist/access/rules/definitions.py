@@ -15,6 +15,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.access.rules.expressions import Expression
 from nuntwist.access.rules.schemas import Schema
 from nuntwist.access.rules.templates import KeyForm, Template
+from nuntwist.database.files import FILE_FIELD
 from nuntwist.database.queries.array_index import is_array
 from nuntwist.database.ranges import Ranges, range_of, union
 
@@ -40,6 +41,23 @@ DEFAULT_RATE: Final = Rate(50, 1, "50/second")
 DEFAULT_UPLOAD: Final = Rate(1 << 20, 60, "1MiB/minute")
 DEFAULT_GROWTH: Final = Rate(64 << 20, 3_600, "64MiB/hour")
 DEFAULT_MAX_BYTES: Final = 64 << 10
+DEFAULT_FILE_BYTES: Final = 10 << 20
+DEFAULT_FILE_QUOTA: Final = 1 << 30
+
+
+class FileRule(NamedTuple):
+    """The files that the keys of a template may have.
+
+    :ivar types: media types such as ``image/png`` or ``image/*``; empty for all.
+    """
+
+    max_bytes: int
+    types: tuple[str, ...]
+
+    def allows_type(self, media_type: str) -> bool:
+        """Whether a media type, in lower case and without parameters, is allowed."""
+        wildcard = media_type.partition("/")[0] + "/*"
+        return not self.types or media_type in self.types or wildcard in self.types
 
 
 class Term(NamedTuple):
@@ -92,6 +110,7 @@ class KeyRule:
     :ivar order_by: the paths of the fields by which visitors may order a query.
     :ivar where: the combinations of fields by which visitors may filter a query, each sorted.
     :ivar requirements: the ``require`` entries, by action. A write must satisfy all of them.
+    :ivar file: the limits of a key's file; None if the keys have no files.
     :ivar node_fields: the dotted paths of all fields that the node writes.
     :ivar array_filters: the combinations in ``where`` that include an array.
     """
@@ -109,11 +128,14 @@ class KeyRule:
     max_bytes: int = DEFAULT_MAX_BYTES
     ephemeral: bool = False
     requirements: Mapping[str, Sequence[Requirement]] = field(default_factory=dict)
+    file: FileRule | None = None
     node_fields: tuple[str, ...] = field(init=False)
     array_filters: list[tuple[tuple[str, ...], ...]] = field(init=False)
 
     def __post_init__(self) -> None:
         self.node_fields = (*filter(None, (self.owner, self.created, self.updated)), *self.counts)
+        if self.file is not None:
+            self.node_fields += (FILE_FIELD,)
         self.array_filters = [paths for paths in sorted(self.where) if any(map(is_array, paths))]
 
     @property
@@ -138,7 +160,7 @@ class KeyRule:
             described["updated"] = self.updated
         if self.owner is not None and principal.is_visitor:
             initial[self.owner] = principal.name
-        settable = [path for path in self.node_fields if path not in self.counts]
+        settable = [path for path in (self.owner, self.created, self.updated) if path]
         if settable and not principal.is_visitor:
             described["settable"] = settable
         return described
@@ -187,6 +209,7 @@ class Rules:
     :param upload: the rate at which one user may write bytes.
     :param growth: the rate at which the visitors of one address may increase the size of the stored
         data; None for no limit.
+    :param file_quota: the bytes of files that the visitors of one address may upload in a day.
     :param superusers: a visitor who meets one of these conditions may do every action.
     :param banned: a visitor who meets one of these conditions may do no action.
     :param claims: the names of the JWT claims that ``require`` expressions can read.
@@ -195,6 +218,7 @@ class Rules:
     :ivar accounts: whether the rules have the table ``[auth.accounts]``.
     :ivar granting: the conditions of all templates and functions, and those of ``superusers``.
     :ivar has_requirements: whether any template has a ``require`` entry.
+    :ivar has_files: whether any template has the setting ``file``.
     :ivar has_node_fields: whether any template has server-written fields, such as the owner.
     :ivar counting: the key rules whose values have a field that counts other keys.
     :ivar roles: the roles that occur in any condition or requirement.
@@ -212,6 +236,7 @@ class Rules:
         providers: Sequence[Provider] = (),
         *,
         growth: Rate | None = DEFAULT_GROWTH,
+        file_quota: int = DEFAULT_FILE_QUOTA,
         superusers: tuple[Condition, ...] = (),
         banned: tuple[Condition, ...] = (),
         claims: Sequence[str] = (),
@@ -222,6 +247,8 @@ class Rules:
         self.anonymous = anonymous
         self.upload = upload
         self.growth = growth
+        self.file_quota = file_quota
+        self.has_files = any(rule.file for rule in keys)
         self.providers = providers
         self.accounts = any(provider.is_accounts_server for provider in providers)
         self.claims = claims

@@ -17,6 +17,8 @@ from twisted.logger import Logger
 
 from nuntwist.access.rules.definitions import (
     ACTIONS,
+    DEFAULT_FILE_BYTES,
+    DEFAULT_FILE_QUOTA,
     DEFAULT_GROWTH,
     DEFAULT_MAX_BYTES,
     DEFAULT_RATE,
@@ -24,6 +26,7 @@ from nuntwist.access.rules.definitions import (
     FUNCTION_NAME,
     UNREADABLE_DIGEST,
     Condition,
+    FileRule,
     KeyRule,
     Provider,
     Rate,
@@ -58,6 +61,7 @@ _UNITS: Final = {"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 _SIZE: Final = re.compile(r"([1-9][0-9]{0,11}) ?(|B|KiB|MiB|GiB)")
 _NAME: Final = re.compile(r"[A-Za-z][\w-]{0,31}", re.ASCII)
 _STYLESHEET: Final = re.compile(r"(/|https://)[\w.~-][!-~]*", re.ASCII)
+_MEDIA_RANGE: Final = re.compile(r"[\w.+-]+/(?:\*|[\w.+-]+)", re.ASCII)
 _NOT_IN_FIELDS: Final = re.compile(r'["\\\x00-\x1f]')
 _WRITES: Final = ("create", "update", "delete")
 _Value = TypeVar("_Value")
@@ -133,6 +137,7 @@ def parse(text: str, is_stored: bool = False) -> Rules:
     anonymous = auth.get("anonymous", parse_rate)
     upload = auth.get("upload", _byte_rate)
     growth = auth.get("growth", _growth) or DEFAULT_GROWTH
+    file_quota = auth.get("file_quota", _size) or DEFAULT_FILE_QUOTA
     providers = [
         _provider(*named_table, is_stored)
         for named_table in auth.table("providers").tables(16).items()
@@ -169,6 +174,7 @@ def parse(text: str, is_stored: bool = False) -> Rules:
         upload=upload or DEFAULT_UPLOAD,
         providers=providers,
         growth=None if growth == "off" else growth,
+        file_quota=file_quota,
         claims=claims,
         functions={name: _function_rule(name, table) for name, table in functions.items()},
         **for_all,
@@ -386,6 +392,7 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
         max_bytes=table.get("max_bytes", _size) or DEFAULT_MAX_BYTES,
         ephemeral=table.get("ephemeral", partial(_typed, bool, "true or false")) or False,
         requirements=table.get("require", partial(_requirements, template)) or {},
+        file=table.get("file", lambda _: _file_rule(table.table("file"))),
     )
     # Server-written fields (owner, timestamps, counts) are removed from a stored value before
     # schema validation, but not from a published message. So the schema can apply to them only if
@@ -398,12 +405,28 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
             "",
             "owner, created and updated must not contain quotes, backslashes or control characters",
         )
+    if rule.file and [path.partition(".")[0] for path in rule.node_fields].count("file") > 1:
+        table.fail("file", "this setting needs the field `file` for itself")
     paths = sorted(f"{path}." for path in rule.node_fields)
     if any(other.startswith(path) for path, other in pairwise(paths)):
         table.fail(
             "", "owner, created, updated and counts must name different fields, none within another"
         )
     return rule
+
+
+def _file_rule(table: _Table) -> FileRule:
+    max_bytes = table.get("max_bytes", _size) or DEFAULT_FILE_BYTES
+    types = table.get("types", _media_types) or ()
+    table.finish()
+    return FileRule(max_bytes, types)
+
+
+def _media_types(value: object) -> tuple[str, ...]:
+    types = tuple(text.lower() for text in _texts(value))
+    if not types or not all(map(_MEDIA_RANGE.fullmatch, types)):
+        raise ValueError('this must list media types, such as ["image/png", "video/*"]')
+    return types
 
 
 def _function_rule(name: str, table: _Table) -> KeyRule:

@@ -93,10 +93,10 @@ def _of_key(rule: KeyRule, schema: dict[str, Any] | None) -> dict[str, str]:
     if rule.node_fields:
         schema = {**(schema or {}), "type": "object"}
     written = type_of(schema)
-    node_fields = [
-        _at_path(path, "string | null" if path == rule.owner else "number")
-        for path in rule.node_fields
-    ]
+    types = {rule.owner: "string | null"}
+    if rule.file is not None:
+        types["file"] = "{ id: string; size: number; type: string; name: string } | null"
+    node_fields = [_at_path(path, types.get(path, "number")) for path in rule.node_fields]
     return {
         "input": written,
         "value": intersection([written, *node_fields]),

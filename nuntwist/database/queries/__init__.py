@@ -7,5 +7,6 @@ result of a live query.
 - ``field_index``  an index of keys, sorted by a field of their values
 - ``array_index``  a field index with an item for each element of an array
 - ``window``       keeps the result of a live query current
+- ``patterns``     the patterns of the classic dialect
 - ``listing``      the classic ``keys`` command for many keys, in slices
 """

@@ -15,7 +15,7 @@ from sortedcontainers import SortedDict
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.key_index import KeyIndex
-from nuntwist.database.patterns import matching
+from nuntwist.database.queries.patterns import matching
 from nuntwist.database.ranges import END, NEXT, range_of
 
 SLICE = 2_000

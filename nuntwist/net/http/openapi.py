@@ -34,6 +34,10 @@ _RESULTS: Final[dict[str, Any]] = {
     "values": {"type": "array", "items": {"type": ["integer", "null"]}},
     "removed": {"type": ["integer", "null"]},
     "position": {"type": "string"},
+    "url": {"type": "string"},
+    "chunk_bytes": {"type": "integer"},
+    "expires": {"type": "integer"},
+    "file": {"type": "object"},
     "more": {"type": "boolean"},
 }
 """The schemas of result fields; a field that is not listed may be any JSON value."""

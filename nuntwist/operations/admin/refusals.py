@@ -55,6 +55,8 @@ _ON_KEYS: Final = (
     "call",
     "read_call",
     "watch_call",
+    "upload",
+    "file_url",
 )
 """The operations whose first argument is safe to record, because it is a key, a pattern or a
 function name. The first argument of any other operation may be a secret."""

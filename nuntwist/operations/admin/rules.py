@@ -29,7 +29,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import HAD_RULES_KEY, RECOUNT_KEY, RULES_KEY, StoredDatabase
 from nuntwist.database.json_values import to_text
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.errors import LINKED_FILES, CommandError, Error, ErrorKind
 from nuntwist.operations.admin.requirement_trials import try_requirements
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.operations.visitors import assumed_principal
@@ -72,6 +72,8 @@ class RuleOperations(NodePart):
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
         rules = parser.parse(text.decode())
+        if rules.has_files and database.links is not None:
+            raise CommandError(LINKED_FILES)
         stored = parser.stored_form(text.decode())
         # Storing unchanged rules, as every deployment does, must not trigger a write or a recount.
         if stored != database.value(RULES_KEY):

@@ -12,6 +12,7 @@ from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
+from nuntwist.database.files import FileRecord
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session
 
@@ -85,6 +86,7 @@ class Plan(Struct, gc=False):
     :ivar allowed: for each key, False if its write is refused but the error is reported last, so as
         not to reveal whether an unreadable key exists.
     :ivar sizes: for each key, the value bytes to charge to a visitor's ``upload`` limit.
+    :ivar files: the id and the new record of each object whose receipt the writes use.
     :ivar is_counted: whether the writes have been charged to the visitor's rate limits.
     :ivar read: the total size of the old values that merges and increments have read.
     :ivar position: the position in the request of the write being checked, which an error reports;
@@ -97,6 +99,7 @@ class Plan(Struct, gc=False):
     allowed: dict[bytes, bool] = {}
     changes: dict[bytes, Change] = {}
     sizes: dict[bytes, int] = {}
+    files: tuple[tuple[str, FileRecord], ...] = ()
     read: int = 0
     is_counted: bool = False
     position: int | None = None

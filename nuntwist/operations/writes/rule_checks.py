@@ -11,7 +11,7 @@ from msgspec import structs
 from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import UNREADABLE_DIGEST, KeyRule, Rules
-from nuntwist.access.rules.field_paths import without_paths
+from nuntwist.access.rules.field_paths import with_paths, without_paths
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.requirements import RequirementChecker
 from nuntwist.access.rules.visitor_policy import (
@@ -22,6 +22,7 @@ from nuntwist.access.rules.visitor_policy import (
 )
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
+from nuntwist.database.files import FILE_FIELD
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.writes.plan import Author, Plan
 from nuntwist.operations.writes.write_kinds import KINDS
@@ -111,11 +112,13 @@ def apply_rule(
     old: LogEntry | None,
     value: bytes | None,
     now: float,
+    file: object = None,
 ) -> bytes | None:
     """Check a value against its key's rule; return it with the fields that the node fills in: the
     owner, the creation time and counts.
 
     :param now: wall time in seconds since 1970.
+    :param file: the field ``file``, if the rule has that setting.
     :raise CommandError: if the value violates the rule.
     """
     if rule is None or value is None:
@@ -134,6 +137,8 @@ def apply_rule(
         value = value_checks.with_fields(
             rule, database, key, value, old, user, now, is_back_end=not is_limited
         )
+        if rule.file is not None:
+            value = with_paths(value, {FILE_FIELD: file})
     if rule.array_filters and (error := value_checks.oversized_array(rule, key, value)):
         raise CommandError(error)
     return value

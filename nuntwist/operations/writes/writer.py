@@ -55,10 +55,12 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     StoredDatabase,
 )
+from nuntwist.database.files import record_key
 from nuntwist.database.versions import ANY_VERSION, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.links.registry import Sites
 from nuntwist.operations.writes import rule_checks
+from nuntwist.operations.writes.attachments import attachment_of
 from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
@@ -217,6 +219,8 @@ class Writer:
         try:
             for change in plan.changes.values():
                 self._apply(database, change)
+            for file_id, record in plan.files:
+                self.state.change(database, SET, record_key(file_id), record.encode())
             if plan.rules is not None and plan.rules.counting:
                 self._update_counts(database, plan.rules, plan.changes.values())
         except Exception as error:
@@ -259,15 +263,21 @@ class Writer:
         rule = plan.key_rules.get(key)
         now = 0.0 if rule is None else self.clock.wall()
         if write.source != "node":
-            checked = rule_checks.apply_rule(author, database, rule, key, old, value, now)
+            file = None
+            if rule is not None and rule.file is not None and value is not None:
+                file, used = attachment_of(database, rule, key, held, value, now)
+                plan.files += (used,) if used else ()
+            checked = rule_checks.apply_rule(author, database, rule, key, old, value, now, file)
             value = self.validators.run(author.principal, database, write, held, checked)
             if value is not checked:
-                value = rule_checks.apply_rule(author, database, rule, key, old, value, now)
+                value = rule_checks.apply_rule(author, database, rule, key, old, value, now, file)
             self.check_size(value)
         # The write conflicts, so an arbiter client must resolve it. The validators have run above,
         # before the conflict is opened, because at its resolution they would see the arbiter as the
         # author.
         if version is None:
+            if plan.files:
+                return Error(ErrorKind.CONFLICT, b"a write with a receipt cannot go to an arbiter")
             if old is None:  # The conflict creates the key with an empty value.
                 rule_checks.apply_rule(author, database, rule, key, old=None, value=b"", now=now)
                 self.validators.run(author.principal, database, write, None, b"")
@@ -439,6 +449,11 @@ class Writer:
         if value is not None and len(value) > self.limits.line:
             text = b"value too long: the limit is %d bytes" % self.limits.line
             raise CommandError(text, ErrorKind.TOO_LARGE)
+
+    def check_room(self, author: Author, size: int) -> None:
+        """Raise CommandError if the node's memory has no room for ``size`` more bytes."""
+        if not self.catalogue.memory.fits(size, is_visitor=bool(author.charged_address)):
+            raise CommandError(self._memory_refusal())
 
     def _lack_of_room(
         self, author: Author, database: StoredDatabase, changes: Collection[Change]

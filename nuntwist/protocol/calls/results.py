@@ -65,6 +65,14 @@ class Returned(NamedTuple):
     position: bytes
 
 
+class FileUrl(Struct):
+    """The path at which a key's ``file`` is served until ``expires``, in seconds since 1970."""
+
+    url: str
+    expires: int
+    file: dict[str, object]
+
+
 class KeyLifetime(Struct):
     """When a key is removed automatically.
 

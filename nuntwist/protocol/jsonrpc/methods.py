@@ -166,6 +166,16 @@ class CancelParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     key: str
 
 
+class UploadParams(Numbered, kw_only=True, forbid_unknown_fields=True):
+    """The parameters of ``upload``. ``value`` is only checked, so that it is refused early."""
+
+    key: str
+    size: Count
+    type: Annotated[str, Meta(max_length=255)] = ""
+    name: Annotated[str, Meta(max_length=255)] = ""
+    value: Raw = MISSING
+
+
 class GetParams(QueryParams):
     """The parameters of ``get``, which reads a key or runs a query."""
 
@@ -344,6 +354,10 @@ def _returned(written: Written, *_: object) -> bytes:
     return b'{"value":%b}' % (written.values[0].encode() if written.values else b"null")
 
 
+def _ticket(written: Written, *_: object) -> bytes:
+    return written.values[0].encode()
+
+
 def _function_errors(written: Written, *_: object) -> bytes:
     return b'{"errors":%b}' % written.values[0].encode()
 
@@ -417,6 +431,16 @@ def _schedule_job(params: ScheduleParams) -> Call:
 def _cancel_job(params: CancelParams) -> Call:
     arguments = (params.key.encode(),)
     return Call("cancel_job", arguments, "json-call", _returned, numbering=numbering_of(params))
+
+
+def _upload(params: UploadParams) -> Call:
+    file = params.size, params.type.encode(), params.name.encode()
+    arguments = params.key.encode(), *file, bytes(params.value)
+    return Call("upload", arguments, "json-file", _ticket, numbering=numbering_of(params))
+
+
+def _file_url(params: KeyParams) -> Call:
+    return Call("file_url", (key_of(params.key),), "json-file", _struct)
 
 
 def _set_rules(params: RulesParams) -> Call:
@@ -573,6 +597,14 @@ METHODS: Final = {
     "read_call": Method(
         FunctionParams, read_call, "name [args]", "value position",
         "Runs a query function once, as a read.", over_http=True,
+    ),
+    "upload": Method(
+        UploadParams, _upload, "key size [type] [name] [value]", "url chunk_bytes",
+        "Returns a ticket for the upload of a key's file.", over_http=True,
+    ),
+    "file_url": Method(
+        KeyParams, _file_url, "key", "url expires file",
+        "Returns a signed URL for the download of a key's file.", over_http=True,
     ),
     "command": Method(CommandParams, None, "text", "[messages]", "Runs a classic command."),
     "set_rules": Method(

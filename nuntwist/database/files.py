@@ -1,0 +1,109 @@
+"""The records of a database's files. The bytes are in a file store (:mod:`nuntwist.files`).
+
+Each object has a record in an internal key, from its upload ticket until its deletion. Only the
+node writes records, so a value cannot claim an object that was not uploaded for its key.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from msgspec import MsgspecError, Struct, json
+
+from nuntwist.database.prefixes import adjust_count
+
+FILE_PREFIX: Final = b"$$file_"
+FILE_FIELD: Final = "file"
+"""The field of a value that describes its file."""
+FILE_ID: Final = re.compile(r"[0-9a-f]{32}")
+MIN_CHARGE: Final = 64 << 10
+"""A file counts as at least this many bytes towards the quota of an address. This bounds the number
+of records that one address can cause."""
+
+
+class FileRecord(Struct, frozen=True, omit_defaults=True, gc=False):
+    """One object. All times are in milliseconds since 1970.
+
+    :ivar key: the only key whose value may refer to it.
+    :ivar type: its media type, as the uploader has declared it.
+    :ivar created: when its ticket was issued.
+    :ivar expires: when its ticket and its receipt expire; 0 once the receipt has been used.
+    :ivar address: the IP address whose quota it counts towards; empty if there is none.
+    :ivar unreferenced_since: when it was first seen without a reference; 0 if it was not.
+    """
+
+    key: str
+    size: int
+    type: str
+    name: str
+    created: int
+    expires: int = 0
+    address: str = ""
+    unreferenced_since: int = 0
+
+    def encode(self) -> bytes:
+        """Return the value of the record's internal key."""
+        return json.encode(self)
+
+    def field(self, file_id: str) -> dict[str, object]:
+        """Return the field ``file`` of the value that refers to the object."""
+        return {"id": file_id, "size": self.size, "type": self.type, "name": self.name}
+
+
+class _Reference(Struct):
+    id: str
+
+
+class _Value(Struct):
+    file: _Reference
+
+
+_decode: Final = json.Decoder(FileRecord).decode
+_decode_value: Final = json.Decoder(_Value).decode
+
+
+def named_file(text: bytes) -> str:
+    """Return the ``file.id`` of a stored value, which may be forged; empty if it has none."""
+    try:
+        return _decode_value(text).file.id
+    except (MsgspecError, ValueError, RecursionError):
+        return ""
+
+
+def record_key(file_id: str) -> bytes:
+    """Return the internal key that stores the record of an object."""
+    return FILE_PREFIX + file_id.encode()
+
+
+class StoredFiles:
+    """The decoded records of one database.
+
+    :ivar records: by the id of their object.
+    :ivar size: the bytes of all objects, including unfinished and unreferenced ones.
+    :ivar by_address: the bytes that count towards the quota of each IP address.
+    """
+
+    def __init__(self) -> None:
+        self.records: dict[str, FileRecord] = {}
+        self.size = 0
+        self.by_address: dict[str, int] = {}
+
+    def update(self, key: bytes, value: bytes | None) -> None:
+        """Apply the change of a key that begins with ``FILE_PREFIX``."""
+        file_id = key.removeprefix(FILE_PREFIX).decode("ascii", "replace")
+        if (old := self.records.pop(file_id, None)) is not None:
+            self._count(old, -1)
+        # Release 1.3.0 let the admin write any such key, and an id must be safe as a file name.
+        if value is None or not FILE_ID.fullmatch(file_id):
+            return
+        try:
+            record = self.records[file_id] = _decode(value)
+        except (MsgspecError, ValueError, RecursionError):
+            return
+        self._count(record, 1)
+
+    def _count(self, record: FileRecord, sign: int) -> None:
+        self.size += sign * record.size
+        if record.address:
+            adjust_count(self.by_address, record.address, sign * max(record.size, MIN_CHARGE))

@@ -1,0 +1,188 @@
+"""The operations that issue upload tickets and download URLs; see :mod:`nuntwist.files`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from secrets import token_hex
+from typing import Final, NoReturn
+from urllib.parse import quote
+
+from msgspec import json
+from twisted.logger import Logger
+
+from nuntwist.access.policy import Action
+from nuntwist.access.rules import value_checks
+from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.base.limits import INTERNAL_KEY_MEMORY
+from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.files import MIN_CHARGE, FileRecord, record_key
+from nuntwist.database.json_values import to_text
+from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
+from nuntwist.files.signatures import ticket_of, url_signature
+from nuntwist.operations.common import selected
+from nuntwist.operations.writes.attachments import check_file
+from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.writer import Writer
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.results import FileUrl, Written
+from nuntwist.sessions.session import Session
+
+CHUNK_BYTES: Final = 1 << 20
+"""The maximum size of one chunk of an upload."""
+TICKET_SECONDS: Final = 6 * 3_600
+"""The time in which an upload must be finished, and its receipt be used."""
+URL_SECONDS: Final = 3_600
+"""A download URL stays the same for this long, and works for as long again."""
+MAX_NAME: Final = 255
+"""A file's name is shortened to this many bytes."""
+_MAX_EXTENSION: Final = 16
+_MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,32}/[\w.+-]{1,96}", re.ASCII)
+_NOT_IN_NAMES: Final = re.compile(r"[\x00-\x1f\x7f-\x9f/\\\u202a-\u202e\u2066-\u2069]|^\.+$")
+"""Matches what could make a name a path, or disguise its extension by reversing the text."""
+_logger = Logger()
+
+
+@dataclass(eq=False)
+class FileOperations:
+    """The operations on the file of a key.
+
+    :param check_room: raises CommandError if the file store has no room for so many bytes.
+    """
+
+    writer: Writer
+    check_room: Callable[[int], None]
+    _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
+
+    @operation(Needs.DATABASE, writes=True)
+    def upload(
+        self, session: Session, key: bytes, size: int, media_type: bytes, name: bytes, value: bytes
+    ) -> Written:
+        """Check the rules and the quotas, reserve a new object, and return its ticket.
+
+        :param value: the JSON text that will be stored with the file; empty if it is not known.
+        """
+        database = selected(session)
+        author = Author.of(session)
+        rules = author.rules_in(database)
+        rule = None if rules is None else rules.of_key(key)
+        is_ephemeral = rule is not None and rule.ephemeral and author.principal.is_visitor
+        # A refusal that would reveal whether a hidden key exists is left to the later write.
+        write = Write("json", "set", key, ephemeral=is_ephemeral, keep_ttl=True)
+        self.writer.authorise(author, database, write)
+        if rules is None or rule is None:
+            raise CommandError(b"a file needs rules that have the setting `file` for its key")
+        now = int(self.writer.clock.wall() * 1000)
+        record = FileRecord(
+            key=key.decode(),
+            size=size,
+            type=_media_type(media_type.decode()),
+            name=_safe_name(name.decode()),
+            created=now,
+            expires=now + TICKET_SECONDS * 1000,
+            address=author.charged_address,
+        )
+        check_file(rule, size, record.type)
+        if author.principal.is_visitor:
+            self._check_visitor(author, database, rules, rule, value)
+        if value:
+            value_checks.check(rule, to_text(value), "write", author.principal.is_visitor)
+        self._check_quotas(database, rules, rule, record)
+        self.writer.check_room(author, INTERNAL_KEY_MEMORY + len(record.encode()))
+        self.check_room(size)
+        file_id = token_hex(16)
+        self.writer.decide(database, record_key(file_id), record.encode())
+        url = f"{_path(database, file_id)}?ticket={ticket_of(database, file_id)}"
+        return Written(None, (json.encode({"url": url, "chunk_bytes": CHUNK_BYTES}).decode(),))
+
+    @operation(Needs.DATABASE, Action.READ)
+    def file_url(self, session: Session, key: bytes) -> FileUrl:
+        """Return a signed URL for the file of a key."""
+        database = selected(session)
+        now = self.writer.clock.wall()
+        file_id = database.file_of(key)
+        if file_id is None or database.is_overdue(key, now):
+            raise CommandError(b"the key has no file", ErrorKind.NOT_FOUND)
+        record = database.files.records[file_id]
+        # The hours count from the upload, so that the URLs of all files do not change at once.
+        began = record.created // 1000
+        expires = began + (int(now - began) // URL_SECONDS + 2) * URL_SECONDS
+        signature = url_signature(database, file_id, expires)
+        path = f"{_path(database, file_id)}/{quote(record.name, safe='')}"
+        url = f"{path}?expires={expires}&signature={signature}"
+        return FileUrl(url, expires, record.field(file_id))
+
+    def _check_visitor(
+        self, author: Author, database: StoredDatabase, rules: Rules, rule: KeyRule, value: bytes
+    ) -> None:
+        """Check the limits that the later write must meet, and charge the ticket to a rate."""
+        value_checks.Meter().add(rule, value, "write")
+        buckets = self.writer.buckets
+        writes = [(rule, len(value))]
+        buckets.spend_writes(database.number, rules, author.principal, writes, dry_run=True)
+        if not rules.granting_roles.isdisjoint(author.principal.roles):
+            return
+        # Tickets have their own bucket, or each upload would count as two writes.
+        bucket = database.number, author.principal.user, "ticket", rule.template.text
+        if (lack := buckets.spend({bucket: (rule.rate, 1)})) is not None:
+            _, wait = lack
+            reason = f'the rate for "{rule.template.text}" is {rule.rate.text}'
+            kind = ErrorKind.RATE_LIMITED
+            raise CommandError(rule_error(rule, "write", reason, kind, retry_after_ms=wait))
+
+    def _check_quotas(
+        self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord
+    ) -> None:
+        limit = self.writer.limits.file_bytes
+        if limit and database.files.size + record.size > limit:
+            reason = f"the files of a database may have {limit:,} bytes"
+            self._refuse(
+                database, rule, reason, "run nun-db files purge, or raise NUN_MAX_FILES_SIZE"
+            )
+        used = database.files.by_address.get(record.address, 0)
+        if record.address and used + max(record.size, MIN_CHARGE) > rules.file_quota:
+            reason = f"the visitors of one address may upload {rules.file_quota:,} bytes a day"
+            remedy = (
+                f"if {record.address} is your proxy, add it to NUN_TRUSTED_PROXIES; otherwise block"
+                " it, or raise [auth] file_quota in the rules"
+            )
+            self._refuse(database, rule, reason, remedy)
+
+    def _refuse(
+        self, database: StoredDatabase, rule: KeyRule, reason: str, remedy: str
+    ) -> NoReturn:
+        self.writer.counters.quota_refusals += 1
+        if self._quota_log.add(self.writer.clock.seconds(), (database.number, reason)):
+            _logger.warn(
+                "uploads to the database {name} are refused, because {reason}; {remedy}",
+                name=database.name.decode(),
+                reason=reason,
+                remedy=remedy,
+            )
+        raise CommandError(rule_error(rule, "write", reason, ErrorKind.TOO_LARGE))
+
+
+def _path(database: StoredDatabase, file_id: str) -> str:
+    return f"/v1/files/{quote(database.name, safe='')}/{file_id}"
+
+
+def _media_type(declared: str) -> str:
+    """Return a media type in lower case, without parameters such as ``;codecs=opus``."""
+    media_type = declared.partition(";")[0].strip().lower() or "application/octet-stream"
+    if not _MEDIA_TYPE.fullmatch(media_type):
+        raise wrong_parameters("`type` must be a media type, such as image/png")
+    return media_type
+
+
+def _safe_name(declared: str) -> str:
+    """Return a name under which a file can be saved. An end user has chosen the declared name, so
+    refusing it would not help the application."""
+    name = _NOT_IN_NAMES.sub("_", declared).encode() or b"file"
+    if len(name) <= MAX_NAME:
+        return name.decode()
+    parts = name[: MAX_NAME - _MAX_EXTENSION], name[-_MAX_EXTENSION:]
+    return "".join(part.decode(errors="ignore") for part in parts)
