@@ -103,5 +103,4 @@ def remove_messages(db: Database, user: str) -> None:
     # repeated run after the deletion does not remove the new messages of a user who has returned.
     for room in db.get(f"deletions/{user}") or []:
         db.remove_matching(f"messages/{room}/{user}/*")
-        db.remove_matching(f"files/{room}/{user}/*")
     db.remove(f"deletions/{user}")

@@ -45,20 +45,14 @@ export interface Schema {
       where: never;
     };
     "messages/{room}/{user}/{id}": {
-      input: { text: string; image?: true; edited?: true };
-      value: { text: string; image?: true; edited?: true } & { at: number };
+      input: { text: string; edited?: true };
+      value: { text: string; edited?: true } & { at: number } & ({ file: { id: string; size: number; type: string; name: string } | null });
       order_by: "at";
       where: never;
     };
     "typing/{room}/{user}": {
       input: true;
       value: true;
-      order_by: never;
-      where: never;
-    };
-    "files/{room}/{user}/{id}": {
-      input: { type: "image/png" | "image/jpeg" | "image/gif" | "image/webp"; size: number; object: string; ready: boolean };
-      value: { type: "image/png" | "image/jpeg" | "image/gif" | "image/webp"; size: number; object: string; ready: boolean };
       order_by: never;
       where: never;
     };

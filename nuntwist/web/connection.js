@@ -360,15 +360,19 @@ export class Connection {
     this.probe().then((response) => response && this.#events.onPosition(response.position));
   }
 
+  /** Return the HTTP address of a path on the current node. @param {string} path */
+  urlOf(path) {
+    return this.#address.replace(/^ws(.*)\/v1\/ws$/, "http$1") + path;
+  }
+
   /** Send an HTTP request to the current node, with the user's token.
    * @param {string} path @param {RequestInit} [options] */
   fetch(path, options) {
     if (this.ended) throw this.ended;
     if (this.#token === undefined) throw failure("unavailable", "the client is offline");
-    const root = this.#address.replace(/^ws(.*)\/v1\/ws$/, "http$1");
     const headers = new Headers(options?.headers);
     if (this.#token) headers.set("Authorization", `Bearer ${this.#token}`);
-    return fetch(root + path, { ...options, headers });
+    return fetch(this.urlOf(path), { ...options, headers });
   }
 
   /** Log in with the application's token, or else as the anonymous user of the browser.

@@ -9,8 +9,9 @@ import { checkHost } from "./host.js";
 import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Session } from "./session.js";
+import { uploadFile } from "./uploads.js";
 import { Users } from "./users.js";
-import { checked, checkOperation, copyOf, levelsOf, REMOVE } from "./values.js";
+import { checked, checkOperation, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 
@@ -64,6 +65,10 @@ export { NuntwistError, REMOVE };
 /** The error callback of `watchCall`. `isSubscribed` is true if a run of the function has failed,
  * and false if the node has refused the subscription.
  * @typedef {(error: NuntwistError, isSubscribed: boolean) => void} OnCallError */
+/** The options of `upload`. `value` has the other fields of the key's value. `name` and `type`
+ * replace those of the file. `onprogress` gets the bytes that the node has received.
+ * @typedef {Options & {value?: object, name?: string, type?: string,
+ *   onprogress?: (progress: {loaded: number, total: number}) => void}} UploadOptions */
 /** A merge patch: some fields of a value, at any depth; null removes a field.
  * @template T
  * @typedef {unknown extends T ? any : {[Name in keyof T]?: Patch<T[Name]> | null}} Patch */
@@ -357,6 +362,29 @@ export class Database {
   watchCall(name, args, callback, onError) {
     checked({ name, args, callback }, { onError }, "onError");
     return this.#watches.watchCall(name, args, callback, onError);
+  }
+
+  /** Upload a file, and set a key to `options.value` plus the field `file`; returns its version.
+   * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
+   * @param {string} key @param {Blob} file @param {UploadOptions} [options]
+   * @returns {Promise<string>} */
+  async upload(key, file, options) {
+    checked({ key, file }, options, `${WRITE} value name type onprogress`);
+    if (typeof file?.size !== "number" || !file.slice)
+      throw invalid("file", "must be a File or a Blob");
+    const { value } = copyOf({ value: options?.value ?? {} });
+    if (!isObject(value)) throw invalid("value", "must be an object");
+    if (this.status === "connecting") await this.ready;
+    if (this.status === "offline") throw failure("unavailable", "an upload needs a connection");
+    return uploadFile(this.#session, key, file, { ...options, value });
+  }
+
+  /** A URL of a key's file, which works for one to two hours. Without a file, it fails as
+   * `not_found`.
+   * @param {string} key @param {{signal?: AbortSignal}} [options] @returns {Promise<string>} */
+  async fileUrl(key, options) {
+    const { url } = await this.#read(checked({ key }, options), "file_url");
+    return this.#session.connection.urlOf(url);
   }
 
   /** Request an HTTP route of the application, which gets the user as `request.user`. It waits

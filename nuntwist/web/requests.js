@@ -72,7 +72,7 @@ export const operationsOf = ({ method, params }) =>
 export const byStamp = (left, right) => (left.stamp ?? 0) - (right.stamp ?? 0);
 
 /** @param {Call} call */
-const isRead = ({ method }) => method === "get" || method === "read_call";
+const isRead = ({ method }) => ["get", "read_call", "file_url"].includes(method);
 
 /** Whether a call is a write that gets a sequence number when it is sent in order.
  * @param {Call} call */

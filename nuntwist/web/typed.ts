@@ -2,6 +2,7 @@
 //
 // `S` is the schema that `nun-db types` writes, and `K` is the type of a key or of a pattern.
 
+import type { UploadOptions } from "./nuntwist.js";
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
 import type { OnCallError, OnResult } from "./nuntwist.js";
 
@@ -120,6 +121,12 @@ type TypedOperation<S, K> = Omit<Options, "signal"> & { key: KnownKey<S, K> } & 
     | { op: "remove" | "check" }
   );
 
+/** `K`, if the values of such keys have a file. */
+export type FileKey<S, K> = "file" extends keyof StoredValue<S, K> ? KnownKey<S, K> : never;
+type UploadArguments<Value> = {} extends Value
+  ? [options?: Omit<UploadOptions, "value"> & { value?: Value }]
+  : [options: Omit<UploadOptions, "value"> & { value: Value }];
+
 type Abortable = Pick<Options, "signal">;
 type Signature<S, Name> = Part<Part<S, "functions">, Name>;
 /** The names of the query functions. A schema without any has no `queries`. */
@@ -164,6 +171,14 @@ interface TypedMethods<S> {
     value: StrictPatch<Accepted<S, K>>,
     options?: Options,
   ): Promise<string>;
+  /** Upload a file, and set its key; returns the key's version. */
+  upload<K extends string>(
+    key: FileKey<S, K>,
+    file: Blob,
+    ...rest: UploadArguments<Accepted<S, K>>
+  ): Promise<string>;
+  /** A URL of a key's file, which works for one to two hours. */
+  fileUrl<K extends string>(key: FileKey<S, K>, options?: Abortable): Promise<string>;
   /** Add to a whole number; returns the sum. */
   increment<K extends string>(
     key: CounterKey<S, K>,

@@ -66,10 +66,10 @@ export const copyOf = (params) => {
 
 /** The names of the arguments and options that have a fixed type. @type {Record<string, RegExp>} */
 const NAMES_BY_TYPE = {
-  string: /^(key|pattern|prefix|name|method|database|token|user|order_by|after|if_version)$/,
+  string: /^(key|pattern|prefix|name|type|method|database|token|user|order_by|after|if_version)$/,
   number: /^(by|limit|last|ttl_ms)$/,
   boolean: /^(persist|outbox|forget|reverse|shallow|count|if_exists|ephemeral|keep_ttl)$/,
-  function: /^(getToken|getRandomValues|WebSocket|change|callback|onError)$/,
+  function: /^(getToken|getRandomValues|WebSocket|change|callback|onError|onprogress)$/,
   object: /^(signal|params|storage)$/,
 };
 /** This constant and the following ones list the option names that calls accept, separated by

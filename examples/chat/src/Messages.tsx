@@ -1,7 +1,7 @@
 import { useWatch } from "nuntwist/react";
 import { useState } from "react";
 import { TextBox } from "./Composer";
-import { authorOf, db, idOf, type Message, type MessageKey, removeMessage } from "./db";
+import { authorOf, db, idOf, type Message, type MessageKey } from "./db";
 import { Picture } from "./images";
 import { Avatar, IconButton, Name, useOnline } from "./parts";
 
@@ -71,7 +71,7 @@ function Row({ id, message, continues, isPending, isModerator }: RowProps) {
     if (draft?.trim() && draft !== message.text) db.merge(id, { text: draft.trim(), edited: true });
     setDraft(undefined);
   }
-  const onDelete = () => confirm("Delete this message?") && removeMessage(id);
+  const onDelete = () => confirm("Delete this message?") && db.remove(id);
   return (
     // The row takes the focus, so that a tap shows its buttons.
     <article className={continues ? "continues" : ""} tabIndex={-1}>
@@ -79,7 +79,7 @@ function Row({ id, message, continues, isPending, isModerator }: RowProps) {
       {!continues && <div className="byline"><b><Name user={author} /></b> <small>{timeOf(message.at)}</small></div>}
       {draft === undefined ? (
         <div className="body">
-          {message.image && <Picture message={id} />}
+          {message.file && <Picture message={id} />}
           <span className="text">{withLinks(message.text)}</span>
           {message.edited && <small> (edited)</small>}
           {isPending && <small> Sending…</small>}

@@ -23,7 +23,6 @@ const randomCode = () =>
 
 export const idOf = (key: string) => key.slice(key.lastIndexOf("/") + 1);
 export const authorOf = (messageKey: string) => messageKey.split("/")[2];
-export const fileOf = (messageKey: string) => messageKey.replace("messages/", "files/");
 /** The last segments of the keys of a result. */
 export const idsOf = (keys?: Map<string, unknown>) => [...(keys?.keys() ?? [])].map(idOf);
 
@@ -46,9 +45,6 @@ export const join = (room: string, code: string) =>
     { key: `joined/${db.user}/${room}`, value: { code, seen: 0 } },
     { key: `members/${room}/${db.user}`, value: true },
   ]);
-
-export const removeMessage = (key: MessageKey) =>
-  db.transaction([{ op: "remove", key }, { op: "remove", key: fileOf(key) }]);
 
 const removal = (key: string): { op: "remove"; key: string } => ({ op: "remove", key });
 

@@ -1,7 +1,7 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
 import { useEffect, useMemo, useState, useSyncExternalStore } from "react";
-import { follow, keepSubscribed } from "./watching.js";
+import { follow, keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid } from "../errors.js";
 import { checked, copyOf } from "../values.js";
 
@@ -188,6 +188,14 @@ export function useCall(db, name, args = {}, options) {
     };
   }
   return useResult(db, start, texts, keepPreviousData);
+}
+
+/** @param {Database | null | undefined} db @param {string | null | undefined} key */
+export function useFileUrl(db, key) {
+  /** @type {Subscribe | undefined} */
+  const start =
+    key == null ? undefined : (db, tell, onError) => watchFileUrl(db, key, tell, onError);
+  return useResult(db, start, [["key", textOf(key)]]);
 }
 
 /**

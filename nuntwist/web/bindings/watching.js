@@ -140,3 +140,50 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
     retry: () => refusal && begin(),
   };
 }
+
+/** The URL of a file works for at least an hour. */
+const RENEW_URL_MS = 55 * 60_000;
+
+/**
+ * Report the URL of a key's file whenever it changes; undefined if there is no file. Returns a
+ * function that ends the watch.
+ * @param {Database} db @param {string} key @param {Function} show
+ * @param {(error: NuntwistError) => void} onError
+ */
+export function watchFileUrl(db, key, show, onError) {
+  /** The id of the file; null without a file, and undefined while that is unknown. @type {any} */
+  let fileId;
+  let request = new AbortController();
+  function renew() {
+    request.abort();
+    if (!fileId) return;
+    request = new AbortController();
+    const { signal } = request;
+    db.fileUrl(key, { signal }).then(
+      (url) => signal.aborted || show(url),
+      (error) => signal.aborted || onError(error),
+    );
+  }
+  /** @param {any} value */
+  function onValue(value) {
+    const id = value?.file?.id ?? null;
+    if (id === fileId) return;
+    fileId = id;
+    renew();
+    if (!id) show(undefined);
+  }
+  const stop = db.watch(key, onValue, (error) => {
+    fileId = undefined;
+    request.abort();
+    onError(error);
+  });
+  const timer = setInterval(renew, RENEW_URL_MS);
+  // The timer does not run while the device sleeps, and the client may now be on another node.
+  const unfollow = follow(db, "onstatus", () => db.status === "online" && renew());
+  return () => {
+    stop();
+    unfollow();
+    clearInterval(timer);
+    request.abort();
+  };
+}

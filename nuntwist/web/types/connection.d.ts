@@ -121,6 +121,8 @@ export declare class Connection {
      * @param {Status | undefined} status the final status; undefined if another session follows
      * @param {NuntwistError} error */
     end(status: Status | undefined, error: NuntwistError): void;
+    /** Return the HTTP address of a path on the current node. @param {string} path */
+    urlOf(path: string): string;
     /** Send an HTTP request to the current node, with the user's token.
      * @param {string} path @param {RequestInit} [options] */
     fetch(path: string, options?: RequestInit): Promise<Response>;

@@ -65,6 +65,15 @@ export type OnResult<T> = (value: T | undefined, metadata: {
     fromCache: boolean;
 }) => void;
 export type OnCallError = (error: NuntwistError, isSubscribed: boolean) => void;
+export type UploadOptions = Options & {
+    value?: object;
+    name?: string;
+    type?: string;
+    onprogress?: (progress: {
+        loaded: number;
+        total: number;
+    }) => void;
+};
 export type Patch<T> = unknown extends T ? any : {
     [Name in keyof T]?: Patch<T[Name]> | null;
 };
@@ -227,6 +236,17 @@ export declare class Database {
      * @param {string} name @param {object} args @param {OnResult<T>} callback
      * @param {OnCallError} [onError] @returns {() => void} */
     watchCall<T = any>(name: string, args: object, callback: OnResult<T>, onError?: OnCallError): () => void;
+    /** Upload a file, and set a key to `options.value` plus the field `file`; returns its version.
+     * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
+     * @param {string} key @param {Blob} file @param {UploadOptions} [options]
+     * @returns {Promise<string>} */
+    upload(key: string, file: Blob, options?: UploadOptions): Promise<string>;
+    /** A URL of a key's file, which works for one to two hours. Without a file, it fails as
+     * `not_found`.
+     * @param {string} key @param {{signal?: AbortSignal}} [options] @returns {Promise<string>} */
+    fileUrl(key: string, options?: {
+        signal?: AbortSignal;
+    }): Promise<string>;
     /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
      * for `ready`, and fails as `unavailable` while the client is offline.
      * @param {string} path such as `/invoices/7` @param {RequestInit} [options] as for `fetch`

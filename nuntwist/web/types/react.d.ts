@@ -120,6 +120,15 @@ export function useCall<Schema, Name extends QueryName<Schema> & string>(
 ): WatchedCall<QueryResult<Schema, Name>>;
 
 /**
+ * Keep the URL of a key's file current. `data` is undefined while the key has no file.
+ * @param key Without a key, nothing is watched and the result is not `loading`.
+ */
+export function useFileUrl(
+  db: AnyDatabase | Nothing,
+  key: string | Nothing,
+): Omit<WatchedCall<string>, "fromCache">;
+
+/**
  * Follow the status of a connection. It is `connecting` on a server and without a database.
  */
 export function useStatus(db: AnyDatabase | Nothing): Status;

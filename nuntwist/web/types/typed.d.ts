@@ -1,3 +1,4 @@
+import type { UploadOptions } from "./nuntwist.js";
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
 import type { OnCallError, OnResult } from "./nuntwist.js";
 /** The type of the property `Name`, taken from each member of the union `T`. */
@@ -75,6 +76,13 @@ type TypedOperation<S, K> = Omit<Options, "signal"> & {
 } | {
     op: "remove" | "check";
 });
+/** `K`, if the values of such keys have a file. */
+export type FileKey<S, K> = "file" extends keyof StoredValue<S, K> ? KnownKey<S, K> : never;
+type UploadArguments<Value> = {} extends Value ? [options?: Omit<UploadOptions, "value"> & {
+    value?: Value;
+}] : [options: Omit<UploadOptions, "value"> & {
+    value: Value;
+}];
 type Abortable = Pick<Options, "signal">;
 type Signature<S, Name> = Part<Part<S, "functions">, Name>;
 /** The names of the query functions. A schema without any has no `queries`. */
@@ -101,6 +109,10 @@ interface TypedMethods<S> {
     /** Merge fields into the object stored at a key, and keep its other fields; returns the key's new
      * version. */
     merge<K extends string>(key: KnownKey<S, K>, value: StrictPatch<Accepted<S, K>>, options?: Options): Promise<string>;
+    /** Upload a file, and set its key; returns the key's version. */
+    upload<K extends string>(key: FileKey<S, K>, file: Blob, ...rest: UploadArguments<Accepted<S, K>>): Promise<string>;
+    /** A URL of a key's file, which works for one to two hours. */
+    fileUrl<K extends string>(key: FileKey<S, K>, options?: Abortable): Promise<string>;
     /** Add to a whole number; returns the sum. */
     increment<K extends string>(key: CounterKey<S, K>, by?: number, options?: Options): Promise<number>;
     /** Remove a key. */

@@ -1,11 +1,11 @@
-// `watchCall`, `readCall` and `useCall` against the node of tests/support/processes/spending.py.
+// Query functions and `useFileUrl` against the node of tests/support/processes/spending.py.
 // test_package.py runs this file.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Window } from "happy-dom";
 import { connect } from "nuntwist";
-import { useCall } from "nuntwist/react";
+import { useCall, useFileUrl } from "nuntwist/react";
 import { createElement, StrictMode } from "react";
 
 globalThis.window = new Window();
@@ -149,4 +149,24 @@ test("a watch that exceeds the rate begins when the rate allows it", async (t) =
     db.watchCall("limited", { value }, (result) => values.add(result), ({ kind }) => errors.push(kind));
   await until(() => values.size === 6);
   assert.ok(errors.every((kind) => kind === "rate_limited"));
+});
+
+test("useFileUrl follows the file of a key", async (t) => {
+  const { db, sent } = await open(t);
+  const root = createRoot(document.createElement("div"));
+  t.after(() => root.unmount());
+  const results = [];
+  const last = () => results.at(-1);
+  flushSync(() => root.render(createElement(() => void results.push(useFileUrl(db, "receipts/1")))));
+  await until(() => !last().loading);
+  for (const text of ["first", ""]) {
+    const before = last().data;
+    await db.upload("receipts/1", new Blob([text]));
+    await until(() => last().data !== before);
+    assert.equal(await (await fetch(last().data)).text(), text);
+  }
+  await db.set("receipts/1", { note: "This keeps the file." });
+  await db.remove("receipts/1");
+  await until(() => last().data === undefined);
+  assert.deepEqual([sent("file_url").length, last().error], [2, undefined]);
 });

@@ -21,6 +21,7 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import Network, serving
 from tests.support.browsers.stored import wait_until_stored
+from tests.support.browsers.webdriver import Browser
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
@@ -158,7 +159,6 @@ def talk(ann: Page, ben: Page, cem: Page) -> None:
     expect(message(ann, "Spam").get_by_role("button", name="Edit")).to_have_count(0)
     act_on(message(ann, "Spam"), "Delete")
     expect_texts([ann, ben, cem], ["Hello (edited)", "Welcome"])
-    expect(ann.get_by_label("Send an image")).to_have_count(0)
 
 
 def expect_note(page: Page, text: str) -> None:
@@ -399,24 +399,7 @@ def test_a_user_of_an_identity_provider_shares_and_deletes_an_account_across_dev
 def test_images_are_uploaded_shown_and_deleted_in_the_frames_of_the_gallery(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
-    support = pytest.importorskip("tests.support.servers.s3", reason="boto3 is not installed")
-    if support.WEED is None:
-        pytest.skip("weed (SeaweedFS) is not installed")
-    with ExitStack() as stack:
-        s3 = stack.enter_context(support.Seaweed(tmp_path))
-        cors = {"AllowedOrigins": ["*"], "AllowedMethods": ["GET", "PUT"], "AllowedHeaders": ["*"]}
-        s3.client.put_bucket_cors(Bucket=support.BUCKET, CORSConfiguration={"CORSRules": [cors]})
-        variables = {
-            "PYTHONPATH": f"{ROOT}:{public / 'uploads'}",
-            "NUN_PLUGINS": "uploads",
-            "UPLOADS_DATABASE": "chat",
-            "UPLOADS_SITE": "main",
-            "UPLOADS_BUCKET": support.BUCKET,
-            "AWS_ENDPOINT_URL": "http://{}:{}".format(*s3.address),
-            "AWS_ACCESS_KEY_ID": support.KEY_ID,
-            "AWS_SECRET_ACCESS_KEY": support.SECRET,
-        }
-        port, _ = stack.enter_context(started(tmp_path / "node", public, **variables))
+    with started(tmp_path / "node", public) as (port, _):
         page = open_page(f"http://127.0.0.1:{port}/gallery/")
         page.get_by_role("heading", name="Team chat").click()
         ann, ben = (page.frame_locator(f'[title="What {name} sees"]') for name in ("Ann", "Ben"))
@@ -429,20 +412,41 @@ def test_images_are_uploaded_shown_and_deleted_in_the_frames_of_the_gallery(
             expect(ben.get_by_alt_text("Attachment")).to_have_count(count)
         assert ben.get_by_alt_text("Attachment").last.evaluate("(i) => i.decode().then(() => true)")
 
-        def count_objects() -> int:
-            # Count only the uploads, whose keys contain a slash. The S3 fixture has stored an
-            # object of its own, whose key has none.
-            objects = s3.client.list_objects_v2(Bucket=support.BUCKET)["Contents"]
-            return sum("/" in one["Key"] for one in objects)
-
-        assert count_objects() == 2
+        first, last = (
+            image.get_attribute("src") for image in ben.get_by_alt_text("Attachment").all()
+        )
         act_on(ann.get_by_role("article").last, "Delete")
-        wait_until(lambda: count_objects() == 1, "the image of the message to go")
+        wait_until(lambda: not page.request.get(last).ok, "the image of the message to go")
+        assert page.request.get(first).ok
         follow(ann, "Back to your rooms")
         follow(ann, "Your account")
         click(ann, "Delete my account")
-        wait_until(lambda: count_objects() == 0, "the images of the account to go")
+        wait_until(lambda: not page.request.get(first).ok, "the images of the account to go")
         expect(ben.get_by_role("article")).to_have_count(len(starting_data.MESSAGES))
+
+
+SEND_IMAGE = """
+const canvas = Object.assign(document.createElement("canvas"), { width: 240, height: 120 });
+canvas.getContext("2d").fillRect(20, 20, 200, 80);
+const blob = await new Promise((resolve) => canvas.toBlob(resolve));
+const chosen = new DataTransfer();
+chosen.items.add(new File([blob], "größe.png", { type: blob.type }));
+const input = document.querySelector("input[type=file]");
+input.files = chosen.files;
+input.dispatchEvent(new Event("change", { bubbles: true }));
+"""
+
+
+def test_an_image_is_shown_in_every_browser(
+    public: Path, any_browser: Browser, tmp_path: Path
+) -> None:
+    with started(tmp_path / "node", public) as (port, _):
+        tab = any_browser.open(f"http://127.0.0.1:{port}/chat/dist/")
+        tab.find('[aria-label="Your name"]').send_keys("Ann\n")
+        tab.find('[aria-label="New room"]').send_keys("Photos\n")
+        tab.find('[aria-label="Send an image"]')
+        tab.run(SEND_IMAGE)
+        assert tab.wait_for("document.querySelector('img.picture')?.naturalWidth") == 240
 
 
 def test_the_pictures_of_the_readme_can_be_taken(

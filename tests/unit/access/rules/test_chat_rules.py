@@ -21,7 +21,6 @@ GONE = object()
 """A marker that means "remove this key" in a dictionary of changes."""
 PATTERNS = [f"{word}/r/*" for word in ("messages", "members", "moderators", "typing")]
 PATTERNS += ["notes/r/updates/*", "notes/r/awareness/*"]
-IMAGE = {"type": "image/png", "size": 1, "object": "o", "ready": True}
 Changes = dict[str, Any]
 
 
@@ -86,7 +85,7 @@ def test_an_outsider_reads_nothing(chat: Chat) -> None:
         assert outcome(chat.ben, "get", pattern=pattern) == "ok", pattern
     for pattern in (*PATTERNS, "messages/*", "rooms/*", "users/*", "invites/r/*", "joined/*"):
         assert outcome(chat.eve, "get", pattern=pattern) == "forbidden", pattern
-    for key in ("rooms/r", HERS, f"files/r/{ANN}/1", f"members/r/{BEN}", f"joined/{BEN}/r"):
+    for key in ("rooms/r", HERS, f"members/r/{BEN}", f"joined/{BEN}/r"):
         assert outcome(chat.eve, "get", key=key) == "forbidden", key
 
 
@@ -107,7 +106,6 @@ def test_an_outsider_cannot_join_or_change_a_room_without_an_invite(chat: Chat) 
         {f"members/r/{EVE}": True, f"moderators/r/{EVE}": True},
         {**joining(EVE), f"moderators/r/{EVE}": True},
         {f"messages/r/{EVE}/1": HELLO},
-        {f"files/r/{EVE}/1": IMAGE},
         {"notes/r/updates/1": "AAA="},
         {"notes/r/updates/1": GONE},
         {f"users/{ANN}": {"name": "Eve"}},
@@ -133,8 +131,6 @@ def test_a_member_changes_only_its_own_keys(chat: Chat) -> None:
         {f"messages/r/{ANN}/2": HELLO},
         {HERS: {"text": "Forged", "edited": True}},
         {HERS: GONE},
-        {f"files/r/{ANN}/1": IMAGE},
-        {f"files/r/{ANN}/1": GONE},
         {HIS: {"text": "Changed without a mark"}},
         {f"moderators/r/{BEN}": True},
         {f"moderators/r/{ANN}": GONE},
@@ -256,7 +252,7 @@ def test_an_account_with_the_most_rooms_and_many_messages_is_deleted(chat: Chat)
         chat.site.set(founding(room, BEN))
         chat.site.set({f"joined/{BEN}/{room}": {"seen": 0}, f"members/{room}/{EVE}": True})
     chat.site.set({f"messages/r/{BEN}/{number}": HELLO for number in range(1100)})
-    chat.site.set({f"users/{BEN}": {"name": "Ben"}, f"files/r/{BEN}/1": IMAGE})
+    chat.site.set({f"users/{BEN}": {"name": "Ben"}})
     assert call(chat.ben, "delete_account") == "ok"
     run_jobs(chat)
     remaining = str(chat.site.back_end.call("get", pattern="*", limit=1000))

@@ -1,0 +1,106 @@
+// Uploads a file: asks for a ticket, sends the bytes in chunks, and stores the value with the receipt.
+
+import { abortReason, failure, NuntwistError, safely } from "./errors.js";
+import { copyOf } from "./values.js";
+
+/** @import { Connection } from "./connection.js" */
+/** @import { UploadOptions } from "./nuntwist.js" */
+/** @import { Session } from "./session.js" */
+
+/** An upload fails after this many attempts without progress, which take about two minutes. */
+const MAX_CHUNK_FAILURES = 16;
+const MAX_CHUNK_PAUSE_MS = 10_000;
+const CHUNK_TIMEOUT_MS = 60_000;
+/** Chunks shrink to this size after failures, because a proxy may cut a slow request. */
+const MIN_CHUNK_BYTES = 1 << 16;
+
+/** Call `end` after a delay, or as soon as a signal aborts. Returns a function that cancels this.
+ * @param {number} milliseconds @param {AbortSignal | undefined} signal @param {() => void} end */
+function afterDelayOrAbort(milliseconds, signal, end) {
+  const cancel = () => {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", fire);
+  };
+  const fire = () => {
+    cancel();
+    end();
+  };
+  const timer = setTimeout(fire, signal?.aborted ? 0 : milliseconds);
+  signal?.addEventListener("abort", fire);
+  return cancel;
+}
+
+/** Send one chunk. Returns where to continue, or the `problem` that another attempt may overcome.
+ * @param {string} url @param {Blob} body @param {AbortSignal} [signal]
+ * @returns {Promise<{offset?: number, receipt?: string, problem?: string}>} */
+async function sendChunk(url, body, signal) {
+  const attempt = new AbortController();
+  const cancelTimeout = afterDelayOrAbort(CHUNK_TIMEOUT_MS, signal, () => attempt.abort());
+  let response;
+  let result;
+  try {
+    response = await fetch(url, { method: "PUT", body, signal: attempt.signal });
+    result = await response.json().catch(() => ({}));
+  } catch (error) {
+    return { problem: String(error) };
+  } finally {
+    cancelTimeout();
+  }
+  if (response.ok) return result;
+  const { status } = response;
+  const message = result.detail ?? `the response has the status ${status}`;
+  // A response without a `kind` comes from a proxy, which may accept a smaller chunk.
+  const isTooLong = status === 413 && !result.kind;
+  if (status >= 500 || status === 408 || status === 429 || isTooLong) return { problem: message };
+  throw new NuntwistError({ message, data: { kind: "invalid", ...result } });
+}
+
+/** Send the bytes of a file, and return its receipt.
+ * @param {Connection} connection @param {{url: string, chunk_bytes: number}} ticket
+ * @param {Blob} file @param {UploadOptions} options */
+async function sendChunks(connection, ticket, file, { onprogress, signal }) {
+  let offset = 0;
+  let furthest = 0;
+  let failures = 0;
+  let chunkBytes = ticket.chunk_bytes;
+  for (;;) {
+    if (signal?.aborted) throw abortReason(signal);
+    if (connection.ended) throw connection.ended;
+    const url = connection.urlOf(`${ticket.url}&offset=${offset}`);
+    const result = await sendChunk(url, file.slice(offset, offset + chunkBytes), signal);
+    const previous = offset;
+    offset = result.offset ?? offset;
+    if (offset > furthest || result.receipt) {
+      furthest = offset;
+      failures = 0;
+      safely(() => onprogress?.({ loaded: offset, total: file.size }));
+    }
+    if (result.receipt) return result.receipt;
+    if (offset > previous) {
+      chunkBytes = Math.min(ticket.chunk_bytes, chunkBytes + MIN_CHUNK_BYTES);
+      continue;
+    }
+    failures += 1;
+    if (failures > MAX_CHUNK_FAILURES) {
+      throw failure("unavailable", `the upload has failed: ${result.problem ?? "no progress"}`);
+    }
+    chunkBytes = Math.max(MIN_CHUNK_BYTES, chunkBytes >> 1);
+    const pause = Math.min(MAX_CHUNK_PAUSE_MS, 100 * 2 ** failures);
+    await new Promise((resolve) => afterDelayOrAbort(pause, signal, () => resolve(undefined)));
+  }
+}
+
+/** Upload a file, set its key, and return the key's version. All steps belong to one session, so a
+ * change of user ends the upload. The write is neither stored nor shown while it is pending.
+ * @param {Session} session @param {string} key @param {Blob & {name?: string}} file
+ * @param {UploadOptions} options @returns {Promise<string>} */
+export async function uploadFile({ connection, requests }, key, file, options) {
+  const { value, name, type, onprogress, signal, ...conditions } = options;
+  const request = (/** @type {string} */ method, /** @type {object} */ params) =>
+    requests.call({ method, params: copyOf({ key, ...params }) }, signal);
+  const described = { size: file.size, name: name ?? file.name, type: type ?? file.type };
+  const ticket = await request("upload", { ...described, value });
+  const receipt = await sendChunks(connection, ticket, file, { onprogress, signal });
+  const written = await request("set", { ...conditions, value: { ...value, file: { receipt } } });
+  return written.version;
+}

@@ -1,0 +1,91 @@
+"""``upload`` and ``fileUrl`` of the JavaScript client, from another origin, in each browser."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from nuntwist.net.http.nuntwist_js import module_response
+from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.documents import ROOT, blocks
+from tests.support.processes.harness import Process
+from tests.support.processes.wire import create_with_rules
+
+GUIDE = ROOT / "docs/guide/files.md"
+START = """
+const { connect } = await import("/nuntwist.js");
+window.db = connect({ database: "app", url: args[0] });
+const bytes = new Uint32Array(640 * 1024).map((_, index) => index);
+window.photo = new File([bytes], "a.png", { type: "image/png" });
+window.isEqual = async (url) => {
+  const stored = new Uint32Array(await (await fetch(url)).arrayBuffer());
+  return stored.length === bytes.length && stored.every((word, index) => word === index);
+};
+await db.ready;
+"""
+CHOOSE = """
+const chosen = new DataTransfer();
+chosen.items.add(photo);
+document.querySelector("input").files = chosen.files;
+"""
+WITH_FAILURES = """
+const send = fetch;
+const failures = [
+  async () => new Response("Bad Gateway", { status: 502 }),
+  (...request) => send(...request).then(() => Promise.reject(new TypeError("lost"))),
+];
+window.fetch = (...request) => (failures.shift() ?? send)(...request);
+const key = db.newKey("photos/retried/");
+let progress;
+await db.upload(key, photo, { onprogress: (latest) => (progress = latest) });
+return [failures.length, progress.loaded / progress.total, await isEqual(await db.fileUrl(key))];
+"""
+MISTAKES = """
+const key = db.newKey("photos/refused/");
+const aborted = new AbortController();
+const attempts = [
+  db.upload(key, "text"),
+  db.upload(key, photo, { onProgress() {} }),
+  db.upload(key, photo, { type: "text/html" }),
+  db.upload(key, photo, { signal: aborted.signal, onprogress: () => aborted.abort() }),
+];
+const errors = (await Promise.allSettled(attempts)).map(({ reason }) => reason);
+errors.push(await db.fileUrl(key).catch((error) => error));
+const { connect } = await import("/nuntwist.js");
+const offline = connect({ database: "app", url: location.origin });
+await new Promise((resolve) => (offline.onstatus = resolve));
+errors.push(await offline.upload(key, photo).catch((error) => error));
+return errors.map((error) => error.kind ?? error.name);
+"""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    with Process(tmp_path_factory.mktemp("uploads")) as node:
+        create_with_rules(node, "app", 'auth.anonymous = "99/hour"\n' + blocks(GUIDE, "toml")[0])
+        yield node
+
+
+@pytest.fixture
+def tab(any_browser: Browser, node: Process) -> Tab:
+    files = {
+        "page.html": "<!doctype html><input type=file><img>",
+        "nuntwist.js": module_response(b"/nuntwist.js")[0].decode(),
+    }
+    tab = any_browser.open(f"{any_browser.serve(files)}/page.html")
+    tab.run(START, f"http://127.0.0.1:{node.address('HTTP')[1]}")
+    return tab
+
+
+def test_the_guide_uploads_and_shows_a_file(tab: Tab) -> None:
+    tab.run(CHOOSE + "".join(blocks(GUIDE, "js")[:2]))
+    assert tab.run("return isEqual(args[0])", tab.wait_for("document.querySelector('img').src"))
+
+
+def test_an_upload_resumes_after_failed_chunks(tab: Tab) -> None:
+    assert tab.run(WITH_FAILURES) == [0, 1, True]
+
+
+def test_an_upload_that_cannot_succeed_fails_and_stores_nothing(tab: Tab) -> None:
+    assert tab.run(MISTAKES) == [*["invalid"] * 3, "AbortError", "not_found", "unavailable"]
