@@ -114,6 +114,11 @@ class Counters:
     misdirected: int = _event("misdirected_requests", "HTTP writes that no route has accepted.")
     routes_refused: int = _event("route_refusals", "Requests to routes that a limit has refused.")
     failed_downloads: int = _event("download_failures", "Public files that could not be sent.")
+    file_bytes_received: int = _event("file_received_bytes", "Bytes written to the file store.")
+    file_bytes_sent: int = _event("file_sent_bytes", "Bytes read from the file store.")
+    file_store_failures: int = _event("file_store_failures", "Chunks that the file store failed.")
+    file_space_refusals: int = _event("file_space_refusals", "Uploads refused for lack of space.")
+    transfers_refused: int = _event("file_queue_refusals", "Transfers refused as too many waited.")
     resumes_failed: int = _event("resume_failures", "Failed log reads for a resuming client.")
     sessions_expired: int = _event(
         "sessions_expired", "Sessions whose saved responses have expired."

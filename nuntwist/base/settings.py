@@ -212,6 +212,15 @@ def path(text: str) -> str:
     return expanded
 
 
+def folder_or_bucket(text: str) -> str:
+    """Read the path of a folder, or ``s3://BUCKET/PREFIX``."""
+    if not re.match(r"(?i)s3:|\w+://", text):
+        return path(text)
+    if not re.fullmatch(r"s3://[A-Za-z0-9][A-Za-z0-9._-]{1,254}(/[^\s/]+)*/?", text):
+        raise ValueError("it must be a folder, or s3://BUCKET/PREFIX")
+    return text.rstrip("/")
+
+
 def listeners(text: str) -> tuple[str, ...]:
     """Read addresses to listen on; ``~/`` in a path is the home directory."""
     home = quote(os.path.expanduser("~"))
@@ -413,6 +422,11 @@ class Settings:
         "Estimated memory of all data, beyond which writes that add data are refused; 0 for no"
         " limit. auto is half of the memory that an empty process leaves free",
     )
+    files: str = setting(
+        "NUN_FILES", folder_or_bucket, "",
+        "Folder or `s3://BUCKET/PREFIX` for uploaded files; by default `files` in the data"
+        " directory",
+    )
     max_files_size: int = setting(
         "NUN_MAX_FILES_SIZE", size(0, 1 << 60), "100GiB",
         "Quota for the uploaded files of each database; 0 for no limit",
@@ -529,6 +543,11 @@ class Settings:
             return self.external_address
         found = (host_and_port(endpoint) for endpoint in self.tcp_endpoints)
         return next((address for address in found if address is not None), "")
+
+    @property
+    def files_location(self) -> str:
+        """The folder or the S3 URI of the uploaded files."""
+        return self.files or os.path.join(self.dbs_dir, "files")
 
     @property
     def max_body(self) -> int:

@@ -7,4 +7,7 @@ durable. A write with that receipt gives the key its file
 (:mod:`nuntwist.operations.writes.attachments`).
 
 - ``signatures``  signs tickets, receipts and download URLs
+- ``stores``      keep the objects in a folder or in S3
+- ``threads``     shares the threads of the store between addresses
+- ``transfers``   moves chunks between the reactor and the store
 """

@@ -48,6 +48,10 @@ EVENTS: Final = {
         "requests to routes refused at a limit (block the address, raise the route's rate, or move"
         " its slow work to a job)"
     ),
+    "transfers_refused": (
+        "uploads and downloads refused as too many wait for the file store (block the address, or"
+        " check the speed of NUN_FILES)"
+    ),
     "misdirected": "requests refused as no route accepts them (check the sender's URL and method)",
     "posts_cut_short": (
         "POST requests cut short as they sent many commands without a login (check the client's"

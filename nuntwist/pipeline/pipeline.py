@@ -61,6 +61,7 @@ class Pipeline:
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         validated: Set[bytes] = frozenset(),
     ) -> None:
+        self.catalogue = catalogue
         self.journal = journal
         self.limits = limits
         self.counters = counters

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from twisted.internet.defer import execute
 from twisted.logger import Logger
 
 from nuntwist.access.rules.rate_limits import TokenBuckets
@@ -37,6 +38,8 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
+from nuntwist.files.stores import FileStore, MemoryStore
+from nuntwist.files.transfers import FileTransfers
 from nuntwist.interfaces import (
     IApplication,
     IChangeListener,
@@ -87,7 +90,7 @@ from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.plugins import check_plugins
 from nuntwist.storage.backups.restore import Restore
 from nuntwist.storage.backups.transfers import Transfers
-from nuntwist.storage.files import Files
+from nuntwist.storage.files import Files, InThread
 from nuntwist.storage.recovery import Recovery
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 from nuntwist.watches.index_cache import IndexCache
@@ -114,6 +117,8 @@ class Node:
     :param dial: opens connections to linked sites (other deployments that sync a database).
     :param fatal: ends the process when an exception has interrupted a change of the data.
     :param time_limit: interrupts the code of applications and plugins that blocks the reactor.
+    :param file_store: holds the uploaded files; by default in memory.
+    :param in_file_thread: runs the calls of that store.
     :raise StartError: if a plugin is declared wrongly.
     :ivar parts: receive each event of the lifecycle, in this order.
     :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
@@ -148,6 +153,8 @@ class Node:
         dial: dialer.Dial = dialer.no_network,
         fatal: Callable[[Exception], object] | None = None,
         time_limit: TimeLimit | None = None,
+        file_store: FileStore | None = None,
+        in_file_thread: InThread = execute,
     ) -> None:
         check_plugins(plugins)
         self.info = info
@@ -180,6 +187,7 @@ class Node:
         self.state = pipeline.state
         self.indexes = IndexCache(pipeline.scheduler, limits, counters, pipeline.subscriptions)
         self.provider_keys = ProviderKeys(fetch, clock, counters, accounts_url)
+        self.files = FileTransfers(file_store or MemoryStore(), in_file_thread, counters, clock)
         # Each step uses parts of earlier steps. The parts also register listeners for log entries
         # and sessions, which are called in the order of these steps.
         self._add_links(dial)
@@ -211,6 +219,7 @@ class Node:
             self.provider_keys,
             self.snapshots,
             self.indexes,
+            self.files,
         ]
 
     def _add_links(self, dial: dialer.Dial) -> None:
@@ -432,7 +441,7 @@ class Node:
             self.presence,
             self.rules,
             watches,
-            FileOperations(self.writer, check_room=lambda size: None),
+            FileOperations(self.writer, self.files.check_room),
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             Connection(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),

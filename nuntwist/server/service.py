@@ -48,6 +48,8 @@ from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
+from nuntwist.files.stores import open_store
+from nuntwist.files.threads import FILE_THREADS
 from nuntwist.interfaces import Engine, IOplog
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
@@ -230,6 +232,8 @@ class NodeService(MultiService):
             except CorruptData as error:
                 raise damaged_file(error, config.dbs_dir) from None
         self._identity = identity
+        file_store = open_store(config.files_location, config)
+        self._closing.callback(file_store.close)
         self.node = Node(
             info=NodeInfo(
                 self._address(),
@@ -257,6 +261,8 @@ class NodeService(MultiService):
             dial=self._dial,
             fatal=self._end_after_exception,
             time_limit=self._app.time_limit,
+            file_store=file_store,
+            in_file_thread=self._threads("files", FILE_THREADS),
         )
 
     def _address(self) -> str:
@@ -319,8 +325,8 @@ class NodeService(MultiService):
 
         return fetch(self._reactor, url)
 
-    def _threads(self, name: str) -> InThread:
-        pool = ThreadPool(0, THREADS, name)
+    def _threads(self, name: str, count: int = THREADS) -> InThread:
+        pool = ThreadPool(0, count, name)
         self._closing.callback(pool.stop)
 
         def run(function: Any, *args: Any) -> Deferred[Any]:
@@ -443,6 +449,7 @@ class NodeService(MultiService):
             local_only,
             self.node.routes,
             config.route_hosts,
+            self.node.files,
         )
         self._rest = responses.rest
         self._site = HttpSite(

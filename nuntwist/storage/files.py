@@ -144,7 +144,7 @@ class DiskFiles:
         if create and not os.path.isdir(self._directory):
             try:
                 os.makedirs(self._directory, mode=0o700, exist_ok=True)
-                _sync_directory(os.path.dirname(self._directory))
+                sync_directory(os.path.dirname(self._directory))
             except OSError as error:
                 raise StartError(UNUSABLE.format(directory, error.strerror)) from None
         self._identity = self._stat()
@@ -201,7 +201,7 @@ class DiskFiles:
 
     def sync_names(self) -> None:
         """Flush the directory, which makes created, renamed and removed files durable."""
-        _sync_directory(self._directory)
+        sync_directory(self._directory)
 
     def rename(self, old: str, new: str) -> None:
         """Atomically replace the file ``new`` with the file ``old``, and flush the directory."""
@@ -268,7 +268,8 @@ class DiskFiles:
             return False
 
 
-def _sync_directory(path: str) -> None:
+def sync_directory(path: str) -> None:
+    """Flush a directory, which makes the names in it durable."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         flush_to_disk(descriptor)

@@ -35,6 +35,7 @@ from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
+from nuntwist.files.stores import FileStore
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.links import dialer
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
@@ -314,6 +315,7 @@ class MemoryNode:
     :param dial: connects to the other deployments (sites) that a database is linked to; by default
         none can be reached.
     :param skew: returns the seconds by which the node's wall clock is ahead.
+    :param file_store: holds the uploaded files; by default the node has its own, in memory.
     :ivar policy: the connection limits that TCP, WebSocket and HTTP share.
     :ivar monitoring: serves ``/metrics`` and the health checks.
     """
@@ -335,6 +337,7 @@ class MemoryNode:
         fetch: Fetch = no_network,
         dial: dialer.Dial = dialer.no_network,
         skew: Callable[[], float] | None = None,
+        file_store: FileStore | None = None,
     ) -> None:
         self.clock = clock or HeapClock()
         self.oplog = oplog or MemoryOplog()
@@ -356,6 +359,7 @@ class MemoryNode:
             plugins=plugins,
             fetch=fetch,
             dial=dial,
+            file_store=file_store,
         )
         self.node.recover(files)
         config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
@@ -382,7 +386,12 @@ class MemoryNode:
             jobs=self.node.jobs.summaries,
         )
         resource = HttpResource(
-            pipeline, (), self.monitoring.by_path, public, routes=self.node.routes
+            pipeline,
+            (),
+            self.monitoring.by_path,
+            public,
+            routes=self.node.routes,
+            transfers=self.node.files,
         )
         self.site = HttpSite(resource, self.policy, clock, 8 << 20, pipeline, resource.route_limit)
         self.site.frames = self.frames

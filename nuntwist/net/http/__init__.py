@@ -13,7 +13,7 @@ In reading order:
 - ``openapi``           ``/v1/openapi.json``
 - ``nuntwist_js``       ``/nuntwist.js``, the JavaScript client, and its types
 - ``console``           ``/console``, the admin console
-- ``public_dir``        static files from the public directory
+- ``files``             the public directory, and uploaded files
 - ``monitoring``        ``/metrics``, ``/healthz`` and ``/readyz``
 
 ``fetch`` is the only HTTP client here; it downloads the keys of OpenID providers.

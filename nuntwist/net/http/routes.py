@@ -16,19 +16,22 @@ from twisted.web.server import NOT_DONE_YET, Request
 from nuntwist.app.routes.runner import Routes
 from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
+from nuntwist.files.transfers import FileTransfers
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.app_routes import find_endpoints, report_misdirected, serve_route
 from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
 from nuntwist.net.http.console import CONSOLE, console_paths, console_response
+from nuntwist.net.http.files.public_dir import PublicFiles
+from nuntwist.net.http.files.uploaded import FILES_ROOT, FileRequest
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
-from nuntwist.net.http.public_dir import PublicFiles
 from nuntwist.net.http.responses import cors_headers, send_file, send_response
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.http.server import HttpRequest, count_client
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
+from nuntwist.operations.files import CHUNK_BYTES
 from nuntwist.pipeline.pipeline import Pipeline
 
 REST_HEADERS: Final = (
@@ -68,6 +71,7 @@ class HttpResource(Resource):
         admin credentials.
     :param routes: the routes of applications, which take precedence over public files.
     :param route_hosts: the host names under which routes may be requested; empty for all.
+    :param transfers: stores and reads uploaded files.
     """
 
     isLeaf = True
@@ -81,6 +85,7 @@ class HttpResource(Resource):
         local_only: bool = False,
         routes: Routes | None = None,
         route_hosts: Sequence[str] = (),
+        transfers: FileTransfers | None = None,
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
@@ -89,11 +94,14 @@ class HttpResource(Resource):
         self.origins = Origins(origins, local_only)
         self._others = others or {}
         self._routes = routes
+        self._transfers = transfers
         self._route_hosts = Origins(route_hosts, local_only=bool(route_hosts))
 
     def route_limit(self, method: bytes, target: bytes) -> int | None:
-        """Return the maximum body size of the application's route that handles a URL; None if no
-        route handles it."""
+        """Return the maximum body size of an upload's chunk, or of the application's route that
+        handles a URL; None for any other URL."""
+        if target.startswith(FILES_ROOT):
+            return CHUNK_BYTES
         endpoint = find_endpoints(self._routes, target).get(method.decode("latin-1"))
         return None if endpoint is None else endpoint.route.max_bytes
 
@@ -117,6 +125,10 @@ class HttpResource(Resource):
         is_rest = path.startswith(b"/v1/") and path != OPENAPI
         if not self.origins.admit_host(asked, request.isSecure()):
             return _refuse_host(request, asked, is_rest)
+        if self._transfers is not None and path.startswith(FILES_ROOT):
+            behind, peer = _client_of(request)
+            FileRequest(request, self._transfers, self._pipeline, peer).render(behind)
+            return NOT_DONE_YET
         is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
         if not is_rest and (refusal := self._misdirected(request)) is not None:
             return _refuse(request, *refusal)
@@ -125,6 +137,11 @@ class HttpResource(Resource):
         if method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", METHODS)
             return _refuse(request, 405, b"this method is not supported: " + USAGE)
+        return self._get(request)
+
+    def _get(self, request: HttpRequest) -> int:
+        """Respond with a built-in file, or with one of the public directory."""
+        path = request.path
         if path == OPENAPI:
             return send_file(request, self._description, OPENAPI_HEADERS)
         if path in MODULES:

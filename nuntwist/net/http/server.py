@@ -52,7 +52,15 @@ PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
-RESPONSE_DEPENDS_ON: Final = (b"accept", b"accept-encoding", b"if-none-match", b"origin")
+RESPONSE_DEPENDS_ON: Final = (
+    b"accept",
+    b"accept-encoding",
+    b"if-match",
+    b"if-none-match",
+    b"if-range",
+    b"origin",
+    b"range",
+)
 """The request headers that are kept while a response is pending. All others are freed when the
 handler returns."""
 HEADER_BYTES: Final = 200

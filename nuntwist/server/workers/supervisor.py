@@ -63,6 +63,7 @@ def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
         config,
         role="reader",
         workers=1,
+        files=config.files_location,
         replicate_addresses=(*config.replicate_addresses, *([main] if main else [])),
         tcp_endpoints=(),
         metrics_endpoints=(),

@@ -7,30 +7,24 @@ The target of a symbolic link must obey the same rules.
 A file is sent in chunks, as fast as the client reads. It is reopened for each chunk, so a slow
 client uses only one descriptor, its socket, as the connection limit assumes. If the file changes
 during the download, the connection is aborted, so that no client receives a mix of two versions.
-
-Anonymous clients reach this code, so it does not use ``twisted.web.static``, which loops or fails
-on some ``Range`` headers.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from twisted.internet.interfaces import IPushProducer
 from twisted.web.server import Request
-from zope.interface import implementer
 
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.responses import respond, tags_in
+from nuntwist.net.http.files.downloads import Download, begin_download, respond_empty
 
 INDEX: Final = "index.html"
 FALLBACK: Final = "200.html"
@@ -98,7 +92,6 @@ TYPES: Final = {
 }
 """The content type of each file name extension. The table of ``mimetypes`` is not used, because it
 differs between versions of Python."""
-_ONE_RANGE: Final = re.compile(rb"bytes=([0-9]{0,18})-([0-9]{0,18})")
 _URL_CHARACTERS: Final = "%/?:@!$&'()*+,;="
 
 
@@ -162,29 +155,6 @@ def _is_navigation(request: Request, names: Sequence[str]) -> bool:
     return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
 
 
-def _requested_range(request: Request, file: _File) -> range | None:
-    """Find the bytes that the ``Range`` header asks for, clamped to the file.
-
-    :return: an empty range if it is unsatisfiable, or None to send the whole file. RFC 9110 allows
-        a server to ignore the header, which is done for multiple or invalid ranges.
-    """
-    match = _ONE_RANGE.fullmatch(request.getHeader(b"range") or b"")
-    is_current = request.getHeader(b"if-range") in (None, b'"%b"' % file.tag)
-    if match is None or not is_current or not file.size:
-        return None
-    first, last = match.groups()
-    if not first:
-        return range(max(0, file.size - int(last)), file.size) if last else None
-    if not last:
-        return range(int(first), file.size)
-    return range(int(first), min(int(last) + 1, file.size)) if int(first) <= int(last) else None
-
-
-def _respond_empty(request: Request, status: int) -> None:
-    request.setHeader(b"content-length", b"0")
-    respond(request, status)
-
-
 class PublicFiles:
     """Serves the files of a directory for GET and HEAD requests.
 
@@ -244,33 +214,13 @@ class PublicFiles:
         location = b"./%b/%b%b" % (path.rpartition(b"/")[2], mark, query)
         request.setHeader(b"location", quote_from_bytes(location, _URL_CHARACTERS))
         request.setHeader(b"cache-control", b"no-cache")
-        _respond_empty(request, 301)
+        respond_empty(request, 301)
 
     def _send(self, request: Request, file: _File) -> None:
-        request.setHeader(b"etag", b'"%b"' % file.tag)
         request.setHeader(b"cache-control", b"no-cache")
-        request.setHeader(b"accept-ranges", b"bytes")
         request.setHeader(b"x-content-type-options", b"nosniff")
-        matching = {file.tag, b"*"}
-        required = tags_in(request, b"if-match")
-        part = _requested_range(request, file)
-        if required and matching.isdisjoint(required):
-            _respond_empty(request, 412)
-        elif not matching.isdisjoint(tags_in(request, b"if-none-match")):
-            respond(request, 304)
-        elif part is not None and not part:
-            request.setHeader(b"content-range", b"bytes */%d" % file.size)
-            _respond_empty(request, 416)
-        else:
-            if part is None:
-                part = range(file.size)
-            else:
-                request.setResponseCode(206)
-                content_range = b"bytes %d-%d/%d" % (part[0], part[-1], file.size)
-                request.setHeader(b"content-range", content_range)
-            request.setHeader(b"content-type", file.content_type)
-            request.setHeader(b"content-length", b"%d" % len(part))
-            unsent = range(0) if request.method == b"HEAD" else part
+        unsent = begin_download(request, file.tag, file.size, file.content_type)
+        if unsent is not None:
             _Download(request, file, unsent, self._queue).send_piece()
 
 
@@ -305,23 +255,18 @@ class _DownloadQueue:
             self._schedule(policy)
 
 
-@implementer(IPushProducer)
-class _Download:
+class _Download(Download):
     """The body of a response that is being sent.
 
     :param unsent: the offsets of the bytes to send.
     """
 
     def __init__(self, request: Request, file: _File, unsent: range, queue: _DownloadQueue) -> None:
-        channel: Any = request.channel
-        self._request = request
-        self._channel = channel
         self._file = file
         self._unsent = unsent
         self._queue = queue
         self._is_paused = self._is_stopped = False
-        self.policy: ConnectionPolicy = channel.site.policy
-        request.registerProducer(self, True)
+        super().__init__(request)
         request.notifyFinish().addErrback(lambda _: self.stopProducing())
 
     def send_piece(self) -> None:
@@ -350,24 +295,19 @@ class _Download:
         else:
             for name in (b"etag", b"content-range", b"content-type"):
                 request.responseHeaders.removeHeader(name)
-            _respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
+            respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
 
     def pauseProducing(self) -> None:
-        """Pause until the client has read the output; the command timeout limits the wait."""
+        super().pauseProducing()
         self._is_paused = True
         self._queue.discard(self)
-        self.policy.commands.start(self._channel)
 
     def resumeProducing(self) -> None:
-        """Resume, because the client has read the output."""
+        super().resumeProducing()
         self._is_paused = False
-        self.policy.commands.cancel(self._channel)
         self._queue.add(self)
 
     def stopProducing(self) -> None:
-        """Send nothing more."""
+        super().stopProducing()
         self._is_stopped = True
         self._queue.discard(self)
-        # Break the reference cycle between the request and this object, so that both are freed.
-        self._request.producer = None
-        self._channel.unregisterProducer()

@@ -1,0 +1,132 @@
+"""Moves the chunks of objects between the reactor and the file store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import NodePart
+from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.base.metrics import Counters
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.files import FileRecord
+from nuntwist.errors import CommandError, Error, ErrorKind, StorageUnavailable, storage_unavailable
+from nuntwist.files.signatures import receipt_of
+from nuntwist.files.stores import FileStore, MissingObject, NoRoom
+from nuntwist.files.threads import FairThreads
+from nuntwist.storage.files import InThread
+
+NO_SUCH_FILE: Final = Error(ErrorKind.NOT_FOUND, b"there is no such file")
+_logger = Logger()
+
+
+class FileTransfers(NodePart):
+    """A node's access to its file store. The callers check who may read or write.
+
+    :param in_thread: runs a function in the thread pool of the store.
+    """
+
+    def __init__(
+        self, store: FileStore, in_thread: InThread, counters: Counters, clock: IClock
+    ) -> None:
+        self.store = store
+        self.threads = FairThreads(in_thread)
+        self.clock = clock
+        self._counters = counters
+        self._throttle = LogThrottle()
+
+    def stop(self) -> None:
+        self.threads.stop()
+
+    def in_thread(self, function: Callable[..., object], *args: object) -> Deferred[Any]:
+        """Run a blocking call for the node itself, which takes turns like one more address."""
+        return self.threads.run("", partial(function, *args))
+
+    def check_room(self, size: int) -> None:
+        """Raise CommandError if the store has no room for ``size`` more bytes."""
+        try:
+            self.store.check_room(size)
+        except StorageUnavailable as error:
+            raise self._report(error) from None
+
+    def receive(
+        self, database: StoredDatabase, file_id: str, offset: int, data: bytes, address: str = ""
+    ) -> Deferred[tuple[int, str | None]]:
+        """Store a chunk of an object that has a record, in the turn of a client's address.
+
+        :return: fires with the next offset, and the receipt if the object is durable. It fails with
+            CommandError.
+        """
+
+        async def receive() -> tuple[int, str | None]:
+            size = _record(database, file_id).size
+            if not 0 <= offset <= size - len(data):
+                raise CommandError(b"the chunk exceeds the declared size of %d bytes" % size)
+            append = partial(self.store.append, database.name, file_id, offset, data, size)
+            next_offset = await self._run(address, append)
+            self._counters.file_bytes_received += len(data)
+            return next_offset, receipt_of(database, file_id) if next_offset == size else None
+
+        return Deferred.fromCoroutine(receive())
+
+    def read(
+        self, database: StoredDatabase, file_id: str, offset: int, length: int, address: str = ""
+    ) -> Deferred[bytes]:
+        """Read a chunk of an object that has a record, in the turn of a client's address.
+
+        :return: fires with ``length`` bytes, or fewer at the end. It fails with CommandError.
+        """
+
+        async def read() -> bytes:
+            if offset < 0 or length < 0:
+                raise CommandError(b"the offset and the length must not be negative")
+            expected = max(0, min(length, _record(database, file_id).size - offset))
+            call = partial(self.store.read, database.name, file_id, offset, expected)
+            data: bytes = await self._run(address, call)
+            if len(data) != expected:
+                raise self._report(MissingObject(f"the object {file_id} is truncated"))
+            self._counters.file_bytes_sent += len(data)
+            return data
+
+        return Deferred.fromCoroutine(read())
+
+    async def _run(self, address: str, function: Callable[[], object]) -> Any:
+        try:
+            return await self.threads.run(address, function)
+        except StorageUnavailable as error:
+            raise self._report(error) from None
+
+    def _report(self, cause: StorageUnavailable) -> CommandError:
+        """Count and log a failure. Return the error for the client, which reveals no paths."""
+        if isinstance(cause, NoRoom):
+            self._counters.file_space_refusals += 1
+            error = Error(ErrorKind.TOO_LARGE, b"the node has too little disk space for this file")
+            remedy = "free some space, run nun-db files purge, or move NUN_FILES"
+        elif isinstance(cause, MissingObject):
+            self._counters.file_store_failures += 1
+            error = Error(ErrorKind.NOT_FOUND, b"the content of this file is missing")
+            remedy = "check that NUN_FILES is unchanged, or restore a backup"
+        else:
+            self._counters.file_store_failures += 1
+            error = storage_unavailable("the file store has failed; see the log of the node")
+            remedy = "check NUN_FILES"
+        if count := self._throttle.add(self.clock.seconds(), remedy):
+            _logger.warn(
+                "failed transfers of files: {count}, the last one because {cause}; {remedy}",
+                count=count,
+                cause=str(cause),
+                remedy=remedy,
+            )
+        return CommandError(error)
+
+
+def _record(database: StoredDatabase, file_id: str) -> FileRecord:
+    record = database.files.records.get(file_id)
+    if record is None:
+        raise CommandError(NO_SUCH_FILE)
+    return record

@@ -1,0 +1,101 @@
+"""Conditional and range requests, and the flow control of a long response.
+
+Anonymous clients reach this code, so it does not use ``twisted.web.static``, which loops or fails
+on some ``Range`` headers.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from twisted.internet.interfaces import IPushProducer
+from twisted.web.server import Request
+from zope.interface import implementer
+
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.responses import respond, tags_in
+
+_ONE_RANGE: Final = re.compile(rb"bytes=([0-9]{0,18})-([0-9]{0,18})")
+
+
+def _requested_range(request: Request, tag: bytes, size: int) -> range | None:
+    """Find the bytes that the ``Range`` header asks for, clamped to the file.
+
+    :return: an empty range if it is unsatisfiable, or None to send the whole file. RFC 9110 allows
+        a server to ignore the header, which is done for multiple or invalid ranges.
+    """
+    match = _ONE_RANGE.fullmatch(request.getHeader(b"range") or b"")
+    is_current = request.getHeader(b"if-range") in (None, b'"%b"' % tag)
+    if match is None or not is_current or not size:
+        return None
+    first, last = match.groups()
+    if not first:
+        return range(max(0, size - int(last)), size) if last else None
+    if not last:
+        return range(int(first), size)
+    return range(int(first), min(int(last) + 1, size)) if int(first) <= int(last) else None
+
+
+def respond_empty(request: Request, status: int) -> None:
+    """Send a response without a body."""
+    request.setHeader(b"content-length", b"0")
+    respond(request, status)
+
+
+def begin_download(request: Request, tag: bytes, size: int, content_type: str) -> range | None:
+    """Set the status and the headers of the response for a file of ``size`` bytes.
+
+    :param tag: its entity tag, without quotes.
+    :return: the offsets of the bytes to send; None if the response is finished already.
+    """
+    request.setHeader(b"etag", b'"%b"' % tag)
+    request.setHeader(b"accept-ranges", b"bytes")
+    matching = {tag, b"*"}
+    required = tags_in(request, b"if-match")
+    part = _requested_range(request, tag, size)
+    if required and matching.isdisjoint(required):
+        request.setHeader(b"cache-control", b"no-cache")
+        respond_empty(request, 412)
+        return None
+    if not matching.isdisjoint(tags_in(request, b"if-none-match")):
+        respond(request, 304)
+        return None
+    if part is None:
+        part = range(size)
+    elif part:
+        request.setResponseCode(206)
+        request.setHeader(b"content-range", b"bytes %d-%d/%d" % (part[0], part[-1], size))
+    else:
+        request.setHeader(b"cache-control", b"no-cache")
+        request.setHeader(b"content-range", b"bytes */%d" % size)
+        respond_empty(request, 416)
+        return None
+    request.setHeader(b"content-type", content_type)
+    request.setHeader(b"content-length", b"%d" % len(part))
+    return range(0) if request.method == b"HEAD" else part
+
+
+@implementer(IPushProducer)
+class Download:
+    """The producer of a response's body, which disconnects a client that stops reading."""
+
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self._channel: Any = request.channel
+        self.policy: ConnectionPolicy = self._channel.site.policy
+        request.registerProducer(self, True)
+
+    def pauseProducing(self) -> None:
+        """Pause until the client has read the output; the command timeout limits the wait."""
+        self.policy.commands.start(self._channel)
+
+    def resumeProducing(self) -> None:
+        """Resume, because the client has read the output."""
+        self.policy.commands.cancel(self._channel)
+
+    def stopProducing(self) -> None:
+        """Send nothing more."""
+        # Break the reference cycle between the request and this object, so that both are freed.
+        self._request.producer = None
+        self._channel.unregisterProducer()
