@@ -15,6 +15,7 @@ used, because importing the server code is slow. Read this module first, then th
   the response as ``Response "..."``.
 - ``backup`` has ``backup``, ``restore`` and ``export``; ``import_data`` has ``import``. They
   transfer an archive (the backup format) in chunks. ``archive_files`` opens the file or S3 object.
+- ``files/`` manages the files that belong to keys.
 - ``oplog/`` reads and repairs the operation log in a data directory.
 
 ``classic_client`` sends classic commands to a node over HTTP, and ``output`` does all printing.
@@ -66,6 +67,7 @@ _SUBCOMMANDS: Final = {
     "watch": ("keys:watch", "Print keys, then follow their changes"),
     "call": ("keys:call", "Call a server function"),
     "publish": ("keys:publish", "Send a message to listening clients"),
+    "files": ("files:files", "Upload, download or purge files"),
     "exec": ("exec:run_commands", "Run classic commands"),
     "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
     "backup": ("backup:backup", "Copy databases of a node into a file"),

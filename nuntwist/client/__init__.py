@@ -16,12 +16,12 @@ the core through a :class:`~nuntwist.client.driver.Driver`. An *adapter* (``bloc
 or ``twisted``) provides that driver, the WebSocket and the timers. Values are encoded and decoded
 (``values``) in the thread of the caller; the core holds only their JSON text. ``calls`` checks the
 arguments of a call, and turns them into the parameters of a request. ``errors`` has the exceptions,
-``env_file`` reads the variables of a ``.env`` file, ``network`` has proxies and health checks, and
-``testing`` starts a node for the tests of an application.
+``env_file`` reads the variables of a ``.env`` file, ``network`` has proxies and health checks,
+``files`` transfers files, and ``testing`` starts a node for the tests of an application.
 """
 
 from nuntwist.client.admin import InvalidValues, Verdict
-from nuntwist.client.blocking import Admin, Database, Stream, connect
+from nuntwist.client.blocking import Admin, Database, File, Stream, connect
 from nuntwist.client.calls.options import Operation
 from nuntwist.client.connection import Status
 from nuntwist.client.database import REMOVE, Entries, Versioned, Written
@@ -42,6 +42,7 @@ from nuntwist.client.errors import (
     WriteTimeout,
     WrongType,
 )
+from nuntwist.client.files.reader import StoredFile
 from nuntwist.client.watches import CallResult, Message, Picture
 
 __all__ = [
@@ -52,6 +53,7 @@ __all__ = [
     "Conflict",
     "Database",
     "Entries",
+    "File",
     "Forbidden",
     "Internal",
     "Invalid",
@@ -64,6 +66,7 @@ __all__ = [
     "Picture",
     "RateLimited",
     "Status",
+    "StoredFile",
     "Stream",
     "Timeout",
     "TooLarge",

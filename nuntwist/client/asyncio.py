@@ -34,12 +34,14 @@ from nuntwist.client.calls.arguments import checked
 from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
+from nuntwist.client.files.reader import AsyncFile
+from nuntwist.client.network.chunks import HttpConnection
 from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck
 from nuntwist.client.network.proxy import MAX_RESPONSE, Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Stream
 
-__all__ = ["Admin", "Database", "Stream", "connect"]
+__all__ = ["Admin", "AsyncFile", "Database", "Stream", "connect"]
 
 
 @checked
@@ -112,6 +114,9 @@ class Driver:
             raise outcome.with_traceback(None)
         return outcome
 
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        return await asyncio.to_thread(function)
+
     def soon(self, action: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # A closed loop raises this; its connection is gone too.
             self._loop.call_soon_threadsafe(action)
@@ -166,6 +171,24 @@ class Driver:
 
         self._spawn(run())
 
+    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+        async def run() -> None:
+            reader = asyncio.StreamReader()
+            protocol = asyncio.StreamReaderProtocol(reader)
+            try:
+                with ExitStack() as stack:
+                    proxy = self._proxies[url]
+                    transport = await _connect(protocol, parse_uri(url), tls=self._tls, proxy=proxy)
+                    stack.callback(transport.abort)
+                    http.opened(transport.write)
+                    while data := await reader.read(MAX_RESPONSE):
+                        http.received(data)
+                http.lost("it has closed the connection")
+            except OSError as error:
+                http.lost(_reason(error))
+
+        return self._spawn(run()).cancel
+
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
         async def fetch() -> None:
             try:
@@ -178,10 +201,11 @@ class Driver:
 
         self._spawn(fetch())
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
 
 def _settle(future: asyncio.Future[Any], outcome: object) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import builtins
+import io
 import os
 import sys
 import threading
@@ -23,9 +24,11 @@ from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
 from nuntwist.client import admin, database, watches
 from nuntwist.client.asyncio import Driver as LoopDriver
 from nuntwist.client.calls.arguments import checked
+from nuntwist.client.calls.options import Timed
 from nuntwist.client.connection import Settings, Start
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Closed, Invalid
+from nuntwist.client.files.reader import AsyncFile
 from nuntwist.client.watches import Item, Message, T, Wrapper
 
 _Inner = TypeVar("_Inner")
@@ -128,6 +131,39 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
         self.close()
 
 
+class _RawFile(io.RawIOBase):
+    def __init__(self, file: AsyncFile) -> None:
+        self._file = file
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        return self._file.seek(offset, whence)
+
+    def readall(self) -> bytes:
+        return run_blocking(self._file.read())
+
+    def readinto(self, buffer: Any) -> int:
+        data = run_blocking(self._file.read(len(buffer)))
+        buffer[: len(data)] = data
+        return len(data)
+
+
+class File(io.BufferedReader):
+    """A stored file, as a seekable binary file. A read raises ``NotFound`` if the file is gone.
+
+    :ivar info: the file's id, size, type and name, as a :class:`StoredFile`.
+    """
+
+    def __init__(self, file: AsyncFile) -> None:
+        super().__init__(_RawFile(file))
+        self.info = file.info
+
+
 class Database(database.DatabaseWrapper):
     """A connection whose calls block; see :class:`nuntwist.client.database.Database`."""
 
@@ -148,9 +184,18 @@ class Database(database.DatabaseWrapper):
     read_call = _blocking(database.Database.read_call)
     command = _blocking(database.Database.command)
     publish = _blocking(database.Database.publish)
+    upload = _blocking(database.Database.upload)
+    file_url = _blocking(database.Database.file_url)
     close = _blocking(database.Database.close)
     watch = _streaming(database.Database.watch)
     watch_call = _streaming(database.Database.watch_call)
+
+    def open_file(self, key: str, **options: Unpack[Timed]) -> File:
+        """Open the file of a key for reading. Its bytes are downloaded as they are read.
+
+        :raise NotFound: if the key has no file.
+        """
+        return File(run_blocking(self.inner.open_file(key, **options)))
 
     def listen(self, pattern: str, *, type: builtins.type[T] | None = None) -> Stream[Message[T]]:
         """Subscribe to the messages that other sessions publish to a key or a pattern. Messages
@@ -418,6 +463,9 @@ class _Driver:
         if isinstance(outcome, Exception):
             raise outcome.with_traceback(None)
         return outcome
+
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        return function()
 
     def soon(self, action: Callable[[], object]) -> None:
         self._thread.submit(action)

@@ -35,6 +35,7 @@ from nuntwist.client.errors import (
     WriteTimeout,
     error_of,
 )
+from nuntwist.client.network.chunks import ChunkRequest, HttpHost, HttpPool, base_url
 from nuntwist.client.network.health import HealthCheck, HealthHost, Timer, Watchdog
 from nuntwist.client.network.proxy import Proxy, proxy_for
 from nuntwist.client.presence import Presence
@@ -145,7 +146,7 @@ def websocket_url(url: str) -> str:
     return f"{_SCHEMES[parts.scheme]}://{parts.netloc}{path}/v1/ws"
 
 
-class Host(HealthHost, Protocol):
+class Host(HealthHost, HttpHost, Protocol):
     """The I/O and the timers that a :class:`Connection` needs from asyncio or Twisted."""
 
     def seconds(self) -> float:
@@ -257,6 +258,7 @@ class Connection:
         self.requests = Requests(self._send, host.seconds)
         self.presence = Presence(self.requests, host.seconds)
         self.state = State(self.requests, self.lost, self._set_online)
+        self._http = HttpPool(host)
         self._url = ""
         self._attempts = self._failures = self._unreachable = self._quiet_ticks = 0
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
@@ -310,6 +312,18 @@ class Connection:
             self.requests.add(request)
             self._send_waiting()
         return partial(self._withdraw, request)
+
+    @property
+    def base_url(self) -> str:
+        """The HTTP URL of the current node, without a final slash."""
+        return base_url(websocket_url(self._url))
+
+    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+        """Try once to move a chunk of a file to or from the current node."""
+        if self._is_ready:
+            return self._http.send(websocket_url(self._url), request, reply)
+        reply(self.error or Unavailable(f"no connection to {self.problem}"))
+        return self._timeout
 
     def subscribe(self, subscription: Subscription) -> None:
         """Begin a subscription."""
@@ -631,6 +645,7 @@ class Connection:
         self._is_open = self._is_ready = self._is_logging_in = False
         self._quiet_ticks = 0
         self.state.lost()
+        self._http.close()
         self._host.close(is_final)
 
     def _end(self, status: Status, error: NuntwistError) -> None:

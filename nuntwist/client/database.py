@@ -33,6 +33,7 @@ from nuntwist.client.calls.updates import has_floats, keep_unchanged
 from nuntwist.client.connection import GiveUp, Status
 from nuntwist.client.driver import Driver, NetworkDriver
 from nuntwist.client.errors import Conflict, Invalid, NotFound, NuntwistError, Timeout, WrongType
+from nuntwist.client.files.calls import FileCalls
 from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.state import CallWatch, Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
@@ -199,7 +200,7 @@ class _KeyLocks:
 
 
 @checked_methods
-class Database:
+class Database(FileCalls):
     """A connection to a database.
 
     Each call waits for a connection, and is retried after a reconnect. Writes run exactly once, and
@@ -214,8 +215,7 @@ class Database:
     _refuse_pattern = staticmethod(refuse_pattern)
 
     def __init__(self, driver: Driver) -> None:
-        self._driver = driver
-        self._backend = driver.backend
+        super().__init__(driver)
         self._key_locks = _KeyLocks()
 
     @classmethod
@@ -276,23 +276,6 @@ class Database:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-    def _timeout(self, options: Timed) -> float | None:
-        return options.get("timeout", self._backend.timeout)
-
-    def _call(
-        self,
-        method: str,
-        params: dict[str, Any],
-        options: Timed,
-        kind: Kind = Kind.WRITE,
-        is_backlog: bool = False,
-    ) -> Awaitable[Body]:
-        def start(reply: Reply) -> GiveUp:
-            request = Request(method, params, kind, reply, is_backlog=is_backlog)
-            return self._backend.submit(request)
-
-        return self._driver.wait(start, self._timeout(options))
 
     # -- reading -------------------------------------------------------------------------------
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
+from nuntwist.client.calls.options import Timed
 from nuntwist.client.connection import Connection, GiveUp, Start, Status
-from nuntwist.client.requests import Request
+from nuntwist.client.network.chunks import ChunkRequest
+from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.state import Subscription
+from nuntwist.client.values import Body
 
 
 class Backend(Protocol):
@@ -30,6 +33,10 @@ class Backend(Protocol):
         """The resume token: the point in the node's log up to which the watches have received all
         changes."""
 
+    @property
+    def base_url(self) -> str:
+        """The HTTP URL of the current node, without a final slash; empty inside a node."""
+
     def seconds(self) -> float:
         """Return the wall time."""
 
@@ -41,6 +48,9 @@ class Backend(Protocol):
 
     def submit(self, request: Request) -> GiveUp:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
+
+    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+        """Try once to move a chunk of a file; pass a ``ChunkResponse`` or an error to ``reply``."""
 
     def subscribe(self, subscription: Subscription) -> None:
         """Begin a subscription."""
@@ -59,6 +69,9 @@ class Driver(Protocol):
     async def wait(self, start: Start, timeout: float | None) -> Any:
         """Run ``start`` in the back end's thread; return or raise its outcome."""
 
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        """Return the result of a function that may block, without blocking an event loop."""
+
     def soon(self, action: Callable[[], object]) -> None:
         """Call a function in the back end's thread. Any thread may call this."""
 
@@ -70,3 +83,28 @@ class NetworkDriver(Driver, Protocol):
     """A ``Driver`` whose requests go to a node over the network, through a ``Connection``."""
 
     connection: Connection
+
+
+class Caller:
+    """The base of the classes that define the calls of a ``Database``."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._backend = driver.backend
+
+    def _timeout(self, options: Timed) -> float | None:
+        return options.get("timeout", self._backend.timeout)
+
+    def _call(
+        self,
+        method: str,
+        params: dict[str, Any],
+        options: Timed,
+        kind: Kind = Kind.WRITE,
+        is_backlog: bool = False,
+    ) -> Awaitable[Body]:
+        def start(reply: Reply) -> GiveUp:
+            request = Request(method, params, kind, reply, is_backlog=is_backlog)
+            return self._backend.submit(request)
+
+        return self._driver.wait(start, self._timeout(options))

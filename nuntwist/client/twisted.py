@@ -31,6 +31,7 @@ from twisted.internet.error import ConnectionRefusedError as Refused
 from twisted.internet.interfaces import IStreamClientEndpoint, ITCPTransport
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
+from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -39,12 +40,14 @@ from nuntwist.client.calls.arguments import checked
 from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
+from nuntwist.client.files.reader import AsyncFile
+from nuntwist.client.network.chunks import HttpConnection
 from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck, Timer
 from nuntwist.client.network.proxy import Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Item, Wrapper
 
-__all__ = ["Admin", "Database", "Stream", "connect"]
+__all__ = ["Admin", "AsyncFile", "Database", "Stream", "connect"]
 
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.S)
 _Inner = TypeVar("_Inner")
@@ -157,6 +160,9 @@ class Database(database.DatabaseWrapper):
     read_call = _deferred(database.Database.read_call)
     command = _deferred(database.Database.command)
     publish = _deferred(database.Database.publish)
+    upload = _deferred(database.Database.upload)
+    open_file = _deferred(database.Database.open_file)
+    file_url = _deferred(database.Database.file_url)
     close = _deferred(database.Database.close)
     watch = _streaming(database.Database.watch)
     watch_call = _streaming(database.Database.watch_call)
@@ -239,6 +245,9 @@ class _Driver:
             raise outcome.with_traceback(None)
         return outcome
 
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        return await deferToThreadPool(self._reactor, self._reactor.getThreadPool(), function)
+
     def soon(self, action: Callable[[], object]) -> None:
         self._reactor.callFromThread(action)
 
@@ -293,6 +302,12 @@ class _Driver:
         # The connection treats a failed health check like one without a response.
         checking.addBoth(lambda _: self._health_checks.discard(checking))
 
+    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+        running: Deferred[Any] = connectProtocol(self._endpoint(url), _HttpProtocol(http))
+        running.addCallback(lambda protocol: protocol.closed)
+        running.addErrback(lambda failure: http.lost(_reason(failure)))
+        return running.cancel
+
     def send(self, message: bytes) -> None:
         if self._socket is not None:
             self._socket.send(message)
@@ -340,6 +355,31 @@ class _HealthProtocol(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self.closed.called:
             self.closed.callback(None)
+
+
+class _HttpProtocol(Protocol):
+    """Carries the bytes of an ``HttpConnection``.
+
+    :ivar closed: fails when the connection is closed; cancel it to close the connection.
+    """
+
+    transport: Any
+
+    def __init__(self, http: HttpConnection) -> None:
+        self._http = http
+        self.closed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
+
+    def connectionMade(self) -> None:
+        # Nagle's algorithm would delay the end of each chunk.
+        self.transport.setTcpNoDelay(True)
+        self._http.opened(self.transport.write)
+
+    def dataReceived(self, data: bytes) -> None:
+        self._http.received(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if not self.closed.called:
+            self.closed.errback(reason)
 
 
 def _trust_root(settings: Settings) -> Any:

@@ -26,15 +26,16 @@ if TYPE_CHECKING:
     T = typing_extensions.TypeVar("T", default=Any)
 else:
     T = TypeVar("T")
+_Inner_co = TypeVar("_Inner_co", covariant=True)
 Item = TypeVar("Item")
 _logger = logging.getLogger("nuntwist.client")
 
 
-class Wrapper(Generic[Item]):
+class Wrapper(Generic[_Inner_co]):
     """The base class of the blocking and Twisted API classes. Each wraps an object, ``inner``,
     whose methods are coroutines."""
 
-    def __init__(self, inner: Item) -> None:
+    def __init__(self, inner: _Inner_co) -> None:
         self.inner = inner
 
 

@@ -370,7 +370,9 @@ class Node:
         limits = self.limits
         info = self.info
         own = partial(NodeSession, self.pipeline)
-        self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
+        self.local_requests = LocalRequests(
+            own, catalogue, journal, self.registry, limits.line, self.files
+        )
         calls = self.plugin_calls
         executors = {
             name: outside.get(name) or Threads(call_from_thread, scheduler, self.counters)

@@ -110,6 +110,9 @@ class Body(Struct, gc=False):
     examples: dict[str, str] | None = None
     refusals: tuple[dict[str, Any], ...] = ()
     warnings: tuple[str, ...] = ()
+    url: str = ""
+    chunk_bytes: int = 0
+    file: Raw = MISSING
 
 
 class Envelope(Struct, gc=False):

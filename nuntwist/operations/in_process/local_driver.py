@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from msgspec import json
 from twisted.internet.defer import Deferred, DeferredList
@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 from nuntwist.base.clock import IClock
 from nuntwist.client.connection import GiveUp, NewKeys, Start, Status, wait_for
 from nuntwist.client.errors import Closed, Invalid, Timeout, WriteTimeout, error_of
+from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.state import Subscription
 from nuntwist.client.values import Body
@@ -29,6 +30,8 @@ from nuntwist.sessions.identity import JobRun
 
 CallFromThread: TypeAlias = Callable[[Callable[[], object]], object]
 """A thread-safe function that calls its argument in the reactor's thread."""
+CHUNK_TIMEOUT: Final = partial(Timeout, "the file store has not responded in time")
+_Result = TypeVar("_Result")
 
 
 class LocalBackend:
@@ -44,6 +47,7 @@ class LocalBackend:
     timeout: float | None = None
     has_backlog = False
     position = ""
+    base_url = ""
 
     def __init__(self, wall: Callable[[], float]) -> None:
         self.status: Status = "online"
@@ -206,6 +210,10 @@ class LocalDriver(LocalBackend):
     def _start(self, start: Start, timeout: float | None, finish: Reply) -> Callable[[], None]:
         return wait_for(self._clock.callLater, start, timeout, finish)
 
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        """Return the result of a function, which runs in a thread of the file store."""
+        return await self._attempt(lambda requests: requests.files.in_thread(function))
+
     def soon(self, action: Callable[[], object]) -> None:
         """Call a function in the next reactor iteration."""
         self._clock.callLater(0.0, action)
@@ -219,11 +227,23 @@ class LocalDriver(LocalBackend):
 
     def submit(self, request: Request) -> GiveUp:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
-        answered = Deferred.fromCoroutine(self._respond(request))
-        self._unanswered.add(answered)
-        answered.addCallbacks(request.reply, lambda failure: request.reply(failure.value))
-        answered.addCallback(lambda _: self._unanswered.discard(answered))
+        self._track(self._respond(request), request.reply)
         return timeout_of(request)
+
+    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+        """Store or read a chunk of a file, and pass the outcome to ``reply``."""
+        self._track(self.move_chunk(request), reply)
+        return CHUNK_TIMEOUT
+
+    def _track(self, work: Coroutine[Any, Any, object], reply: Reply) -> None:
+        answered = Deferred.fromCoroutine(work)
+        self._unanswered.add(answered)
+        answered.addCallbacks(reply, lambda failure: reply(failure.value))
+        answered.addCallback(lambda _: self._unanswered.discard(answered))
+
+    async def move_chunk(self, request: ChunkRequest) -> ChunkResponse:
+        """Store or read a chunk of a file. The errors are those of :meth:`run`."""
+        return await self._attempt(lambda requests: requests.move_chunk(self._name, request))
 
     async def _respond(self, request: Request) -> Body:
         return json.decode(await self.request(request.method, encode_params(request)), type=Body)
@@ -238,13 +258,20 @@ class LocalDriver(LocalBackend):
         :param make: builds the call; it may raise ``CommandError``.
         :raise nuntwist.client.NuntwistError: if the call fails; the ``CommandError`` is its cause.
         """
+
+        async def run_call(requests: LocalRequests) -> bytes:
+            call = make(requests)
+            result = await requests.run(self._name, call, self._charged_address, self._job_run)
+            return result_of(call, result)
+
+        return await self._attempt(run_call)
+
+    async def _attempt(self, action: Callable[[LocalRequests], Awaitable[_Result]]) -> _Result:
         while self._closed_because is None and (self._is_open is None or self._is_open()):
             try:
                 if (requests := self._requests()) is None:
                     raise CommandError(NOT_RUNNING)
-                call = make(requests)
-                result = await requests.run(self._name, call, self._charged_address, self._job_run)
-                return result_of(call, result)
+                return await action(requests)
             except CommandError as refusal:
                 error = refusal.error
                 if not error.retry or error.retry_after_ms is None:
@@ -269,6 +296,10 @@ class ThreadDriver:
     async def wait(self, start: Start, timeout: float | None) -> Any:
         """Start a call of the client, block until it has an outcome, and return or raise that."""
         return self.backend.wait_in_thread(self._call_from_thread, start, timeout)
+
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        """Call a function in the calling thread, which may block."""
+        return function()
 
     def soon(self, action: Callable[[], object]) -> None:
         """Call a function in the reactor's thread."""

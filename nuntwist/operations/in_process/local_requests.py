@@ -9,6 +9,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.lifecycle import NodePart
+from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import (
@@ -20,6 +21,7 @@ from nuntwist.errors import (
     ErrorKind,
     RequestFailed,
 )
+from nuntwist.files.transfers import FileTransfers
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
@@ -46,6 +48,7 @@ class LocalRequests(NodePart):
     journal: Journal
     registry: Registry
     longest: int
+    files: FileTransfers
     _sessions: dict[tuple[bytes, str, JobRun | None], NodeSession] = field(default_factory=dict)
     _has_stopped: bool = False
 
@@ -100,6 +103,19 @@ class LocalRequests(NodePart):
             if refusal.error == NO_DATABASE:
                 raise CommandError(NO_SUCH_DATABASE) from None
             raise
+
+    async def move_chunk(self, name: bytes, request: ChunkRequest) -> ChunkResponse:
+        """Store or read a chunk of a file of a database; raise CommandError if that fails."""
+        database = self.catalogue.by_name.get(name)
+        if self._has_stopped or database is None:
+            raise CommandError(NOT_RUNNING if self._has_stopped else NO_SUCH_DATABASE)
+        # The path begins with /v1/files/DATABASE/ID.
+        file_id = request.path.partition("?")[0].split("/")[4]
+        if request.data is not None:
+            progress = await self.files.receive(database, file_id, request.offset, request.data)
+            return ChunkResponse(*progress)
+        data = await self.files.read(database, file_id, request.offset, request.length)
+        return ChunkResponse(request.offset + len(data), data=data)
 
     def stop(self) -> None:
         """Refuse further requests, and fail the pending ones."""

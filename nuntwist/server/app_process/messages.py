@@ -2,6 +2,7 @@
 
 Each is a pickled tuple after its length. That is safe, because no other process can reach the
 socket pair. ``run`` and ``request`` are numbers that identify a run, and a request within a run.
+For a chunk of a file, a ``ChunkRequest`` and a ``ChunkResponse`` take the place of the JSON.
 
 =========== ===================================== ==============================================
 to          message                               meaning

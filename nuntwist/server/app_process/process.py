@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from nuntwist.app.execution.executor import Execution
 from nuntwist.base.clock import IClock
 from nuntwist.client.errors import Internal, NuntwistError
+from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
 from nuntwist.server.app_process.messages import (
     LENGTH_BYTES,
     LOG_DESCRIPTOR,
@@ -136,10 +137,16 @@ class AppProcess(ChildProcess):
             case ("pong",) if self.is_running and not self.was_stopped:
                 self._on_pong()
 
-    async def _relay(self, run: int, request: int, method: str, params: bytes) -> None:
-        outcome: bytes | NuntwistError
+    async def _relay(
+        self, run: int, request: int, method: str, params: bytes | ChunkRequest
+    ) -> None:
+        outcome: bytes | ChunkResponse | NuntwistError
+        driver = self.executions[run].driver
         try:
-            outcome = await self.executions[run].driver.request(method, params)
+            if isinstance(params, ChunkRequest):
+                outcome = await driver.move_chunk(params)
+            else:
+                outcome = await driver.request(method, params)
         except NuntwistError as error:
             outcome = error
         except Exception:

@@ -14,9 +14,15 @@ from msgspec import json
 
 from nuntwist.client.connection import GiveUp, Start
 from nuntwist.client.errors import Closed, Invalid
+from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import Reply, Request
 from nuntwist.client.values import Body
-from nuntwist.operations.in_process.local_driver import LocalBackend, encode_params, timeout_of
+from nuntwist.operations.in_process.local_driver import (
+    CHUNK_TIMEOUT,
+    LocalBackend,
+    encode_params,
+    timeout_of,
+)
 
 RUN_ENDED: Final = "this run has ended"
 
@@ -27,7 +33,7 @@ class RelayDriver(LocalBackend):
     :param send: sends the number, the method and the parameters of a request.
     """
 
-    def __init__(self, send: Callable[[int, str, bytes], None]) -> None:
+    def __init__(self, send: Callable[[int, str, bytes | ChunkRequest], None]) -> None:
         super().__init__(time.time)
         self.backend = self
         self._send = send
@@ -62,6 +68,10 @@ class RelayDriver(LocalBackend):
             raise outcome
         return outcome
 
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        """Call a function in the calling thread, which may block."""
+        return function()
+
     def soon(self, action: Callable[[], object]) -> None:
         """Call a function while no other thread uses the back end."""
         with self._lock:
@@ -77,7 +87,14 @@ class RelayDriver(LocalBackend):
         self._replies[number] = request.reply
         return timeout_of(request)
 
-    def receive(self, number: int, outcome: bytes | Exception) -> None:
+    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+        """Ask the node to store or read a chunk of a file."""
+        number = next(self._numbers)
+        self._send(number, "chunk", request)
+        self._replies[number] = reply
+        return CHUNK_TIMEOUT
+
+    def receive(self, number: int, outcome: bytes | ChunkResponse | Exception) -> None:
         """Pass the node's response to the call that waits for it."""
         try:
             result = json.decode(outcome, type=Body) if isinstance(outcome, bytes) else outcome

@@ -448,3 +448,29 @@ def work():
 threading.Thread(target=work).start()
 """
     assert printed_by(program) == "online\n"
+
+
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_files_use_tls_and_one_tunnel_of_the_proxy(
+    adapter: Any, secure: tuple[Path, int, int], proxy: Tunnels, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trusted, port, _ = secure
+    url = f"https://127.0.0.1:{port}"
+    admin = client.Admin(url, USER, PASSWORD, ca_file=trusted)
+    admin.set_rules("board", '[keys.video]\nread = "anyone"\nfile = { max_bytes = "3MiB" }')
+    monkeypatch.setattr("nuntwist.client.network.proxy._is_local", lambda _: False)
+    monkeypatch.setattr("nuntwist.client.network.chunks.IDLE_SECONDS", 600)
+    content = os.urandom(2_500_000)
+
+    async def scenario() -> None:
+        db = await done(adapter.connect(url, "board", token="tok", ca_file=trusted))
+        await done(db.upload("video", content))
+        file = await done(db.open_file("video"))
+        assert await done(file.read()) == content
+        assert (await done(db.file_url("video"))).startswith(f"{url}/v1/files/board/")
+        await done(db.close())
+
+    await run(adapter, scenario)
+    admin.set_rules("board", None)
+    assert len(proxy.targets) == 3  # The WebSocket, the chunks and the admin each have one.

@@ -12,6 +12,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from nuntwist.client.connection import Connection, Settings
+from nuntwist.client.network.chunks import HttpConnection
 from nuntwist.client.network.health import HealthCheck, Timer
 from nuntwist.client.requests import Reply
 from nuntwist.testing import UPGRADE, client_frame, split_frames
@@ -87,6 +88,9 @@ class PlainHost:
             code = self._rng.choice((1000, 1001))
             socket.transport.write(client_frame(code.to_bytes(2), CLOSE))
         socket.transport.loseConnection()
+
+    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+        raise AssertionError("this client transfers no files")
 
     def check_health(self, url: str, check: HealthCheck) -> None:
         """Never respond to the health check, like a proxy that forwards only WebSockets."""

@@ -6,9 +6,11 @@ import random
 from collections.abc import Callable
 from typing import Any
 
+from nuntwist import testing
 from nuntwist.client import Admin, Database, admin, database
 from nuntwist.client.blocking import run_blocking
 from nuntwist.client.connection import Connection, Settings, Start
+from nuntwist.client.network.chunks import HttpConnection
 from nuntwist.client.network.health import HealthCheck
 from nuntwist.client.requests import Reply
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, FrameConnection, MemoryNode, client_frame
@@ -28,6 +30,7 @@ class MemoryDriver:
         self.node, self.is_cut = node, False
         self.sent: list[bytes] = []
         self._socket: FrameConnection | None = None
+        self._http: dict[HttpConnection, testing.Connection] = {}
         self._actions: list[Callable[[], object]] = []
         self.connection = Connection(settings, self, _rng)
         self.backend = self.connection
@@ -44,6 +47,11 @@ class MemoryDriver:
             actions, self._actions = self._actions, []
             for action in actions:
                 action()
+            for http, stream in tuple(self._http.items()):
+                if data := stream.taken():
+                    http.received(data)
+                if stream.closed:
+                    http.lost("closed")
             socket = self._socket
             frames = [] if socket is None else socket.received_frames()
             for opcode, payload in frames:
@@ -73,6 +81,9 @@ class MemoryDriver:
                 return outcomes[0]
             self.run(0.05)
         raise AssertionError("the call waits for ever")
+
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        return function()
 
     def soon(self, action: Callable[[], object]) -> None:
         self._actions.append(action)
@@ -109,6 +120,12 @@ class MemoryDriver:
             if is_final:
                 self.soon(lambda: socket.deliver(client_frame((1000).to_bytes(2), 8)))
             self.soon(socket.close)
+
+    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+        socket = testing.Connection(self.node, self.node.site)
+        self._http[http] = socket
+        self.soon(lambda: http.opened(socket.deliver))
+        return lambda: self._http.pop(http).close()
 
     def check_health(self, url: str, check: HealthCheck) -> None:
         """Never respond to the health check, like a proxy that forwards only WebSockets."""

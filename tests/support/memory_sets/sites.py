@@ -14,6 +14,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from nuntwist.client.connection import Connection, Settings
+from nuntwist.client.network.chunks import HttpConnection
 from nuntwist.client.network.health import HealthCheck, Timer
 from nuntwist.client.requests import Reply
 from nuntwist.storage.files import MemoryFiles
@@ -207,6 +208,9 @@ class Line:
     def close(self, is_final: bool) -> None:
         self._is_open = False
         self._clock.callLater(DELAY, self.break_off)
+
+    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+        raise AssertionError("this client transfers no files")
 
     def check_health(self, url: str, check: HealthCheck) -> None:
         """Never respond to the health check, like a proxy that forwards only WebSockets."""

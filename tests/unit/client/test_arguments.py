@@ -40,7 +40,7 @@ def test_every_call_refuses_an_unknown_option_and_bytes(node: MemoryNode, name: 
     sent = len(db.driver.sent)
     with pytest.raises(TypeError, match="unheard_of"):
         call(**valid, unheard_of=1)
-    for wrong in {one.name for one in named} - {"value", "default"}:
+    for wrong in {one.name for one in named} - {"value", "default", "data"}:
         with pytest.raises(client.WrongType, match=f"`{wrong}` takes") as caught:
             call(**{**valid, wrong: b"secret"})
         assert wrong == "type" or "secret" not in str(caught.value)

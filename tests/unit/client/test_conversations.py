@@ -27,6 +27,7 @@ from twisted.internet.task import Clock
 from nuntwist.client.connection import Connection, Settings, Start
 from nuntwist.client.database import Database
 from nuntwist.client.errors import NuntwistError
+from nuntwist.client.network.chunks import HttpConnection
 from nuntwist.client.network.health import HealthCheck, Timer
 from nuntwist.client.requests import Reply
 
@@ -233,6 +234,9 @@ class FakeHost:
             self._report("wire", "hangs up", 1000 if is_final else None)
         self.has_socket = self.is_open = False
 
+    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+        raise AssertionError("this client transfers no files")
+
     def check_health(self, url: str, check: HealthCheck) -> None:
         self.health_check = check
         _, path, _, _, host = check.request.decode().split()
@@ -258,6 +262,9 @@ class FakeDriver:
 
         cancel = self.connection.wait(start, timeout, finish)
         return await done
+
+    async def offload(self, function: Callable[[], Any]) -> Any:
+        return function()
 
     def soon(self, action: Callable[[], object]) -> None:
         self._host.call_later(0, action)

@@ -20,6 +20,7 @@ import {
   submitButton,
   toast,
 } from "../ui/ui.js";
+import { FileBox } from "./file-box.js";
 import { ValueBox } from "./value-box.js";
 
 /** @import { Context } from "../views.js" */
@@ -53,6 +54,7 @@ export class Editor {
    * @type {Promise<unknown> | undefined} */
   #writing;
   #box = new ValueBox();
+  #file = new FileBox();
   #name = input({ class: "mono", required: true });
   #notice = h("div", { class: "problem", role: "status" });
   #expiry = h("p", { class: "hint" });
@@ -81,6 +83,7 @@ export class Editor {
       this.#fields,
       field("Key", this.#name),
       this.#notice,
+      this.#file.element,
       this.#box.element,
       h("div", { class: "pair" }, field("TTL", this.#ttl), this.#secondsField, this.#expiry),
     );
@@ -186,7 +189,9 @@ export class Editor {
       if (error.kind !== "not_found") throw error;
     }
     await this.#writing?.catch(() => {});
-    if (this.#panel.open) this.#compare(entry);
+    if (!this.#panel.open) return;
+    this.#compare(entry);
+    this.#file.show(this.#context.db, key, entry && JSON.parse(entry.json));
   }
 
   /** Show what the node has now, without touching what the user has typed. @param {Entry} entry */

@@ -1,0 +1,94 @@
+"""The calls of a ``Database`` that concern files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from typing import Final, Unpack
+
+from msgspec import Raw, json
+
+from nuntwist.client.calls.arguments import checked_methods
+from nuntwist.client.calls.options import Timed, WriteOptions, params_of, require_object
+from nuntwist.client.driver import Caller
+from nuntwist.client.errors import Invalid
+from nuntwist.client.files.reader import AsyncFile, StoredFile
+from nuntwist.client.files.source import Source
+from nuntwist.client.files.transfer import Transfer
+from nuntwist.client.requests import Kind
+from nuntwist.client.values import decode, encode
+
+RESUME_SECONDS: Final = 60.0
+"""The least default timeout once a transfer has begun, so that it outlasts a restart."""
+
+
+@checked_methods
+class FileCalls(Caller):
+    """Uploads and downloads files. ``timeout`` applies to each request and to each chunk."""
+
+    async def upload(
+        self,
+        key: str,
+        data: object,
+        *,
+        value: object = None,
+        name: str | None = None,
+        type: str | None = None,
+        on_progress: Callable[[int, int], object] | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Upload a file, then set a key to a value whose field ``file`` describes it. Return the
+        key's version. The upload resumes after a restart or a failover.
+
+        :param data: bytes, a ``pathlib.Path`` or a binary file object. A seekable file is sent from
+            its beginning; any other is first copied to a temporary file.
+        :param value: the other fields of the value, as a dict or a model.
+        :param name: the name for downloads; by default that of the path or of the file object.
+        :param type: the media type; by default it is guessed from the name.
+        :param on_progress: called after each chunk with the bytes that the node has, and the size.
+        :raise OSError: if the local file cannot be read.
+        """
+        if options.get("ephemeral"):
+            # A reconnect would write the value again, but a receipt works only once.
+            raise Invalid("an upload cannot be ephemeral: use ttl_ms")
+        text = encode({} if value is None else value)
+        require_object("value", value, text)
+        fields = json.decode(text, type=dict[str, Raw])
+        fields.pop("file", None)
+        timeout = self._transfer_timeout(options)
+        with closing(await self._driver.offload(partial(Source, data, name, type))) as source:
+            described = params_of({"type": source.type, "name": source.name or None})
+            params = {"key": key, "size": source.size, "value": fields, **described}
+            ticket = await self._call("upload", params, options)
+            transfer = Transfer(self._driver, timeout, ticket.chunk_bytes)
+            receipt = await transfer.upload(ticket.url, source, on_progress)
+        text = encode({**fields, "file": {"receipt": receipt}})
+        params = {"key": key, "value": text, **params_of(options)}
+        return (await self._call("set", params, {"timeout": timeout})).version or ""
+
+    async def open_file(self, key: str, **options: Unpack[Timed]) -> AsyncFile:
+        """Open the file of a key for reading. Its bytes are downloaded as they are read.
+
+        :raise NotFound: if the key has no file.
+        """
+        locate = partial(self._locate_file, key, options)
+        path, info = await locate()
+        transfer = Transfer(self._driver, self._transfer_timeout(options))
+        return AsyncFile(transfer, path, info, locate)
+
+    async def file_url(self, key: str, **options: Unpack[Timed]) -> str:
+        """Return a URL from which anyone can download the file of a key, for one to two hours.
+        Inside a node, which does not know its public address, it is a path.
+
+        :raise NotFound: if the key has no file.
+        """
+        path, _ = await self._locate_file(key, options)
+        return self._backend.base_url + path
+
+    async def _locate_file(self, key: str, options: Timed) -> tuple[str, StoredFile]:
+        response = await self._call("file_url", {"key": key}, options, Kind.READ)
+        return response.url, decode(key, response.file, StoredFile)
+
+    def _transfer_timeout(self, options: Timed) -> float | None:
+        return options.get("timeout", max(self._backend.timeout or 0.0, RESUME_SECONDS))

@@ -1,0 +1,81 @@
+"""Files in the application process and across a restart, on real nodes."""
+
+from __future__ import annotations
+
+import random
+from io import BytesIO
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+from PIL import Image
+
+from nuntwist.client import Admin, NuntwistError, connect
+from nuntwist.client.testing import TemporaryNode
+from tests.support.documents import blocks
+from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.ports import free_ports
+
+GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
+RULES = "\n".join(blocks(GUIDE, "toml"))
+CONTENT = random.Random(1).randbytes(3_000_000)
+COPIES = """
+from nuntwist.app import Response
+
+@app.route("/copy", methods=["POST"])
+def copy(db, request):
+    db.upload("photos/lobby/2", db.open_file("photos/lobby/1"), type="image/png")
+    db.schedule(copy_again)
+    return Response(db.file_url("photos/lobby/2"))
+
+@app.job
+async def copy_again(db) -> None:
+    file = await db.open_file("photos/lobby/2")
+    await db.upload("photos/lobby/3", await file.read(), name="3.png")
+"""
+
+
+def test_the_guide_makes_a_thumbnail_and_routes_and_async_jobs_copy_files(tmp_path: Path) -> None:
+    app = tmp_path / "app"
+    app.mkdir()
+    (app / "functions.py").write_text(blocks(GUIDE, "python")[-1] + COPIES)
+    (app / "rules.toml").write_text(RULES)
+    photo = BytesIO()
+    Image.frombytes("RGB", (1_000, 500), CONTENT).save(photo, "PNG")
+    node = TemporaryNode(tmp_path, app)
+    try:
+        with node.database("app") as db:
+            db.set_rules(RULES)
+            ann, bob = db.visitor("ann"), db.visitor("bob")
+            ann.upload("photos/lobby/1", photo, name="noise.png")
+            with pytest.raises(NuntwistError, match="no such photo"):
+                bob.call("request_thumbnail", {"room": "lobby", "id": "1"})
+            ann.call("request_thumbnail", {"room": "lobby", "id": "1"})
+            with urlopen(f"{db.url}/copy", b"") as response:
+                assert response.read().startswith(b"/v1/files/app/")
+            db.run_jobs()
+            assert Image.open(bob.open_file("thumbnails/lobby/1")).size == (256, 128)
+            ann.remove("thumbnails/lobby/1")
+            with urlopen(bob.file_url("photos/lobby/3")) as response:
+                assert response.read() == photo.getvalue()
+    finally:
+        node.stop()
+
+
+def test_an_upload_resumes_at_another_url_after_the_node_is_killed(tmp_path: Path) -> None:
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    urls = [f"http://{first}", f"http://{second}"]
+    with Process(tmp_path, variables={"NUN_HTTP_ADDR": first}) as node:
+        node.create("board")
+        Admin(urls, USER, PASSWORD).set_rules("board", RULES)
+
+        def restart_once(sent: int, size: int) -> None:
+            if node.variables["NUN_HTTP_ADDR"] == first:
+                node.kill()
+                node.variables["NUN_HTTP_ADDR"] = second
+                node.launch()
+
+        with connect(urls, "board", token="tok") as db:
+            db.upload("photos/a/1", CONTENT, type="image/png", on_progress=restart_once)
+            assert db.file_url("photos/a/1").startswith(urls[1])
+            assert db.open_file("photos/a/1").read() == CONTENT

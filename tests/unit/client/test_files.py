@@ -1,0 +1,202 @@
+"""Files in the Python client, in-process access and the command line, on a node in memory."""
+
+from __future__ import annotations
+
+import io
+import os
+import random
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from werkzeug.datastructures import FileStorage
+
+from nuntwist import client
+from nuntwist.cli import main
+from nuntwist.client import blocking
+from nuntwist.client.network.chunks import HttpConnection
+from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.memory_client import MemoryDatabase, MemoryDriver, memory_admin
+
+MIB = 1 << 20
+CONTENT = random.Random(1).randbytes(2 * MIB + 5)
+
+
+@dataclass
+class Photo:
+    caption: str
+    file: client.StoredFile
+
+
+@pytest.fixture
+def node() -> MemoryNode:
+    node = MemoryNode()
+    node.admin("create-db board tok")
+    rules = '[keys.photo]\nread = "anyone"\nfile = { max_bytes = "3MiB" }'
+    memory_admin(node).set_rules("board", rules)
+    return node
+
+
+@pytest.fixture
+def db(node: MemoryNode) -> MemoryDatabase:
+    return MemoryDatabase(node)
+
+
+def response(status: int, body: bytes = b"") -> bytes:
+    head = b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+    return head % (status, len(body)) + body
+
+
+def intercept(db: MemoryDatabase, *responses: bytes) -> None:
+    """Respond to the next HTTP connections in place of the node. Empty bytes mean silence."""
+    driver: Any = db.driver
+    open_http = driver.open_http
+    remaining = list(responses)
+
+    def open_intercepted(url: str, http: HttpConnection) -> Any:
+        if not remaining:
+            return open_http(url, http)
+        if data := remaining.pop(0):
+            driver.soon(lambda: http.opened(lambda _: http.received(data)))
+        return lambda: None
+
+    driver.open_http = open_intercepted
+
+
+def test_a_path_is_uploaded_and_read_at_any_position(db: MemoryDatabase, tmp_path: Path) -> None:
+    path = tmp_path / "café.png"
+    path.write_bytes(CONTENT)
+    offsets: list[int] = []
+    version = db.upload(
+        "photo", path, value={"caption": "a"}, on_progress=lambda sent, _: offsets.append(sent)
+    )
+    assert offsets == [MIB, 2 * MIB, len(CONTENT)]
+    with db.open_file("photo") as file:
+        assert file.info == client.StoredFile(file.info.id, len(CONTENT), "image/png", "café.png")
+        assert file.read() == CONTENT
+        file.seek(MIB - 2)
+        assert file.read(4) == CONTENT[MIB - 2 : MIB + 2]
+        file.seek(-3, os.SEEK_END)
+        assert file.read(10) == CONTENT[-3:]
+    assert db.get_versioned("photo", type=Photo) == client.Versioned(Photo("a", file.info), version)
+    assert db.file_url("photo").startswith(f"http://node/v1/files/board/{file.info.id}/")
+
+
+@pytest.mark.parametrize("content", [b"", b"abc"])
+def test_bytes_written_files_and_pipes_are_sent_whole(db: MemoryDatabase, content: bytes) -> None:
+    written = io.BytesIO()
+    written.write(content)
+    for data in (content, written, SimpleNamespace(read=io.BytesIO(content).read)):
+        db.upload("photo", data)
+        assert db.open_file("photo").read() == content
+    assert not written.closed
+
+
+def test_a_file_of_a_form_keeps_its_name_and_type(db: MemoryDatabase) -> None:
+    db.upload("photo", FileStorage(io.BytesIO(b"a"), "rex", "field", "image/gif"))
+    info = db.open_file("photo").info
+    assert (info.name, info.type) == ("rex", "image/gif")
+
+
+def test_refused_uploads_store_nothing(db: MemoryDatabase) -> None:
+    for text in (__file__, io.StringIO("a")):
+        with pytest.raises(client.WrongType, match="binary file"):
+            db.upload("photo", text)
+    with pytest.raises(client.TooLarge):
+        db.upload("photo", CONTENT * 2)
+    with pytest.raises(client.Conflict):
+        db.upload("photo", b"a", if_exists=True)
+    with pytest.raises(client.Invalid, match="ttl_ms"):
+        db.upload("photo", b"a", ephemeral=True)
+    shrinking = io.BytesIO(CONTENT)
+    with pytest.raises(client.Invalid, match="shorter"):
+        db.upload("photo", shrinking, on_progress=lambda sent, _: shrinking.truncate(sent))
+    with pytest.raises(client.NotFound):
+        db.open_file("photo")
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [b"", b"\0\r\n\r\n", *map(response, (408, 429, 502)), response(200, b'{"offset":1048576}')],
+)
+def test_an_upload_survives_a_failure_or_a_lost_chunk(db: MemoryDatabase, failure: bytes) -> None:
+    intercept(db, failure)
+    db.upload("photo", CONTENT)
+    assert db.open_file("photo").read() == CONTENT
+
+
+@pytest.mark.parametrize(
+    ("failure", "error"),
+    [
+        (response(413), client.TooLarge),
+        (response(200, b"<html>"), client.Invalid),
+        (response(503), client.Timeout),
+        (response(200, b'{"offset":0}'), client.Unavailable),
+    ],
+)
+def test_a_lasting_failure_ends_an_upload(db: MemoryDatabase, failure: bytes, error: Any) -> None:
+    intercept(db, *[failure] * 100)
+    with pytest.raises(error):
+        db.upload("photo", b"a", timeout=3)
+
+
+def test_closing_the_database_ends_an_upload(db: MemoryDatabase) -> None:
+    with pytest.raises(client.Closed):
+        db.upload("photo", CONTENT, on_progress=lambda *_: db.close())
+
+
+def test_an_open_file_outlives_its_url_but_never_mixes_two_files(db: MemoryDatabase) -> None:
+    db.upload("photo", CONTENT)
+    file = db.open_file("photo")
+    db.driver.node.clock.advance(3 * 3_600)
+    assert file.read(5) == CONTENT[:5]
+    db.upload("photo", CONTENT[::-1])
+    with pytest.raises(client.NotFound, match="replaced"):
+        file.read()
+
+
+def test_code_inside_the_node_needs_no_http(node: MemoryNode) -> None:
+    db = LocalDatabase("board", lambda: node.node.local_requests, node.clock)
+
+    async def round_trip() -> list[bytes]:
+        await db.upload("photo", CONTENT)
+        assert (await db.file_url("photo")).startswith("/v1/files/board/")
+        return [chunk async for chunk in await db.open_file("photo")]
+
+    outcomes: list[object] = []
+    Deferred.fromCoroutine(round_trip()).addBoth(outcomes.append)
+    node.settle()
+    assert outcomes == [[CONTENT[:MIB], CONTENT[MIB:-5], CONTENT[-5:]]]
+
+
+def test_the_command_line_uploads_and_downloads(
+    db: MemoryDatabase,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def run(line: str) -> int:
+        return main(["files", *line.split(), "-d", "board", "-t", "tok"])
+
+    node = db.driver.node
+    monkeypatch.setattr(blocking, "_Driver", lambda settings: MemoryDriver(node, settings))
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    monkeypatch.chdir(tmp_path)
+    Path("a.txt").write_text("hello")
+    assert run('upload photo a.txt --value {"caption":"a"}') == 0
+    assert "5/5" in capsys.readouterr().err
+    assert db.get("photo")["caption"] == "a"
+    assert run("download photo -") == run("download photo b.txt") == 0
+    assert capsys.readouterr().out == "hello"
+    assert run("upload photo missing") == run("download photo missing/b.txt") == 1
+    assert "missing/b.txt cannot be written" in capsys.readouterr().err
+
+    monkeypatch.setattr(MemoryDriver, "open_http", lambda *_: lambda: None)
+    assert run("download photo b.txt") == 1
+    assert "timed out" in capsys.readouterr().err
+    assert sorted(os.listdir()) == ["a.txt", "b.txt"]
+    assert Path("b.txt").read_text() == "hello"
