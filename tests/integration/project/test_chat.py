@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from selenium.webdriver import Keys
 
 from examples.gallery import starting_data
 from nuntwist.client import Database, connect
@@ -22,6 +23,8 @@ from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import Network, serving
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser
+from tests.support.browsers.webdriver import any_browser as any_browser  # a fixture
+from tests.support.browsers.webdriver import start_browser as start_browser  # a fixture
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
@@ -441,9 +444,9 @@ def test_an_image_is_shown_in_every_browser(
     public: Path, any_browser: Browser, tmp_path: Path
 ) -> None:
     with started(tmp_path / "node", public) as (port, _):
-        tab = any_browser.open(f"http://127.0.0.1:{port}/chat/dist/")
-        tab.find('[aria-label="Your name"]').send_keys("Ann\n")
-        tab.find('[aria-label="New room"]').send_keys("Photos\n")
+        tab = any_browser.open(f"http://127.0.0.1:{port}/chat/public/")
+        tab.find('[aria-label="Your name"]').send_keys("Ann", Keys.ENTER)
+        tab.find('[aria-label="New room"]').send_keys("Photos", Keys.ENTER)
         tab.find('[aria-label="Send an image"]')
         tab.run(SEND_IMAGE)
         assert tab.wait_for("document.querySelector('img.picture')?.naturalWidth") == 240

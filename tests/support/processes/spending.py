@@ -13,6 +13,7 @@ from tests.support.processes.wire import create_with_rules
 GUIDE = ROOT / "docs/guide/query-functions.md"
 RULES = """
 auth.anonymous = "600/hour"
+keys."receipts/{id}" = { list = "anyone", write = "anyone", file.max_bytes = 100 }
 keys."members/{group}/{user}".write = "{user}"
 keys."expenses/{group}/{id}".write = "anyone"
 keys."names/{user}".write = "anyone"
