@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import IO, Any, Final
 
 from nuntwist.cli.output import CliError, shown, write
+from nuntwist.storage.backups.format import MAGIC
 from nuntwist.storage.files import DiskFiles, flush_to_disk
 
 STANDARD: Final = "-"
@@ -103,6 +104,27 @@ def reading(name: str) -> Iterator[IO[bytes]]:
         yield file
 
 
+def archives_beside(name: str) -> Iterator[str]:
+    """Yield the names of the other complete archives in the directory or S3 prefix of an archive.
+    They are recognised by their first bytes, because a backup may have any name.
+
+    :raise CliError: if the directory or one of its files cannot be read.
+    """
+    if name.startswith(S3):
+        yield from _archives_in_s3(name)
+        return
+    path = os.path.realpath(name)
+    directory = os.path.dirname(path)
+    with file_errors(directory):
+        others = [os.path.join(directory, other) for other in sorted(os.listdir(directory))]
+    for other in others:
+        if other != path and os.path.isfile(other) and not other.endswith(".part"):
+            with file_errors(other), open(other, "rb") as file:
+                start = file.read(len(MAGIC))
+            if start == MAGIC:
+                yield other
+
+
 @contextlib.contextmanager
 def file_errors(name: str) -> Iterator[None]:
     """Turn an OSError into a CliError that names the file."""
@@ -116,20 +138,35 @@ def file_errors(name: str) -> Iterator[None]:
 # -- S3 ----------------------------------------------------------------------------------------
 
 
+def s3_settings() -> tuple[str, str, str]:
+    """Return the URL of the S3 service, the key id and the secret key; each may be empty."""
+    get = os.environ.get
+    return get("NUN_S3_API_URL", ""), get("NUN_S3_KEY_ID", ""), get("NUN_S3_SECRET_KEY", "")
+
+
+def _archives_in_s3(name: str) -> Iterator[str]:
+    with _object(name) as (client, (bucket, key)):
+        paginator = client.get_paginator("list_objects_v2")
+        prefix = key[: key.rfind("/") + 1]
+        first_bytes = f"bytes=0-{len(MAGIC) - 1}"
+        for listing in paginator.paginate(Bucket=bucket, Prefix=prefix, Delimiter="/"):
+            for other in listing.get("Contents", ()):
+                if other["Key"] != key and other["Size"]:
+                    response = client.get_object(Bucket=bucket, Key=other["Key"], Range=first_bytes)
+                    if response["Body"].read() == MAGIC:
+                        yield f"{S3}{bucket}/{other['Key']}"
+
+
 @contextlib.contextmanager
 def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
     """Yield a boto3 client and the (bucket, key) of an S3 URL; turn S3 errors into CliError."""
     bucket, _, key = name.removeprefix(S3).partition("/")
     if not bucket or not key or key.endswith("/"):
         raise CliError(f"{name!r} is not the name of an object, as in s3://bucket/key.")
-    url, *credentials = (
-        os.environ.get(name, "")
-        for name in ("NUN_S3_API_URL", "NUN_S3_KEY_ID", "NUN_S3_SECRET_KEY")
-    )
     # Import late, because importing boto3 takes half a second.
     from nuntwist.storage.snapshots.stores import s3
 
-    client = s3.connect(url, credentials[0], credentials[1])
+    client = s3.connect(*s3_settings())
     from boto3.exceptions import Boto3Error
     from botocore.exceptions import BotoCoreError, ClientError
 

@@ -12,6 +12,8 @@ import re
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from itertools import islice
 from typing import IO, Final
 
 import click
@@ -20,15 +22,19 @@ import msgspec
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.cli.archive_files import S3, STANDARD, file_errors, reading, writing
 from nuntwist.cli.classic_client import Refused, RemoteNode, batches, begins_with, word
+from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
+from nuntwist.cli.files.backups import FileBackup, FileRestore, name_missing
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
+from nuntwist.database.files import FILE_PREFIX
 from nuntwist.database.ranges import Ranges, matched_by, union
 from nuntwist.errors import counted
 from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS, UNKNOWN_RESTORE_MODE
 from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.entries import is_name
-from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.backups.format import DatabaseHead, Head, Reader, Writer
+from nuntwist.storage.backups.references import References, portable_record, with_records_first
 from nuntwist.storage.backups.selection import Selection
 from nuntwist.storage.backups.sources import line_of
 
@@ -67,6 +73,12 @@ merge_option = click.option(
     "--merge", is_flag=True, help="Add the entries to existing databases; create missing ones"
 )
 replace_option = click.option("--force", "-f", is_flag=True, help="Overwrite an existing file")
+folder_option = click.option(
+    "--files",
+    "folder",
+    metavar="FOLDER",
+    help=f"The folder or s3:// prefix for uploaded files, instead of {FOLDER_NAME} beside FILE",
+)
 
 
 class Contents:
@@ -81,6 +93,7 @@ class Contents:
         self.head: Head | None = None
         self.counts: dict[str, int] = {}
         self.size = 0
+        self.references = References()
         self.finish = self._reader.finish
 
     @property
@@ -96,6 +109,7 @@ class Contents:
         self.size += len(data)
         found: list[LogEntry] = []
         for piece in self._reader.feed(data):
+            self.references.add(piece)
             if isinstance(piece, Head):
                 self.head = piece
             elif isinstance(piece, DatabaseHead):
@@ -112,20 +126,50 @@ class Contents:
 @click.command()
 @databases_option
 @replace_option
+@folder_option
+@click.option("--no-files", is_flag=True, help="Do not copy uploaded files")
 @click.argument("file")
 @click.pass_obj
-def backup(node: RemoteNode, names: list[str], force: bool, file: str) -> None:
+def backup(
+    node: RemoteNode, names: list[str], force: bool, folder: str | None, no_files: bool, file: str
+) -> None:
     """Copy databases of a running node into a file.
 
     FILE may be - for standard output, or s3://BUCKET/KEY. Without --db, all databases including
     $admin are copied, as of one point in time. The file is created only when the backup is complete
     and its checksums are verified. Keep it safe: it contains all data, and the hashes of tokens.
+    Uploaded files go into a folder that the backups of a directory share.
     """
     began = time.monotonic()
-    with writing(file, force) as write:
-        contents = _fetch(node, names, lambda data, _: write(data))
+    if no_files:
+        refuse_unused("with --no-files", "folder")
+    if folder is not None and os.path.basename(os.path.realpath(folder)) == FOLDER_NAME:
+        raise click.UsageError(f"{FOLDER_NAME} keeps only the files of the backups beside it")
+    target = None if no_files else BackupFolder.of(file, folder)
+    with interruptible(INTERRUPTED), ExitStack() as opened:
+        with writing(file, force) as write:
+            copying = opened.enter_context(FileBackup(node, target))
+
+            def take(data: bytes, _: list[LogEntry]) -> None:
+                copying.keep_alive()
+                write(data)
+
+            contents = _fetch(node, names, take)
+            copying.copy(contents.references)
+        if folder is None:
+            with interruptible("Interrupted after the backup was written."):
+                copying.prune(file)
     databases = counted(len(contents.counts), "database")
     _print_summary(file, f"{databases}, {contents.entries}", contents.size, began)
+    if copying.missing:
+        name_missing(copying.missing)
+        lost = counted(len(copying.missing), "file")
+        raise CliError(f"The backup was written, but lacks {lost} that the node does not have.")
+    files = counted(len(copying.files), "file")
+    if copying.files and target is not None:
+        (complain if file == STANDARD else say)(f"{files} in {shown(target.location)}")
+    elif copying.files and not no_files:
+        raise CliError(f"The backup was written, but lacks {files}: add --files or --no-files.")
 
 
 @click.command()
@@ -157,7 +201,7 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
         def take(_: bytes, entries: list[LogEntry]) -> None:
             nonlocal keys, size
-            lines = [f"{line_of(entry)}\n" for entry in entries if _is_exported(entry[KEY], secure)]
+            lines = [f"{line_of(entry)}\n" for entry in _exported(entries, secure)]
             text = "".join(lines).encode()
             keys = keys + len(lines)
             size = size + len(text)
@@ -165,6 +209,16 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
         _fetch(node, names, take)
     _print_summary(file, counted(keys, "key"), size, began)
+
+
+def _exported(entries: list[LogEntry], secure: bool) -> Iterator[LogEntry]:
+    for entry in entries:
+        if entry[KEY].startswith(FILE_PREFIX):
+            # Without its record, an imported key would lose its file.
+            if found := portable_record(entry):
+                yield (found[1].encode(), *entry[1:])
+        elif _is_exported(entry[KEY], secure):
+            yield entry
 
 
 def _is_exported(key: bytes, secure: bool) -> bool:
@@ -256,6 +310,8 @@ def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]
     is_flag=True,
     help="With --force or --merge: also the token, users, permissions and signing keys",
 )
+@folder_option
+@click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
 @click.option("--check", is_flag=True, help="Only verify the file and list its contents")
 @click.argument("file")
 @click.pass_obj
@@ -269,6 +325,8 @@ def restore(
     missing: bool,
     ranges: Ranges | None,
     with_credentials: bool,
+    folder: str | None,
+    allow_missing_files: bool,
     check: bool,
     file: str,
 ) -> None:
@@ -282,13 +340,15 @@ def restore(
     mode = chosen_mode(force, merge)
     if check:
         options = ("force", "merge", "new_name", "missing", "ranges", "with_credentials")
-        refuse_unused("with --check", *options, *OF_A_NODE)
+        refuse_unused("with --check", *options, "allow_missing_files", *OF_A_NODE)
     elif new_name is not None:
         _check_copy(names, new_name)
     else:
         mode = _restore_mode(
             mode, missing=missing, has_pattern=ranges is not None, with_credentials=with_credentials
         )
+    original = names[0] if new_name else None
+    files = FileRestore(BackupFolder.of(file, folder), original, allow_missing_files)
     with reading(file) as archive:
         contents = Contents("the backup" if file == STANDARD else file)
         with progress("Checking", os.fstat(archive.fileno()).st_size) as bar:
@@ -302,6 +362,7 @@ def restore(
             held = ", ".join(contents.counts)
             raise CliError(f"The backup has no database {unknown[0]}; it has {held}.")
         if check:
+            _check_files(contents.references, names, files.folder)
             _describe(contents)
         elif new_name or ranges or missing:
             assert contents.head is not None
@@ -310,9 +371,21 @@ def restore(
                 ranges=ranges,
                 new_name=None if new_name is None else new_name.encode(),
             )
-            _send_selection(node, mode, selection, head=contents.head, archive=archive)
+            _send_selection(node, mode, selection, head=contents.head, archive=archive, files=files)
         else:
-            send(node, mode, archive, contents.counts, names)
+            send(node, mode, archive, contents.counts, names, files=files)
+
+
+def _check_files(references: References, names: list[str], folder: BackupFolder | None) -> None:
+    files = references.used(names)
+    if missing := [file for file in files if folder is None or not folder.has(file)]:
+        name_missing(missing)
+        raise CliError(
+            f"The archive is whole, but the backup lacks {counted(len(missing), 'file')}. If its"
+            " folder is elsewhere, name it with --files."
+        )
+    if files:
+        say(f"found {counted(len(files), 'file')}")
 
 
 def _check_copy(names: list[str], new_name: str) -> None:
@@ -345,7 +418,12 @@ def _restore_mode(mode: str, *, missing: bool, has_pattern: bool, with_credentia
 
 
 def _send_selection(
-    node: RemoteNode, mode: str, selection: Selection, head: Head, archive: IO[bytes]
+    node: RemoteNode,
+    mode: str,
+    selection: Selection,
+    head: Head,
+    archive: IO[bytes],
+    files: FileRestore,
 ) -> None:
     if selection.new_name is not None:
         names = [selection.new_name.decode()]
@@ -365,7 +443,7 @@ def _send_selection(
                 )
             file.writelines(selection.archive(head, archive))
             file.seek(0)
-        send(node, mode, file, names)
+        send(node, mode, file, names, files=files)
     if selection.new_name is not None:
         say(f"Only the admin can open {shown(names[0])}: it has no token, users, rules or links.")
 
@@ -398,6 +476,7 @@ def send(
     held: Iterable[str],
     names: Sequence[str] = (),
     keys: int | None = None,
+    files: FileRestore | None = None,
 ) -> None:
     """Restore an archive, and print the result.
 
@@ -406,17 +485,30 @@ def send(
     :param names: the databases to restore; empty for all.
     :param keys: if given, the summary reports this number of keys instead of the node's count of
         entries, which also includes the token and the rules.
+    :param files: where to find the objects of files; by default only in the node.
     :raise CliError: if it failed.
     """
     began = time.monotonic()
     partly = "Interrupted; the entries that were sent before have been applied."
     is_merge = mode.startswith(("merge", "missing"))
     with interruptible(partly if is_merge else INTERRUPTED):
+        references = References.of(file)
+        file.seek(0)
+        pieces = iter(lambda: file.read(PIECE * AT_ONCE), b"")
         linked = _linked(node, names or held) if mode != "new" else []
         number = _begin(node, mode, names)
+        has_sent_keys = False
         try:
+            if references.records:
+                # Send the head first, so that the node can refuse it before any object is copied.
+                _send_pieces(node, number, Writer().begin(references.head))
+                used = references.used(names)
+                lost = (files or FileRestore()).send(node, number, used)
+                blocks = with_records_first(references.head, file, used, lost)
+                pieces = _regrouped(islice(blocks, 1, None))
+            has_sent_keys = True
             with progress("Sending", os.fstat(file.fileno()).st_size) as bar:
-                while data := file.read(PIECE * AT_ONCE):
+                for data in pieces:
                     _send_pieces(node, number, data)
                     bar.update(len(data))
             done = _commit(node, number)
@@ -424,7 +516,7 @@ def send(
             node.drop(f"restore-drop {number}")
             # A failed merge may be partly applied. The exception is a database that is linked to
             # another deployment: the node refuses that merge before it writes anything.
-            if is_merge and isinstance(error, CliError) and not linked:
+            if is_merge and has_sent_keys and isinstance(error, CliError) and not linked:
                 reason = str(error).rstrip(".")
                 raise CliError(f"{reason}; some entries may have been applied.") from None
             raise
@@ -438,6 +530,18 @@ def send(
             f"The links of {shown(name)} are removed, and the other sites refuse it as unrelated."
             " To get their data, link an empty database."
         )
+
+
+def _regrouped(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the bytes of an archive's blocks in the amounts that one POST carries."""
+    size = PIECE * AT_ONCE
+    pending = b""
+    for block in blocks:
+        pending += block
+        while len(pending) > size:
+            yield pending[:size]
+            pending = pending[size:]
+    yield pending
 
 
 def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> str:

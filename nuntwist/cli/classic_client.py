@@ -199,7 +199,7 @@ class RemoteNode:
         return Refused(f"{self.host} refused: {reason}.")
 
     def drop(self, command: str) -> None:
-        """Send a command that cancels a backup or restore, and ignore any failure."""
+        """Send a command whose failure is ignored, such as one that cancels a backup."""
         with suppress(CliError):
             self.post(f"{self.login};{command}", DROP_SECONDS)
 

@@ -23,6 +23,8 @@ from nuntwist.errors import StartError
 from nuntwist.storage.files import NEW, Files, write_durably
 
 FILE_NAME = "node.json"
+_WHOLE_LOG = (1 << 63) - 1
+"""The value of ``copied_until`` from the detection of a copy until the log has been read."""
 
 
 class HardState(Struct, frozen=True):
@@ -42,6 +44,8 @@ class HardState(Struct, frozen=True):
     :ivar shared: if NATS or PostgreSQL stores the log, the id of the replica set to which this
         node's data belongs; else 0.
     :ivar reader: whether the directory belongs to a non-voting secondary of a Bully replica set.
+    :ivar copied_until: the log index up to which the data came from a copy or from snapshots
+        (:mod:`nuntwist.files.ownership`).
     """
 
     formed: int = 0
@@ -53,6 +57,7 @@ class HardState(Struct, frozen=True):
     own_data: bool = False
     shared: int = 0
     reader: bool = False
+    copied_until: int = 0
 
 
 class _Stored(Struct):
@@ -185,6 +190,16 @@ class Identity:
         own_data = hard_state.own_data or is_alone
         self.save(boot=boot, clean=False, incomplete=incomplete, own_data=own_data)
 
+    def record_copy(self, last_index: int) -> int:
+        """Record and return the log index up to which the data came from a copy or from snapshots.
+
+        :param last_index: the last log index at this start.
+        :raise OSError: if the file could not be written.
+        """
+        known = _WHOLE_LOG if self.epoch == NO_EPOCH else self.hard_state.copied_until
+        self.save(copied_until=min(known, last_index))
+        return self.hard_state.copied_until
+
     def _read(self) -> None:
         with self._files.open_read(FILE_NAME) as file:
             data = json.decode(file.read(), type=_File)
@@ -200,6 +215,8 @@ class Identity:
         self.hard_state = state
         created = self._files.born(FILE_NAME)
         self.copied = bool(created and saved.made and created != saved.made)
+        if self.copied:
+            self.hard_state = self._changed(copied_until=_WHOLE_LOG)
         if self.copied and self.hard_state.formed:
             self.hard_state = self._changed(incomplete=True)
 

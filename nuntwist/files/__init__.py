@@ -10,4 +10,6 @@ durable. A write with that receipt gives the key its file
 - ``stores``      keep the objects in a folder or in S3
 - ``threads``     shares the threads of the store between addresses
 - ``transfers``   moves chunks between the reactor and the store
+- ``sweep``       deletes the objects that no key has
+- ``ownership``   keeps a copy of a deployment from deleting the objects of the original
 """

@@ -39,6 +39,7 @@ from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.files.stores import FileStore, MemoryStore
+from nuntwist.files.sweep import Sweeper
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.interfaces import (
     IApplication,
@@ -57,6 +58,7 @@ from nuntwist.operations.admin.cluster import Cluster
 from nuntwist.operations.admin.databases import Databases
 from nuntwist.operations.admin.figures import Sampler
 from nuntwist.operations.admin.links import LinkOperations
+from nuntwist.operations.admin.objects import Objects
 from nuntwist.operations.admin.refusals import Refusals
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.admin.sessions import Sessions
@@ -212,6 +214,7 @@ class Node:
             self.links,
             # An aborted restore starts a recount, which the rules then cancel.
             self.archives,
+            self.sweeper,
             self.expiry,
             self.response_expiry,
             self.rules,
@@ -337,8 +340,8 @@ class Node:
         self.pipeline.batches.error_listeners.append(self.refusals.record)
 
     def _add_archives(self) -> None:
-        """Build the part that runs backups and restores. Call this after ``_add_snapshots`` and
-        ``_add_writer``."""
+        """Build the parts that run backups and restores, and delete files. Call this after
+        ``_add_snapshots`` and ``_add_writer``."""
         begin_restore = partial(
             Restore,
             self.state,
@@ -358,6 +361,16 @@ class Node:
             Transfers("restore", self.clock, self.rules.recount_all),
             begin_restore,
         )
+        restores = self.archives.restores
+        self.sweeper = Sweeper(
+            self.files,
+            self.catalogue,
+            self.pipeline,
+            self.snapshots,
+            self.clock,
+            restores.is_active,
+        )
+        self.registry.add(Objects(self.catalogue, self.files, self.sweeper, restores))
 
     def _add_local_access(
         self, call_from_thread: CallFromThread, outside: Mapping[bytes, Executor]

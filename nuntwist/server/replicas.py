@@ -267,6 +267,8 @@ class BullyReplicas(Replicas):
             # index.
             node.journal.majority = False
         identity.record_role(config.role == "reader")
+        last_index = max(node.journal.index, node.oplog.last.index)
+        node.sweeper.ownership.note_origin(config.dbs_dir, identity.record_copy(last_index))
         identity.record_start(world.boot, config.durability == "disk", is_alone)
         self.member = member = Member(
             identity=identity,

@@ -89,7 +89,9 @@ class Command:
         return " ".join([self.word, *names])
 
 
-_NUMBERS: Final = frozenset({"N", "ID", "STAMP", "POSITION", "DB-ID", "KEEP_BYTES"})
+_NUMBERS: Final = frozenset(
+    {"N", "ID", "STAMP", "POSITION", "DB-ID", "KEEP_BYTES", "SIZE", "OFFSET"}
+)
 _SECRETS: Final = frozenset({"TOKEN", "PWD", "VALUE", "VALUE64", "BASE64", "COMMAND", "KEYS"})
 
 
@@ -280,6 +282,22 @@ TABLE: tuple[Command, ...] = (
         show=lambda result, *_: ((b"restored %d %d %b" % result).rstrip() + b"\n",),
     ),
     command("restore-drop ID", "Cancels a restore."),
+    command(
+        "restore-find ID DB FILE|FILE", "Lists those files of a restore that are not stored.",
+        show=names(b"files-missing"),
+    ),
+    command(
+        "restore-file ID DB FILE SIZE OFFSET [BASE64...]", "Restores a chunk of a file.",
+        show=formatted(b"file-offset %d"),
+    ),
+    command("files-read DB FILE OFFSET", "Returns a chunk of a file.", show=messages.file_chunk),
+    command("files-hold NAME", "Postpones the deletion of files by two minutes, for a backup."),
+    command("files-release NAME", "Ends a hold."),
+    command(
+        "files-purge DB", "Deletes the files that no key has; use nun-db files purge.",
+        show=messages.purged,
+    ),
+    command("files-adopt", "Takes over the file store; use nun-db files adopt."),
     command(
         "replay DB-ID STAMP VERSION KEY64 [VALUE64] [LIFETIME64]",
         "Replays an entry that a failover has discarded; use nun-db oplog replay.",

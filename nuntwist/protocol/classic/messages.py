@@ -105,6 +105,14 @@ def backup_piece(piece: bytes, *_: object) -> Messages:
     return (b"backup-data " + binascii.b2a_base64(piece) if piece else b"backup-end\n",)
 
 
+def file_chunk(chunk: bytes | None, *_: object) -> Messages:
+    return (b"file-missing\n" if chunk is None else b"file-data " + binascii.b2a_base64(chunk),)
+
+
+def purged(result: Written, *_: object) -> Messages:
+    return (f"purged {' '.join(result.values)}\n".encode(),)
+
+
 def link_state(result: Written, *_: object) -> Messages:
     return [f"link-state {text}\n".encode() for text in result.values]
 

@@ -14,6 +14,7 @@ Read the modules in this order:
   Either all databases appear, or none.
 - ``credentials``: keeps the token, users, permissions and signing keys of an existing database.
 - ``selection``: picks keys from an archive, and renames a database, for the CLI.
+- ``references``: finds the files of an archive, and puts their records first, for the CLI.
 - ``transfers``: the running backups and restores of a node, and their timeouts.
 - ``point_in_time``: rebuilds an earlier state from a backup and the log, for the CLI.
 - ``sources``: converts JSON lines and the files of a NunDB server into entries, for the CLI.

@@ -64,6 +64,7 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     StoredDatabase,
 )
+from nuntwist.database.files import FILE_PREFIX
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
@@ -80,6 +81,7 @@ from nuntwist.storage.backups.entries import (
     printable,
 )
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.backups.references import portable_record
 
 NEW = b"new"
 FORCE = b"force"
@@ -155,6 +157,8 @@ class Restore:
     :param mode: a key of ``MODES``.
     :param names: the databases to restore; empty for all.
     :ivar left_out: the report of what was not restored.
+    :ivar objects: the sizes of the objects that are known to be stored, by database name and id.
+        The record of a file is restored only if its object is among them.
     """
 
     _logger = Logger()
@@ -179,6 +183,7 @@ class Restore:
         self._mode = MODES[mode].action
         self._keeps = MODES[mode].keeps
         self.left_out = LeftOut()
+        self.objects: dict[tuple[bytes, str], int] = {}
         # For the mode "missing": the archived TTLs and owners of the keys of the current database,
         # and whether an ordinary key was read yet. The TTLs and owners must come first.
         self._archived_lifetimes: dict[bytes, Lifetime | None] = {}
@@ -347,6 +352,8 @@ class Restore:
                 if key.startswith(LIFETIME_PREFIX):
                     self._reserve_lifetime(database, key)
                     self._lifetimes.append((database, entry))
+                elif key.startswith(FILE_PREFIX):
+                    self._set_file(database, entry)
                 elif key.startswith(JOB_PREFIX) and self._mode != MERGE:
                     self._check_room(database, entry)
                     self._state.change(database, SET, key, value)
@@ -359,6 +366,16 @@ class Restore:
                 self._state.change(database, SET, key, value, version)
             else:
                 self._merge(database, entry)
+
+    def _set_file(self, database: StoredDatabase, entry: LogEntry) -> None:
+        if (found := portable_record(entry)) is None:
+            return
+        file_id, record = found
+        if self.objects.get((database.name.removeprefix(STAGED), file_id)) != record.size:
+            text = b"the file %b of %b is not stored, or has another size"
+            raise CommandError(text % (file_id.encode(), printable(record.key.encode())))
+        self._check_room(database, entry)
+        self._state.change(database, SET, entry[KEY], record.encode())
 
     def _check_room(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Raise CommandError if storing an entry would exceed the memory limit."""
@@ -402,6 +419,8 @@ class Restore:
                 raise CommandError(b"the mode missing needs the lifetimes before the keys")
             about = key.removeprefix(LIFETIME_PREFIX)
             self._archived_lifetimes[about] = Lifetime.decode(entry[VALUE])
+        elif key.startswith(FILE_PREFIX):
+            self._set_file(database, entry)
         if key.startswith((b"$$", CONFLICT_PREFIX)) or key == CONNECTIONS_KEY:
             return
         check_entry(entry)

@@ -12,6 +12,7 @@ from typing import IO
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.database import HAD_RULES_KEY, LIFETIME_PREFIX, RULES_KEY, TOKEN_KEY
+from nuntwist.database.files import FILE_PREFIX
 from nuntwist.database.ranges import Ranges
 from nuntwist.storage.backups import entries
 from nuntwist.storage.backups.credentials import is_credential
@@ -41,8 +42,8 @@ class Selection:
         """
         wanted = [database for database in head.databases if database.name in self.names]
         renamed = (replace(database, name=self.new_name or database.name) for database in wanted)
-        first_pass = _Pass(file)
-        second_pass = _Pass(file)
+        first_pass = ArchivePass(file)
+        second_pass = ArchivePass(file)
         return archive_of(
             Head(made=head.made, index=0, release=head.release, databases=tuple(renamed)),
             [self._entries(database.name, first_pass, second_pass) for database in wanted],
@@ -50,11 +51,13 @@ class Selection:
 
     def is_empty(self, head: Head, file: IO[bytes]) -> bool:
         """Whether no key is selected. The arguments and errors are those of :meth:`archive`."""
-        reading = _Pass(file)
+        reading = ArchivePass(file)
         names = [database.name for database in head.databases if database.name in self.names]
         return not any(self._wants(entry[KEY]) for name in names for entry in reading.entries(name))
 
-    def _entries(self, name: bytes, first_pass: _Pass, second_pass: _Pass) -> Iterator[LogEntry]:
+    def _entries(
+        self, name: bytes, first_pass: ArchivePass, second_pass: ArchivePass
+    ) -> Iterator[LogEntry]:
         for entry in first_pass.entries(name):
             key = entry[KEY]
             if key.startswith(LIFETIME_PREFIX) and self._wants(key.removeprefix(LIFETIME_PREFIX)):
@@ -68,6 +71,9 @@ class Selection:
             key = entry[KEY]
             if self.new_name is not None and key in (RULES_KEY, HAD_RULES_KEY):
                 yield entries.entry(HAD_RULES_KEY, b"true", 0)
+            elif key.startswith(FILE_PREFIX):
+                # A later step drops the records of the files that no selected key has.
+                yield entry
             elif not key.startswith(LIFETIME_PREFIX) and self._wants(key):
                 yield entry
 
@@ -77,16 +83,19 @@ class Selection:
         return self.ranges is None or any(low <= key < high for low, high in self.ranges)
 
 
-class _Pass:
-    """Reads an archive once from its start. Several passes can share a file."""
+class ArchivePass:
+    """Reads an archive once from its start. Several passes can share a file.
 
-    def __init__(self, file: IO[bytes]) -> None:
-        self._pieces = self._read(file)
+    :param label: the name of the archive in errors.
+    """
+
+    def __init__(self, file: IO[bytes], label: str = "the backup") -> None:
+        self.pieces = self._read(file, label)
         self._name: bytes | None = None
 
     def entries(self, name: bytes) -> Iterator[LogEntry]:
         """Return the entries of a database. Databases must be asked for in the archive's order."""
-        for piece in self._pieces:
+        for piece in self.pieces:
             is_wanted = self._name == name
             if isinstance(piece, DatabaseHead):
                 self._name = piece.name
@@ -96,8 +105,8 @@ class _Pass:
                 yield from piece
 
     @staticmethod
-    def _read(file: IO[bytes]) -> Iterator[Head | DatabaseHead | list[LogEntry]]:
-        reader = Reader("the backup")
+    def _read(file: IO[bytes], label: str) -> Iterator[Head | DatabaseHead | list[LogEntry]]:
+        reader = Reader(label)
         offset = file.seek(0)
         while data := file.read(BLOCK_BYTES):
             offset += len(data)

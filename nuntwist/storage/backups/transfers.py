@@ -42,6 +42,10 @@ class Transfers(Generic[_T]):
         self._last = 0
         self._under_way: dict[int, tuple[_T, Any]] = {}
 
+    def is_active(self) -> bool:
+        """Whether any transfer is open."""
+        return bool(self._under_way)
+
     def check_room(self) -> None:
         """Check that another transfer may start.
 

@@ -53,7 +53,7 @@ export function backupButton({ session }) {
     const text = [
       "The file has the keys, rules and users as they are at one moment, so keep it private. ",
       h("code", {}, "nun-db restore FILE"),
-      " brings them back.",
+      " brings them back. Uploaded files are copied only by nun-db backup.",
     ];
     const end = h("div", { class: "row end" }, progress, submitButton("Download"));
     const box = dialog(

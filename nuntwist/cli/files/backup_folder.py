@@ -1,0 +1,141 @@
+"""The folder in which the backups of one directory, or of one prefix in S3, share their objects.
+
+It is a file store. Ids are random and objects immutable, so the folder ignores database names.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from secrets import token_hex
+from typing import Final
+
+from nuntwist.base.settings import Settings
+from nuntwist.cli.archive_files import S3, STANDARD, archives_beside, reading, s3_settings
+from nuntwist.cli.output import remark, shown
+from nuntwist.files.stores import FileStore, open_store
+from nuntwist.storage.backups.references import Reference, References
+from nuntwist.storage.backups.selection import ArchivePass
+
+FOLDER_NAME: Final = "nun-backup-files"
+LOCK_SECONDS: Final = 600
+"""A lock that has not been renewed for this long was left by a process that was killed."""
+READ_BYTES: Final = 1 << 20
+LISTED_AT_ONCE: Final = 100_000
+_OBJECTS: Final = b"objects"
+_LOCKS: Final = b"locks"
+
+
+class BackupFolder:
+    """The objects of backups, in a directory or at ``s3://BUCKET/PREFIX``."""
+
+    def __init__(self, location: str) -> None:
+        self.location = location
+        self._lock = ""
+
+    @classmethod
+    def of(cls, archive: str, chosen: str | None = None) -> BackupFolder | None:
+        """Return the chosen folder, or else the one beside an archive; None for a pipe."""
+        if chosen is not None:
+            return cls(chosen)
+        if archive == STANDARD:
+            return None
+        path = archive if archive.startswith(S3) else os.path.realpath(archive)
+        return cls(f"{path.rpartition('/')[0]}/{FOLDER_NAME}")
+
+    @cached_property
+    def _store(self) -> FileStore:
+        url, key_id, secret_key = s3_settings()
+        settings = Settings(s3_api_url=url, s3_key_id=key_id, s3_secret_key=secret_key)
+        return open_store(self.location, settings)
+
+    def has(self, file: Reference) -> bool:
+        """Whether the folder has the object of a file, with the right size."""
+        return self._store.size(_OBJECTS, file.file_id) == file.record.size
+
+    def read(self, file: Reference, offset: int) -> bytes:
+        """Return the chunk at an offset of an object that the folder has."""
+        length = min(READ_BYTES, file.record.size - offset)
+        return self._store.read(_OBJECTS, file.file_id, offset, length) if length else b""
+
+    def write(self, file: Reference, offset: int, data: bytes) -> int:
+        """Store a chunk, and return the offset of the next one."""
+        if not offset:
+            # Discard a truncated copy, because the store would not replace it.
+            self._store.delete(_OBJECTS, file.file_id)
+        return self._store.append(_OBJECTS, file.file_id, offset, data, file.record.size)
+
+    @contextmanager
+    def locked(self, keep_alive: Callable[[], None]) -> Iterator[None]:
+        """Exclude other backups, which would prune the objects of an unfinished one.
+
+        S3 has no locks, so each process adds an empty object and proceeds if it sees no other.
+
+        :param keep_alive: is called regularly while this waits.
+        """
+        try:
+            if not self._try_lock():
+                remark(f"Waiting for another backup that uses {shown(self.location)}.")
+                while not self._try_lock():
+                    keep_alive()
+                    time.sleep(random.uniform(1.0, 3.0))
+            yield
+        finally:
+            self._unlock()
+
+    def renew_lock(self) -> None:
+        """Extend the lock, if this process has it."""
+        if previous := self._lock:
+            self._add_lock()
+            self._store.delete(_LOCKS, previous)
+
+    def _add_lock(self) -> None:
+        self._lock = f"{int(time.time()):016x}{token_hex(8)}"
+        self._store.append(_LOCKS, self._lock, 0, b"", 0)
+
+    def _unlock(self) -> None:
+        if self._lock:
+            self._store.delete(_LOCKS, self._lock)
+            self._lock = ""
+
+    def _try_lock(self) -> bool:
+        # List twice, because one listing can miss a lock that is being renewed.
+        self._add_lock()
+        for lock in {*self._store.list(_LOCKS), *self._store.list(_LOCKS)} - {self._lock}:
+            if time.time() - int(lock[:16], 16) < LOCK_SECONDS:
+                self._unlock()
+                return False
+            self._store.delete(_LOCKS, lock)
+        return True
+
+    def prune(self, archive: str, files: list[Reference], keep_alive: Callable[[], None]) -> None:
+        """Delete the objects that no backup beside the folder names. The folder must be locked.
+
+        :param archive: the newest backup.
+        :param files: the files that it names.
+        :raise NuntwistError: if a backup cannot be read; no object is deleted then.
+        """
+        self._store.remove_unfinished(_OBJECTS, time.time())
+        unused: set[str] = set()
+        after = ""
+        while file_ids := self._store.list(_OBJECTS, after, LISTED_AT_ONCE):
+            keep_alive()
+            unused.update(file_ids)
+            after = file_ids[-1]
+        unused.difference_update(file.file_id for file in files)
+        for name in archives_beside(archive):
+            if not unused:
+                return
+            references = References()
+            with reading(name) as other:
+                for piece in ArchivePass(other, shown(name)).pieces:
+                    keep_alive()
+                    references.add(piece)
+            unused.difference_update(file.file_id for file in references.used())
+        for file_id in unused:
+            keep_alive()
+            self._store.delete(_OBJECTS, file_id)

@@ -1,0 +1,194 @@
+"""Copies the objects of a backup from a node into a backup folder, and back for a restore.
+
+The bytes pass through the node, so the command line needs no access to the node's file store.
+"""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+from secrets import token_hex
+from typing import Final
+
+from nuntwist.cli.classic_client import RemoteNode, batches, word
+from nuntwist.cli.files.backup_folder import BackupFolder
+from nuntwist.cli.output import CliError, complain, progress, remark, shown
+from nuntwist.errors import NuntwistError, counted
+from nuntwist.storage.backups.references import Reference, References
+
+RENEW_SECONDS: Final = 30.0
+"""How often a backup renews its hold on the node's deletions, and its lock on the folder."""
+CHUNK: Final = 256 << 10
+"""The bytes of an object in one command."""
+MAX_RESTARTS: Final = 3
+"""How often the target of a copy may ask for earlier bytes again."""
+_DATA: Final = re.compile(r"file-(?:missing|data ([A-Za-z0-9+/]*=?=?))\n\Z")
+_MISSING: Final = re.compile(r"files-missing ([0-9a-f,]*)\n\Z")
+_OFFSET: Final = re.compile(r"file-offset ([0-9]{1,19})\n?\Z")
+
+
+class FileBackup(ExitStack):
+    """The files of one backup. Enter it before the backup begins, so that no purge intervenes.
+
+    :param folder: where the objects go; None to leave them out.
+    :ivar files: the files that the backup names.
+    :ivar missing: those whose objects the node lacks.
+    """
+
+    def __init__(self, node: RemoteNode, folder: BackupFolder | None) -> None:
+        super().__init__()
+        self._node = node
+        self._folder = folder
+        self._hold = token_hex(8)
+        self._renewed = 0.0
+        self._is_locked = False
+        self.files: list[Reference] = []
+        self.missing: list[Reference] = []
+
+    def __enter__(self) -> FileBackup:
+        if self._folder is not None:
+            self.callback(self._node.drop, f"files-release {self._hold}")
+            self._renew(self._folder)
+        return self
+
+    def keep_alive(self) -> None:
+        """Renew the hold and the lock if they are due."""
+        if self._folder is not None and time.monotonic() - self._renewed >= RENEW_SECONDS:
+            self._renew(self._folder)
+
+    def _renew(self, folder: BackupFolder) -> None:
+        # A failure is ignored: an older release has no files, and without a primary nothing is
+        # deleted. A backup must work in both cases.
+        self._node.drop(f"files-hold {self._hold}")
+        folder.renew_lock()
+        self._renewed = time.monotonic()
+
+    def copy(self, references: References) -> None:
+        """Copy the objects that the folder lacks. Call this before the archive gets its name."""
+        self.files = references.used()
+        folder = self._folder
+        if folder is None or not (references.records or os.path.isdir(folder.location)):
+            return
+        self.enter_context(folder.locked(self.keep_alive))
+        self._is_locked = True
+        with progress("Copying files", len(self.files)) as bar:
+            for file in self.files:
+                self.keep_alive()
+                if not folder.has(file) and not _copy(file, self._read, folder.write):
+                    self.missing.append(file)
+                bar.update(1)
+
+    def _read(self, file: Reference, offset: int) -> bytes | None:
+        self.keep_alive()
+        return _read_from(self._node, file.database.decode(), file, offset)
+
+    def prune(self, archive: str) -> None:
+        """Delete the objects that neither this archive nor one beside it names."""
+        if self._folder is not None and self._is_locked:
+            try:
+                self._folder.prune(archive, self.files, self.keep_alive)
+            except (NuntwistError, OSError) as error:
+                remark(f"The backup is complete, but unused files were not deleted: {error}")
+
+
+@dataclass(frozen=True)
+class FileRestore:
+    """Where a restore finds the objects that the node lacks.
+
+    :ivar original: for ``--as``, the database's old name, under which the node may have them.
+    :ivar allow_missing: whether a key whose object is lost is restored without its file.
+    """
+
+    folder: BackupFolder | None = None
+    original: str | None = None
+    allow_missing: bool = True
+
+    def send(self, node: RemoteNode, number: str, files: Sequence[Reference]) -> list[Reference]:
+        """Give an open restore the objects of files, and return the files that are lost.
+
+        :raise CliError: if a file is lost and that is not allowed, or the transfer has failed.
+        """
+        missing = [
+            file for file in _lacking(node, number, files) if not self._send(node, number, file)
+        ]
+        name_missing(missing)
+        if missing and not self.allow_missing:
+            raise CliError(
+                f"Neither the node nor the backup has {counted(len(missing), 'file')}, so no key"
+                " was changed. Name the backup's folder with --files, or add --allow-missing-files."
+            )
+        if missing:
+            remark("These keys get no file: their field file is set to null.")
+        return missing
+
+    def _send(self, node: RemoteNode, number: str, file: Reference) -> bool:
+        write = partial(_write_to, node, number)
+        if self.folder is not None and self.folder.has(file):
+            return _copy(file, self.folder.read, write)
+        if self.original is not None:
+            return _copy(file, partial(_read_from, node, self.original), write)
+        return False
+
+
+def name_missing(files: Sequence[Reference]) -> None:
+    """Print a line for each file whose object was not found."""
+    for database, file_id, record in files:
+        complain(f"missing: file {file_id} of {shown(record.key)} in {shown(database.decode())}")
+
+
+def _lacking(node: RemoteNode, number: str, files: Sequence[Reference]) -> Iterator[Reference]:
+    """Yield the files whose objects the node does not have."""
+    with progress("Sending files", len(files)) as bar:
+        for database, group in groupby(files, lambda file: file.database):
+            by_id = {file.file_id: file for file in group}
+            for batch in batches(by_id, CHUNK):
+                command = f"restore-find {number} {word(database.decode())} {'|'.join(batch)}"
+                lacking = node.expect(command, _MISSING)[1].split(",")
+                yield from (by_id[file_id] for file_id in batch if file_id in lacking)
+                bar.update(len(batch))
+
+
+def _copy(
+    file: Reference,
+    read: Callable[[Reference, int], bytes | None],
+    write: Callable[[Reference, int, bytes], int],
+) -> bool:
+    """Copy an object; return False if the source lacks it, or has it with another size."""
+    size = file.record.size
+    offset = 0
+    restarts = 0
+    while restarts <= MAX_RESTARTS:
+        data = read(file, offset)
+        if data is None or offset + len(data) > size or (size and not data):
+            return False
+        reached = write(file, offset, data)
+        if reached == size:
+            return True
+        restarts += reached <= offset
+        offset = reached
+    raise CliError(f"The file {file.file_id} cannot be copied: its target keeps losing chunks.")
+
+
+def _read_from(node: RemoteNode, database: str, file: Reference, offset: int) -> bytes | None:
+    text = node.expect(f"files-read {database} {file.file_id} {offset}", _DATA)[1]
+    return None if text is None else base64.b64decode(text)
+
+
+def _write_to(node: RemoteNode, number: str, file: Reference, offset: int, data: bytes) -> int:
+    command = f"restore-file {number} {file.database.decode()} {file.file_id} {file.record.size}"
+    commands = (
+        f"{command} {offset + start} {base64.b64encode(data[start : start + CHUNK]).decode()}"
+        for start in range(0, len(data) or 1, CHUNK)
+    )
+    for response in node.send(";".join(commands)).split("\n;"):
+        if (found := _OFFSET.match(response)) is None:
+            raise node.refusal(response)
+        offset = int(found[1])
+    return offset

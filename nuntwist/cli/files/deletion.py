@@ -1,0 +1,44 @@
+"""``nun-db files purge`` and ``adopt``."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+import click
+
+from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode, word
+from nuntwist.cli.output import interruptible, say
+from nuntwist.errors import counted
+
+PURGE_SECONDS: Final = 86_400.0
+"""The default timeout of a purge, which may delete a million objects in one request."""
+_PURGED: Final = re.compile(r"purged ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
+
+
+@click.command()
+@click.option("--db", "-d", "name", type=word, required=True, help="Name of the database")
+@click.pass_obj
+def purge(node: RemoteNode, name: str) -> None:
+    """Delete the files that no key has, without waiting seven days.
+
+    Afterwards only a backup can bring them back. Uploads in progress are not affected.
+    """
+    if node.step_timeout == STEP_SECONDS:
+        node = replace(node, step_timeout=PURGE_SECONDS)
+    with interruptible("Interrupted; the node continues the purge."):
+        purged = node.expect(f"files-purge {name}", _PURGED)
+    say(f"deleted {counted(int(purged[1]), 'file')}, {counted(int(purged[2]), 'byte')}")
+
+
+@click.command()
+@click.confirmation_option(prompt="Files that only another deployment uses will be deleted. Go on?")
+@click.pass_obj
+def adopt(node: RemoteNode) -> None:
+    """Let this deployment, and no other, delete from NUN_FILES.
+
+    Run it when a restored or copied deployment has replaced the original, never on a staging copy.
+    """
+    node.expect("files-adopt", re.compile(r"empty\Z"))
+    say("This deployment now owns its file store.")

@@ -1,0 +1,144 @@
+"""The operations with which the command line purges, backs up and restores the objects of files."""
+
+from __future__ import annotations
+
+import binascii
+from collections.abc import Awaitable
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.files import FILE_ID
+from nuntwist.errors import CommandError, StorageUnavailable, storage_unavailable
+from nuntwist.files.sweep import Sweeper
+from nuntwist.files.transfers import FileTransfers
+from nuntwist.operations.common import named, names_in
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Written
+from nuntwist.sessions.session import Session
+from nuntwist.storage.backups.entries import is_name
+from nuntwist.storage.backups.restore import Restore
+from nuntwist.storage.backups.transfers import Transfers
+
+READ_BYTES: Final = 1 << 20
+"""The maximum size of the chunk that ``files-read`` returns."""
+_Result = TypeVar("_Result")
+
+
+@dataclass(eq=False)
+class Objects:
+    """The admin's operations on the file store."""
+
+    catalogue: Catalogue
+    files: FileTransfers
+    sweeper: Sweeper
+    restores: Transfers[Restore]
+
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def files_purge(self, session: Session, name: bytes) -> Deferred[Written]:
+        """Delete the unreferenced objects of a database; return their number and their bytes."""
+        purged = _start(self.sweeper.purge(named(self.catalogue, name)))
+        return purged.addCallback(lambda done: Written(None, (str(done.deleted), str(done.size))))
+
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def files_adopt(self, session: Session) -> Deferred[None]:
+        """Make this deployment the one that deletes from the file store."""
+        return _start(self.sweeper.adopt())
+
+    @operation(Needs.ADMIN, writes=True, only_reports=True)
+    def files_hold(self, session: Session, name: bytes) -> None:
+        """Make the primary postpone deletions, while a backup reads objects from any node."""
+        self.sweeper.hold(name)
+
+    @operation(Needs.ADMIN, writes=True, only_reports=True)
+    def files_release(self, session: Session, name: bytes) -> None:
+        """End a hold."""
+        self.sweeper.release(name)
+
+    @operation(Needs.ADMIN, waits=True, reads=False)
+    def files_read(
+        self, session: Session, name: bytes, file: bytes, offset: int
+    ) -> Deferred[bytes | None]:
+        """Return a chunk of an object, even of a dropped database; None if it is not stored."""
+        file_id = _checked_id(name, file)
+        store = self.files.store
+
+        def read() -> bytes | None:
+            size = store.size(name, file_id)
+            if size is None or not 0 <= offset <= size:
+                return None
+            length = min(READ_BYTES, size - offset)
+            return store.read(name, file_id, offset, length) if length else b""
+
+        return _start(self.files.in_thread(read))
+
+    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    def restore_find(
+        self, session: Session, number: int, name: bytes, files: bytes
+    ) -> Deferred[list[bytes]]:
+        """Let a restore use those of the given objects that are stored, and return the others."""
+        restore = self.restores.find(number)
+        file_ids = [_checked_id(name, file) for file in names_in(files)]
+
+        async def find() -> list[bytes]:
+            missing = []
+            async with self.sweeper.deleting:
+                for file_id in file_ids:
+                    size = await self.files.in_thread(self.files.store.size, name, file_id)
+                    if size is None:
+                        missing.append(file_id.encode())
+                    else:
+                        restore.objects[name, file_id] = size
+            return missing
+
+        return _start(find())
+
+    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    def restore_file(
+        self,
+        session: Session,
+        number: int,
+        name: bytes,
+        file: bytes,
+        size: int,
+        offset: int,
+        text: bytes,
+    ) -> Deferred[int]:
+        """Store a chunk of an object for a restore, and return the offset of the next chunk."""
+        restore = self.restores.find(number)
+        file_id = _checked_id(name, file)
+        try:
+            data = binascii.a2b_base64(text, strict_mode=True)
+        except binascii.Error:
+            raise CommandError(b"restore-file takes base64") from None
+        if not 0 <= offset <= size - len(data):
+            raise CommandError(b"the chunk is outside the file")
+        self.files.check_room(size - offset)
+
+        async def store() -> int:
+            append = self.files.store.append
+            async with self.sweeper.deleting:
+                reached: int = await self.files.in_thread(append, name, file_id, offset, data, size)
+            if reached == size:
+                restore.objects[name, file_id] = size
+            return reached
+
+        return _start(store())
+
+
+def _checked_id(name: bytes, file: bytes) -> str:
+    if not is_name(name) or not FILE_ID.fullmatch(file.decode()):
+        raise CommandError(b"invalid database name or file id")
+    return file.decode()
+
+
+def _start(work: Awaitable[_Result]) -> Deferred[_Result]:
+    async def run() -> _Result:
+        try:
+            return await work
+        except StorageUnavailable as error:
+            raise CommandError(storage_unavailable(str(error))) from None
+
+    return Deferred.fromCoroutine(run())

@@ -1,0 +1,171 @@
+"""Files in backups, restores, exports and imports: no key refers to a missing object."""
+
+from __future__ import annotations
+
+import random
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
+from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
+from tests.support.memory_nodes.rules import Site
+from tests.support.memory_nodes.stored_files import RULES, attach, content, objects, upload
+
+__all__ = ["run"]
+
+A = "-h", "http://a"
+B = "-h", "http://b"
+LARGE = random.Random(1).randbytes(1_300_000)
+
+
+@pytest.fixture
+def node() -> MemoryNode:
+    return Site(RULES).node
+
+
+@pytest.fixture
+def fresh() -> MemoryNode:
+    return MemoryNode()
+
+
+@pytest.fixture
+def net(node: MemoryNode, fresh: MemoryNode) -> Network:
+    return Network(a=behind(node), b=behind(fresh))
+
+
+def saved() -> dict[str, Path]:
+    return {path.name: path for path in Path(FOLDER_NAME).rglob("?" * 32)}
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["", "--force", "--merge", "--merge --missing", "--merge --pattern photos/1", "--as e"],
+)
+def test_every_mode_restores_the_files_of_its_keys(
+    run: Run, node: MemoryNode, fresh: MemoryNode, options: str
+) -> None:
+    attach(node, "photos/1", b"replaced")
+    upload(node, node.page("d", "t"), "photos/3", b"unused")
+    large = attach(node, "photos/1", LARGE)
+    empty = attach(node, "photos/2", b"")
+    assert "2 files" in run(*A, "backup", "x").out
+    assert set(saved()) == {large, empty}
+    if options:
+        fresh.admin("create-db d t")
+    assert run(*B, "restore", "-d", "d", *options.split(), "x").err == ""
+    name = b"e" if "--as" in options else b"d"
+    assert content(fresh, "photos/1", name) == LARGE
+    assert run(*B, "files", "purge", "-d", name.decode()).out == "deleted 0 files, 0 bytes\n"
+    assert objects(fresh, name) == ({large} if "--pattern" in options else {large, empty})
+
+
+def test_backups_share_objects_until_none_names_them(
+    run: Run, net: Network, node: MemoryNode
+) -> None:
+    old = attach(node, "photos/1")
+    run(*A, "backup", "monday")
+    new = attach(node, "photos/1")
+    Path("notes").write_text("This is not a backup.")
+    run(*A, "backup", "tuesday")
+    assert set(saved()) == {old, new}
+    Path("monday").write_bytes(Path("monday").read_bytes()[:40])
+    assert "monday" in run(*A, "backup", "wednesday").err
+    assert set(saved()) == {old, new}
+    Path("monday").unlink()
+    run(*A, "backup", "thursday")
+    assert set(saved()) == {new}
+    assert net.sent("files-read") == 2
+
+
+def test_a_missing_object_is_named_and_stops_a_restore(
+    run: Run, node: MemoryNode, fresh: MemoryNode
+) -> None:
+    file_id = attach(node, "photos/1")
+    run(*A, "backup", "x")
+    assert run("restore", "--check", "x").status == 0
+    saved()[file_id].write_bytes(b"d")
+    node.node.files.store.delete(b"d", file_id)
+    for command in ("restore", "--check", "x"), (*B, "restore", "x"), (*A, "backup", "y"):
+        result = run(*command)
+        assert result.status == 1
+        assert f"missing: file {file_id} of photos/1 in d" in result.err
+    assert "is not stored" in restore(fresh.admin(), backup(node))[0]
+    assert b"d" not in fresh.node.catalogue.by_name
+    assert run(*B, "restore", "--allow-missing-files", "x").status == 0
+    assert fresh.page("d", "t").call("get", key="photos/1")["value"] == {"file": None}
+
+
+def test_an_archive_alone_finds_the_objects_that_the_node_still_has(
+    run: Run, node: MemoryNode
+) -> None:
+    attach(node, "photos/1")
+    run(*A, "backup", "--no-files", "x")
+    node.admin("drop-db d")
+    run(*A, "restore", "-d", "d", "--as", "e", "x")
+    run(*A, "restore", "-d", "d", "x")
+    assert content(node, "photos/1") == content(node, "photos/1", b"e") == b"data"
+    assert not Path(FOLDER_NAME).exists()
+
+
+def test_the_folder_can_be_named(run: Run, node: MemoryNode, fresh: MemoryNode) -> None:
+    attach(node, "photos/1")
+    assert run(*A, "backup", "--files", FOLDER_NAME, "x").status == 1
+    run(*A, "backup", "--files", "here", "x")
+    shutil.move("here", "there")
+    run(*B, "restore", "--files", "there", "x")
+    assert content(fresh, "photos/1") == b"data"
+
+
+def test_a_purge_cannot_overtake_a_backup(run: Run, net: Network, node: MemoryNode) -> None:
+    file_id = attach(node, "photos/1")
+
+    def purge(body: str) -> None:
+        if "files-read" in body:
+            node.admin("use-db d t", "remove photos/1").ask("files-purge d")
+
+    net.faults = purge
+    assert run(*A, "backup", "x").status == 0
+    assert set(saved()) == {file_id}
+    assert run(*A, "files", "purge", "-d", "d").out == "deleted 1 file, 4 bytes\n"
+
+
+def test_a_backup_waits_for_another_one(
+    run: Run, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attach(node, "photos/1")
+    monkeypatch.setattr("nuntwist.cli.files.backups.RENEW_SECONDS", 0)
+    with ExitStack() as other:
+        other.enter_context(BackupFolder(FOLDER_NAME).locked(lambda: None))
+        monkeypatch.setattr("time.sleep", lambda _: other.close())
+        assert "Waiting for another backup" in run(*A, "backup", "x").err
+    assert len(saved()) == 1
+
+
+def test_a_restored_copy_deletes_nothing_until_it_adopts_the_store(
+    run: Run, node: MemoryNode, fresh: MemoryNode
+) -> None:
+    fresh.node.files.store = node.node.files.store
+    attach(node, "photos/1")
+    run(*A, "backup", "x")
+    run(*B, "restore", "x")
+    attach(node, "photos/2")
+    is_refused(run(*B, "files", "purge", "-d", "d"), "nun-db files adopt")
+    run(*B, "files", "adopt", "--yes")
+    is_refused(run(*A, "files", "purge", "-d", "d"), "nun-db files adopt")
+    assert run(*B, "files", "purge", "-d", "d").out == "deleted 1 file, 4 bytes\n"
+
+
+def test_an_import_keeps_a_file_only_if_the_node_has_it(
+    run: Run, node: MemoryNode, fresh: MemoryNode
+) -> None:
+    attach(node, "photos/1")
+    run(*A, "export", "-d", "d", "x")
+    assert run(*A, "import", "-d", "d", "--token", "t", "--force", "x").status == 0
+    assert content(node, "photos/1") == b"data"
+    assert "missing: file" in run(*B, "import", "-d", "d", "--token", "t", "x").err
+    assert fresh.page("d", "t").call("get", key="photos/1")["value"] == {"file": None}
