@@ -34,6 +34,7 @@ from benchmarks.single_node import (
 from benchmarks.web_pages import (
     attacks,
     crowd,
+    files,
     filters,
     hostile,
     indexes,
@@ -83,6 +84,7 @@ GROUPS = (
     "functions",
     "client",
     "jobs",
+    "files",
     "links",
     "k6",
     "s3",
@@ -206,6 +208,8 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield client.run(bench)
     if "jobs" in groups:
         yield jobs.run(bench)
+    if "files" in groups:
+        yield files.run(bench)
     if "links" in groups:
         yield links.run(bench)
     if "k6" in groups:

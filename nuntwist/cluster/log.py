@@ -57,7 +57,8 @@ class SetLog:
 
     def rule_settings(self) -> dict[str, tuple[str, ...]]:
         peers = self.peers
-        return {peers.address_of(node): known for node, known in peers.rule_settings.items()}
+        others = {peers.address_of(node): known for node, known in peers.rule_settings.items()}
+        return {**others, peers.options.address: peers.options.rule_settings}
 
     def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
         needed = index, self.sync_sender.keep_after(), self.installer.release(index)

@@ -116,8 +116,8 @@ class ReplicatedLog(Protocol):
         has disconnected."""
 
     def rule_settings(self) -> dict[str, tuple[str, ...]]:
-        """Map the address of each connected node to the newer access-rule settings that its version
-        understands. This lets the primary refuse rules that some node could not read."""
+        """Map the address of this and each connected node to the newer access-rule settings that it
+        supports. This lets the primary refuse rules that some node could not read."""
 
     def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
         """Trim the log up to a log index that completed snapshots cover, except for entries that a

@@ -39,6 +39,11 @@ class FileTransfers(NodePart):
         self.clock = clock
         self._counters = counters
         self._throttle = LogThrottle()
+        self._refusal = ""
+
+    def refuse_uploads(self, reason: str) -> None:
+        """Store no more chunks, because this node's store must not be used."""
+        self._refusal = reason
 
     def stop(self) -> None:
         self.threads.stop()
@@ -64,6 +69,8 @@ class FileTransfers(NodePart):
         """
 
         async def receive() -> tuple[int, str | None]:
+            if self._refusal:
+                raise CommandError(self._refusal.encode())
             size = _record(database, file_id).size
             if not 0 <= offset <= size - len(data):
                 raise CommandError(b"the chunk exceeds the declared size of %d bytes" % size)

@@ -116,7 +116,9 @@ class BufferMemory:
 def _peer_of(connection: Any) -> str:
     """Return the client's address. Prefer the session's, as the transport's may be a proxy's."""
     session = getattr(connection, "session", None)
-    return peer_name(connection.transport) if session is None else session.identity.peer
+    if session is not None:
+        return str(session.identity.peer)
+    return getattr(connection, "client_address", "") or peer_name(connection.transport)
 
 
 def _holder(connection: Any) -> Holder:

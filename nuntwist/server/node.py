@@ -166,6 +166,7 @@ class Node:
         self.clock = clock
         self.plugins = plugins
         self._is_new = is_new
+        self.is_worker = is_worker
         # Build the databases, and the pipeline that runs, logs and responds to client commands.
         limits = self.limits = limits or Limits()
         counters = self.counters = counters or Counters()

@@ -11,6 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
+from nuntwist.access.rule_compatibility import NEEDS_BUCKET, database_with_files
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.cluster.bully.election.kinds import find_election
 from nuntwist.cluster.bully.member import Member
@@ -27,8 +28,10 @@ from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.cluster.shared_log.member import SharedLogMember
 from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.cluster.shared_log.status import SharedLogStatus
+from nuntwist.commit.journal import Staleness
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
+from nuntwist.files.stores import FolderStore
 from nuntwist.interfaces import Engine
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.node import Node
@@ -202,6 +205,14 @@ class Replicas(ABC):
         """
         self.member.start()
 
+    def check_file_store(self) -> None:
+        """Expel a node with a folder for files once it has received rules that use them."""
+        # A node that is catching up may be replaying rules that were replaced long ago.
+        if self._node.journal.staleness is Staleness.STARTING or self.expelled.called:
+            return
+        if self.member.peers.options.lacks_bucket and (reason := _folder_refusal(self._node)):
+            self.expelled.callback(reason)
+
     @abstractmethod
     def connect(self) -> None:
         """Connect to the other nodes. Call this once the node listens."""
@@ -266,6 +277,7 @@ class BullyReplicas(Replicas):
             # A standalone node is its own majority, so a durable write need not wait for the commit
             # index.
             node.journal.majority = False
+        options = _set_options(config, node, world, is_alone)
         identity.record_role(config.role == "reader")
         last_index = max(node.journal.index, node.oplog.last.index)
         node.sweeper.ownership.note_origin(config.dbs_dir, identity.record_copy(last_index))
@@ -273,7 +285,7 @@ class BullyReplicas(Replicas):
         self.member = member = Member(
             identity=identity,
             parts=self._parts,
-            options=_set_options(config, node, world, is_alone),
+            options=options,
             kind=find_election("fixed" if config.fixed_primary else config.election),
             clock=reactor,
             rng=world.rng,
@@ -368,6 +380,32 @@ class SharedLogReplicas(Replicas):
         return self.member.hand_over(for_good=True).addCallback(lambda _: flush())
 
 
+def _folder_refusal(node: Node) -> str | None:
+    name = database_with_files(node.catalogue.by_name.values())
+    if name is None:
+        return None
+    return (
+        f"The rules of the database {name} use `file`, and {NEEDS_BUCKET}, after copying any"
+        f" content of {node.files.store.location} there."
+    )
+
+
+def _forbid_folder(config: NodeConfig, node: Node, is_alone: bool) -> bool:
+    """Disable a folder for files if other machines may get the node's keys; return whether so.
+
+    :raise StartError: if the rules of a database need the folder.
+    """
+    # For a worker, the main process decides.
+    if node.is_worker or not isinstance(node.files.store, FolderStore):
+        return False
+    if is_alone and "s3" not in (config.read_strategy, config.write_strategy):
+        return False
+    if reason := _folder_refusal(node):
+        raise StartError(reason)
+    node.files.refuse_uploads(NEEDS_BUCKET)
+    return True
+
+
 def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> SetOptions:
     address = node.info.address
     has_workers = is_alone and config.workers > 1
@@ -385,6 +423,7 @@ def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -
         plugins=tuple(plugin.name for plugin in node.plugins),
         is_reader=config.role == "reader",
         has_workers=has_workers,
+        lacks_bucket=_forbid_folder(config, node, is_alone),
     )
 
 

@@ -541,6 +541,7 @@ class NodeService(MultiService):
         self._add(DeletedFiles(self._oplog, self._files, self.config.dbs_dir, clock))
         self._add(DecidedConflicts(node.writer, node.journal, node.catalogue, clock))
         self._add(Timer(clock, TICK_SECONDS, self._oplog.tick))
+        self._add(Timer(clock, TICK_SECONDS, self._replicas.check_file_store))
         self._add(Timer(clock, SAMPLE_SECONDS, node.sampler.sample))
         if node.snapshots.checks is not None:
             self._add(node.snapshots.checks)
@@ -584,9 +585,8 @@ class NodeService(MultiService):
         """Do nothing: an embedded node must not notify systemd. ``NodeProgram`` overrides this."""
 
     def _expelled(self, sentence: str) -> Deferred[None]:
-        """Stop the node, because its cluster secret differs from that of the replica set stored in
-        NATS or PostgreSQL. This cannot be detected during the start, because reading the stored
-        replica set needs a running reactor."""
+        """Stop the node, because its cluster secret or its file store does not fit its replica set.
+        The start cannot detect this, because reaching the replica set needs a running reactor."""
         self._logger.critical("{sentence}", sentence=sentence)
         return self.stopService()
 

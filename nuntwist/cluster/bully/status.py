@@ -10,6 +10,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from nuntwist.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, LogEntry
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.hand_over import HandOver
@@ -214,6 +215,10 @@ class ClusterStatus(SetStatus):
                 self.discovery.invited.discard(address)
                 self.discovery.connector.connect()
                 raise CommandError(b"that node is a reader, which never becomes a member")
+            if node is not None and self.discovery.lacks_bucket(node):
+                self.discovery.invited.discard(address)
+                self.discovery.connector.connect()
+                raise CommandError(f"that node keeps files in a folder; {NEEDS_BUCKET}".encode())
             if node is not None and node in peers.hellos and node != invited:
                 invited = node
                 peers.send(node, Invitation(peers.number, peers.set_id))

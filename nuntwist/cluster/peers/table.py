@@ -21,6 +21,7 @@ from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
+from nuntwist.access.rule_compatibility import LACKS_BUCKET, NEW_SETTINGS
 from nuntwist.base.addresses import in_short
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.peers.handshake import Peer
@@ -184,6 +185,7 @@ class SetOptions:
     :ivar plugins: the names of the plugins of this node.
     :ivar is_reader: whether the node never votes and never becomes primary.
     :ivar has_workers: whether this is a single node whose worker processes replicate its log.
+    :ivar lacks_bucket: whether the node has a folder for uploaded files, but would need S3.
     """
 
     address: str
@@ -197,6 +199,12 @@ class SetOptions:
     plugins: tuple[str, ...] = ()
     is_reader: bool = False
     has_workers: bool = False
+    lacks_bucket: bool = False
+
+    @property
+    def rule_settings(self) -> tuple[str, ...]:
+        """What this node reports about the access rules that it supports."""
+        return (*NEW_SETTINGS, LACKS_BUCKET) if self.lacks_bucket else NEW_SETTINGS
 
     @property
     def size(self) -> int:

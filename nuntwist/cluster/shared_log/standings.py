@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from nuntwist.access.rule_compatibility import NEW_SETTINGS
 from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal
@@ -48,7 +47,7 @@ class Standings(dict[int, Standing]):
             is_reader=peers.options.is_reader,
             resigned=0,
             plugins=peers.options.plugins,
-            rule_settings=NEW_SETTINGS,
+            rule_settings=peers.options.rule_settings,
         )
         self.lags: dict[int, int] = {}
         self._sent_at = peers.clock.seconds()

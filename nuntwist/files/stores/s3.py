@@ -46,6 +46,20 @@ def part_bytes(size: int) -> int:
     return BLOCK_BYTES * max(MIN_PART_BLOCKS, ceil(size / MAX_PARTS / BLOCK_BYTES))
 
 
+class _Ignoring:
+    """Leaves a block without an exception if S3 responds with one of these error codes."""
+
+    def __init__(self, *codes: str) -> None:
+        self._codes = codes
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        response = getattr(error, "response", None)
+        return isinstance(response, dict) and response.get("Error", {}).get("Code") in self._codes
+
+
 class S3Store(Prefix):
     """A :class:`~nuntwist.files.stores.base.FileStore` under a prefix of a bucket."""
 
@@ -57,15 +71,15 @@ class S3Store(Prefix):
 
     def size(self, database: bytes, file_id: str) -> int | None:
         name = object_name(database, file_id)
-        with self._errors(name, "read"), self._ignoring("404", "NoSuchKey"):
+        with self._errors(name, "read"), _Ignoring("404", "NoSuchKey"):
             return int(self._client.head_object(**self._address(name))["ContentLength"])
         return None
 
     def read(self, database: bytes, file_id: str, offset: int, length: int) -> bytes:
         name = object_name(database, file_id)
         span = f"bytes={offset}-{offset + max(length, 1) - 1}"
-        with self._errors(name, "read"), self._ignoring("InvalidRange"):
-            with self._ignoring("404", "NoSuchKey"):
+        with self._errors(name, "read"), _Ignoring("InvalidRange"):
+            with _Ignoring("404", "NoSuchKey"):
                 response = self._client.get_object(**self._address(name), Range=span)
                 return bytes(response["Body"].read()[:length])
             raise MissingObject(f"{self.uri(name)} is missing")
@@ -140,7 +154,7 @@ class S3Store(Prefix):
         if not upload_id:
             upload_id = self._client.create_multipart_upload(**self._address(name))["UploadId"]
             self.put(staged + _UPLOAD, BytesIO(upload_id.encode()), IfNoneMatch="*")
-        with self._ignoring("NoSuchUpload"):
+        with _Ignoring("NoSuchUpload"):
             yield {**self._address(name), "UploadId": upload_id}
             return
         self.remove([staged + _UPLOAD])
@@ -182,7 +196,7 @@ class S3Store(Prefix):
         for name in names:
             if name.endswith(_UPLOAD) and (upload_id := self._content(name).decode()):
                 target = name.removesuffix(_UPLOAD).replace(f"/{UNFINISHED}/", "/")
-                with self._errors(target, "changed"), self._ignoring("NoSuchUpload"):
+                with self._errors(target, "changed"), _Ignoring("NoSuchUpload"):
                     self._client.abort_multipart_upload(**self._address(target), UploadId=upload_id)
         self.remove(names)
 
@@ -212,12 +226,3 @@ class S3Store(Prefix):
             for page in pages:
                 for item in page.get("Contents", ()):
                     yield item["Key"].removeprefix(self._root), item["LastModified"].timestamp()
-
-    @contextmanager
-    def _ignoring(self, *codes: str) -> Iterator[None]:
-        """Leave the block without an exception if S3 responds with one of these error codes."""
-        try:
-            yield
-        except self._client.exceptions.ClientError as error:
-            if error.response.get("Error", {}).get("Code") not in codes:
-                raise

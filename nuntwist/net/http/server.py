@@ -213,8 +213,11 @@ class HttpConnection(HTTPChannel):
     maxHeaders = heads.MAX_HEADERS
     totalHeadersSize = heads.MAX_HEAD
     is_closing = False
+    _transferDecoder: Any = None
     session: Session | None = None
     """The session of the request that is running."""
+    client_address = ""
+    """The address of the client that sent the current request, which may be behind a proxy."""
     _account: CpuAccount | None = None
     """The scheduler's record of the CPU time used by the client that sent the current request."""
     _has_begun = _is_queued = False
@@ -335,7 +338,8 @@ class HttpConnection(HTTPChannel):
             return
         scheduler = self.site.pipeline.scheduler
         if self._account is None or not (self.requests or self._buffer):
-            address = address_of(self._policy.peer_in(self.transport, self._input))
+            self.client_address = self._policy.peer_in(self.transport, self._input)
+            address = address_of(self.client_address)
             self._account = scheduler.accounts.of(address)
         account = self._account
         scheduler.open_turn()
@@ -350,8 +354,10 @@ class HttpConnection(HTTPChannel):
             if self._is_responding or self._is_output_full:
                 self.transport.pauseProducing()
                 return
-            piece = self._input[:PIECE]
-            self._input = self._input[PIECE:]
+            # The rest of a body of known length needs no parsing, so it is passed on whole.
+            size = max(PIECE, getattr(self._transferDecoder, "contentLength", None) or 0)
+            piece = self._input[:size]
+            self._input = self._input[size:]
             super().dataReceived(piece)
             if self._input and scheduler.turn_is_over():
                 self.transport.pauseProducing()

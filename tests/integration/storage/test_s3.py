@@ -36,7 +36,6 @@ from tests.support.servers.s3 import (
     BUCKET,
     KEY_ID,
     SECRET,
-    WEED,
     Proxy,
     Seaweed,
     entries_of,
@@ -54,14 +53,6 @@ HELD_UP = 0.6
 """The largest fraction of the time that may be spent in slow writes."""
 NEVER = "100000"
 """A snapshot interval in seconds that is so long that only the test triggers snapshots."""
-
-
-@pytest.fixture(scope="session")
-def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
-    if WEED is None:
-        pytest.skip("weed (SeaweedFS) is not installed")
-    with Seaweed(tmp_path_factory.mktemp("seaweed")) as server:
-        yield server
 
 
 @pytest.fixture

@@ -12,12 +12,17 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
+from nuntwist.database.files import FileRecord, record_key
+from nuntwist.files.signatures import url_signature
 from nuntwist.files.stores import FolderStore
 from nuntwist.files.threads import THREADS_PER_ADDRESS, FairThreads
+from nuntwist.net.connection_limits import PolicySettings
+from nuntwist.net.http.files.uploaded import CATCH_UP_SECONDS
 from nuntwist.operations.files import CHUNK_BYTES, TICKET_SECONDS, URL_SECONDS
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import nothing_fails
 from tests.support.memory_nodes.rules import Site
+from tests.support.memory_sets.memory_set import MemorySet
 
 RULES = '[keys."f/{id}"]\nfile = {}\n'
 LARGE = bytes(range(256)) * (CHUNK_BYTES // 256)
@@ -224,3 +229,42 @@ def test_waiting_requests_are_limited_and_leave_with_their_client(
     for call in calls:
         call.callback(None)
     assert len(calls) == THREADS_PER_ADDRESS
+
+
+def test_a_secondary_that_lags_waits_briefly() -> None:
+    nodes = MemorySet()
+    nodes.run(5)
+    primary = nodes.nodes[nodes.primary()]
+    secondary = nodes.nodes[nodes.secondaries()[0]]
+    secondary.node.files.store = primary.node.files.store
+    primary.admin().ask("create-db d t")
+    nodes.run(1)
+    database = primary.node.catalogue.by_name[b"d"]
+    file_id = "a" * 32
+    expires = int(primary.clock.wall()) + 100
+    signature = url_signature(database, file_id, expires)
+    url = f"/v1/files/d/{file_id}/a?expires={expires}&signature={signature}"
+    primary.node.files.store.append(b"d", file_id, 0, b"abc", 3)
+    record = FileRecord("f/1", 3, "text/plain", "a", 0)
+    primary.node.writer.decide(database, record_key(file_id), record.encode())
+    primary.node.writer.decide(database, b"f/1", json.dumps({"file": {"id": file_id}}).encode())
+    client = begin_get(secondary, url, "Range: bytes=1-")
+    assert client.transport.value() == b""
+    nodes.run(1)
+    assert client.transport.value().endswith(b"\r\n\r\nbc")
+    nodes.isolate(nodes.secondaries()[0])
+    client = begin_get(secondary, url.replace("/d/", "/new/"))
+    nodes.run(CATCH_UP_SECONDS + 0.1)
+    assert client.transport.value().startswith(b"HTTP/1.1 503")
+
+
+def test_slow_writers_behind_a_proxy_displace_only_their_own_address() -> None:
+    node = MemoryNode(policy=PolicySettings(proxies=("0.0.0.0/0",), input_total=CHUNK_BYTES))
+    head = b"PUT /v1/files/d/a HTTP/1.1\r\nContent-Length: 999999\r\nX-Forwarded-For: %b\r\n\r\n"
+    clients = []
+    for address, size in [(b"2001:db8::1", 200_000), *[(b"2001:db9::1", 100_000)] * 12]:
+        clients.append(Connection(node, node.site))
+        clients[-1].protocol.dataReceived(head % address + bytes(size))
+        node.settle()
+    assert node.node.counters.unfinished_closed
+    assert not clients[0].transport.aborted

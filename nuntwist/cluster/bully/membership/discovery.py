@@ -30,8 +30,9 @@ from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
-from nuntwist.access.rule_compatibility import NEW_SETTINGS
+from nuntwist.access.rule_compatibility import LACKS_BUCKET, NEEDS_BUCKET, database_with_files
 from nuntwist.base.addresses import in_short
+from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import (
     Hello,
@@ -96,6 +97,7 @@ class Discovery:
         self._changed_at = 0
         self._foreign: set[int] = set()
         self._refused = 0
+        self._bucket_log = LogThrottle()
         self._plugins: dict[int, tuple[str, ...]] = {}
         waits = not peers.set_id and peers.options.others
         self._due = peers.clock.seconds() + (
@@ -116,7 +118,9 @@ class Discovery:
         end of its log."""
         options = self._peers.options
         last = self._replica.last
-        return Hello(*self._hello_fields(), last, options.plugins, options.is_reader, NEW_SETTINGS)
+        return Hello(
+            *self._hello_fields(), last, options.plugins, options.is_reader, options.rule_settings
+        )
 
     def _hello_fields(self) -> tuple[int, int, bool, bool, bool, bool, bool, bool, bool, int]:
         peers = self._peers
@@ -256,6 +260,11 @@ class Discovery:
             if not peers.set_id and hello is not None and hello.set_id == message.set_id:
                 self._join(node, hello)
 
+    def lacks_bucket(self, node: int) -> bool:
+        """Whether a node cannot join, because rules use files and it keeps them in a folder."""
+        has_folder = LACKS_BUCKET in self._peers.rule_settings.get(node, ())
+        return has_folder and bool(database_with_files(self._replica.catalogue.by_name.values()))
+
     def _join_requested(self, node: int, message: JoinRequest) -> None:
         peers = self._peers
         changes = self._primary.changes
@@ -265,6 +274,15 @@ class Discovery:
         # A request from an existing member means that it has lost its log, and with it the list of
         # members. It does not have to be added again.
         is_new = changes is not None and node not in changes.membership.members
+        if is_new and self.lacks_bucket(node):
+            if self._bucket_log.add(peers.clock.seconds(), node):
+                self._logger.error(
+                    "the node at {address} may not join, because rules use `file` and it keeps"
+                    " files in a folder; {remedy}",
+                    address=peers.names(node),
+                    remedy=NEEDS_BUCKET,
+                )
+            return
         if is_new and node not in peers.readers and not peers.progress[node].learns:
             self._logger.info("the node at {address} is joining", address=peers.names(node))
             peers.progress[node].learns = True

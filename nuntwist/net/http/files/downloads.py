@@ -82,8 +82,9 @@ class Download:
 
     def __init__(self, request: Request) -> None:
         self._request = request
-        self._channel: Any = request.channel
-        self.policy: ConnectionPolicy = self._channel.site.policy
+        channel: Any = request.channel
+        self._channel = channel
+        self.policy: ConnectionPolicy = channel.site.policy
         request.registerProducer(self, True)
 
     def pauseProducing(self) -> None:

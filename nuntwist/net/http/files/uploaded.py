@@ -128,7 +128,8 @@ class FileRequest:
         return self._upload(self._argument("ticket"), self._number("offset"), content.getvalue())
 
     def _argument(self, name: str) -> bytes:
-        return (self._request.args or {}).get(name.encode(), [b""])[0]
+        values: list[bytes] = (self._request.args or {}).get(name.encode(), [b""])
+        return values[0]
 
     def _number(self, name: str) -> int:
         text = self._argument(name)

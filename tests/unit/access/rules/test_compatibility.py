@@ -8,7 +8,6 @@ import pytest
 
 from nuntwist.access.rule_compatibility import NEW_SETTINGS, refuse_unreadable
 from nuntwist.access.rules import parser
-from nuntwist.cluster.bully.membership import discovery
 from nuntwist.database.database import RULES_KEY
 from nuntwist.errors import CommandError
 from tests.support.memory_nodes.rules import Site
@@ -67,7 +66,7 @@ def test_new_settings_are_accepted_only_if_every_node_supports_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     Deployment(is_set=True).set_rules(GROWTH)
-    monkeypatch.setattr(discovery, "NEW_SETTINGS", ())
+    monkeypatch.setattr("nuntwist.cluster.peers.table.NEW_SETTINGS", ())
     mixed = Deployment(is_set=True)
     similar = '[keys.functions]\ncreated = "updated"\n[keys.updated]\nwhere = [["tags"]]'
     mixed.set_rules(similar)

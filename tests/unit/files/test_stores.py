@@ -1,0 +1,109 @@
+"""The folder store, the threads, and where a folder is refused."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred, execute
+
+from nuntwist.access.rules.parser import stored_form
+from nuntwist.cluster.hard_state import Identity
+from nuntwist.config import NodeConfig
+from nuntwist.database.database import RULES_KEY
+from nuntwist.errors import CommandError, ConfigError, StartError
+from nuntwist.files.stores import FileStore, open_store
+from nuntwist.files.threads import FILE_THREADS, THREADS_PER_ADDRESS, FairThreads
+from nuntwist.server.replicas import BullyReplicas, World
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.testing import MemoryNode
+from tests.support.conformance.file_stores import FileStoreTests
+from tests.support.memory_nodes.rules import Site
+
+RULES = "[keys.a]\nfile = {}"
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> FileStore:
+    return open_store(str(tmp_path / "new" / "files"))
+
+
+class TestFolder(FileStoreTests):
+    pass
+
+
+@pytest.mark.parametrize("location", ["s3://", "s3:/bucket", "gs://bucket", "s3://bucket//a"])
+def test_a_mistyped_bucket_is_not_taken_for_a_folder(location: str) -> None:
+    with pytest.raises(ConfigError, match="NUN_FILES"):
+        NodeConfig.from_environment({"NUN_FILES": location})
+
+
+def test_addresses_take_turns_until_the_stop() -> None:
+    started: list[str] = []
+    running: list[Deferred[Any]] = []
+    failures: list[object] = []
+
+    def in_thread(function: Callable[[], object]) -> Deferred[Any]:
+        function()
+        running.append(Deferred())
+        return running[-1]
+
+    threads = FairThreads(in_thread)
+    for address in "a" * 20 + "b" * 20 + "c":
+        result = threads.run(address, partial(started.append, address))
+        result.addErrback(lambda failure: failures.append(failure.type))
+    assert (started.count("a"), len(started)) == (THREADS_PER_ADDRESS, FILE_THREADS)
+    for call in running[:2]:
+        call.callback(None)
+    assert started[FILE_THREADS:] == ["a", "c"]
+    threads.stop()
+    assert failures == [CommandError] * (41 - len(started))
+
+
+def reconfigure(node: MemoryNode, **settings: Any) -> BullyReplicas:
+    rng = random.Random(1)
+    world = World(rng, lambda address: None, "", bytes, execute)
+    identity = Identity(MemoryFiles(), rng)
+    config = NodeConfig(**settings)
+    return BullyReplicas(config, node.node, identity, MemoryFiles(), node.clock, world)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"replicate_addresses": "a:1"},
+        {"replicate_addresses": "a:1", "role": "reader"},
+        {"storage_strategy": "s3", "s3_bucket": "bucket"},
+    ],
+)
+def test_a_node_whose_rules_need_a_bucket_does_not_start(store: FileStore, settings: Any) -> None:
+    reconfigure(Site("[keys.profile]", MemoryNode(file_store=store)).node, **settings)
+    with pytest.raises(StartError, match=r"database d use `file`.* set NUN_FILES"):
+        reconfigure(Site(RULES, MemoryNode(file_store=store)).node, **settings)
+
+
+def test_a_node_that_needs_a_bucket_refuses_the_rules(store: FileStore) -> None:
+    node = MemoryNode(file_store=store, in_set=True)
+    reconfigure(node, storage_strategy="s3", s3_bucket="bucket").start()
+    site = Site("[keys.a]", node)
+    assert "set NUN_FILES" in str(site.admin.call("set_rules", text=RULES))
+
+
+def test_a_node_that_receives_the_rules_stores_nothing_and_is_expelled(store: FileStore) -> None:
+    node = MemoryNode(file_store=store, in_set=True)
+    replicas = reconfigure(node, storage_strategy="s3", s3_bucket="bucket")
+    replicas.start()
+    site = Site("[keys.a]", node)
+    reasons: list[str] = []
+    replicas.expelled.addCallback(reasons.append)
+    replicas.check_file_store()
+    assert not reasons
+    node.node.writer.decide(node.node.catalogue.by_name[b"d"], RULES_KEY, stored_form(RULES))
+    url = site.admin.call("upload", key="a", size=1)["url"]
+    assert b"set NUN_FILES" in node.request(b"PUT", b"a", f"{url}&offset=0".encode())[1]
+    replicas.check_file_store()
+    assert "set NUN_FILES" in reasons[0]
