@@ -41,7 +41,8 @@ def relay_operations(registry: Registry, channel: Channel) -> None:
 
     for name, operation in registry.operations.items():
         subject = getattr(operation.run, "__self__", None)
-        if name == "snapshot" or isinstance(subject, Archives | Cluster | Status):
+        is_about_node = name == "snapshot" or isinstance(subject, Archives | Cluster | Status)
+        if is_about_node or operation.is_local:
             run = partial(relay, name)
             registry.operations[name] = replace(
                 operation, run=run, reads=False, writes=False, waits=True

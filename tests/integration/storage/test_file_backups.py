@@ -50,7 +50,7 @@ def test_files_are_restored_into_s3_and_only_their_owner_purges_them(
             db.remove("photos/1")
         assert "deleted 1 file" in run(production, "files purge -d d")
         production.kill()
-        production.launch()
+        production.start()
         assert "deleted 0 files" in run(production, "files purge -d d")
         production.kill()
         no_trace_of_trouble(production.log)

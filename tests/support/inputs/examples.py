@@ -126,7 +126,9 @@ def examples_of(registry: Registry) -> list[Example]:
     for name in sorted(registry.operations.keys() - {one.operation for one in found}):
         _, *parameters = inspect.signature(registry.operations[name].run).parameters.values()
         arguments = tuple(
-            1 if parameter.annotation == "int" else KEY.encode() for parameter in parameters
+            1 if parameter.annotation == "int" else KEY.encode()
+            for parameter in parameters
+            if parameter.default is parameter.empty
         )
         found.append(Example(name, name, arguments))
     return found

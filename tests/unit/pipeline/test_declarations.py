@@ -227,7 +227,7 @@ def check_writes(nodes: AllRoles, role: str, askers: list[Asker]) -> None:
     elsewhere = [
         asker for asker in askers if declared(asker.example).is_local and "primary" not in role
     ]
-    assert saying(elsewhere, "restore on the primary") == elsewhere
+    assert saying(askers, "restore on the primary") == elsewhere
     assert unlike_alone(asker for asker in askers if asker not in elsewhere) == []
 
 
