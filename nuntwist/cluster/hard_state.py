@@ -192,6 +192,7 @@ class Identity:
 
     def record_copy(self, last_index: int) -> int:
         """Record and return the log index up to which the data came from a copy or from snapshots.
+        Call this before :meth:`raise_epoch`, because a new directory is recognised by its epoch.
 
         :param last_index: the last log index at this start.
         :raise OSError: if the file could not be written.

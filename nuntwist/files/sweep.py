@@ -11,7 +11,7 @@ waits for the deletions that have begun before it looks for its objects.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -242,12 +242,11 @@ class Sweeper(NodePart):
     async def _sweep(self, database: StoredDatabase, sweep: Pass) -> None:
         if sweep.finds_orphans:
             await self._record_orphans(database)
-        file_ids = list(database.files.records)
-        for start in range(0, len(file_ids), AT_ONCE):
+        for file_ids in _slices(database):
             await self._pause()
             async with self.deleting:
                 self._check(database)
-                removed = self._update(database, file_ids[start : start + AT_ONCE], sweep.grace)
+                removed = self._update(database, file_ids, sweep.grace)
                 if removed and sweep.is_owner:
                     await self._commit()
                     for file_id, size in removed.items():
@@ -299,6 +298,23 @@ class Sweeper(NodePart):
             record = FileRecord("", size, "", "", created=now, unreferenced_since=now)
             self._pipeline.state.change(database, SET, record_key(file_id), record.encode())
             self._pipeline.batches.commit()
+
+
+def _slices(database: StoredDatabase) -> Iterator[list[str]]:
+    """Yield the ids of the records in short lists, between which the database may change."""
+    groups: Iterable[list[str]]
+    if len(database.files.records) <= LISTED_AT_ONCE:
+        groups = [list(database.files.records)]
+    else:
+        # Copying a million ids at once would block the reactor for 75 ms.
+        groups = map(_ids_among, database.shards)
+    for file_ids in groups:
+        for start in range(0, len(file_ids), AT_ONCE):
+            yield file_ids[start : start + AT_ONCE]
+
+
+def _ids_among(keys: Iterable[bytes]) -> list[str]:
+    return [key.removeprefix(FILE_PREFIX).decode() for key in keys if key.startswith(FILE_PREFIX)]
 
 
 def _updated(record: FileRecord, is_referenced: bool, now: int, grace: int) -> FileRecord | None:

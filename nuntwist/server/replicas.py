@@ -279,8 +279,6 @@ class BullyReplicas(Replicas):
             node.journal.majority = False
         options = _set_options(config, node, world, is_alone)
         identity.record_role(config.role == "reader")
-        last_index = max(node.journal.index, node.oplog.last.index)
-        node.sweeper.ownership.note_origin(config.dbs_dir, identity.record_copy(last_index))
         identity.record_start(world.boot, config.durability == "disk", is_alone)
         self.member = member = Member(
             identity=identity,

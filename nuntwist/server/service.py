@@ -363,7 +363,10 @@ class NodeService(MultiService):
         # Raise the saved epoch (election term) to the highest one in the log and the snapshots, so
         # that any later election uses a higher number.
         known = [self._oplog.last.epoch, *(header.epoch for header in self._storage.held.values())]
+        last_index = max(self.node.journal.index, self._oplog.last.index)
         try:
+            copied_until = self._identity.record_copy(last_index)
+            self.node.sweeper.ownership.note_origin(self.config.dbs_dir, copied_until)
             self._identity.raise_epoch(Epoch(max(known).number, 0))
             world = self._world()
             parts = self.config, self.node, self._identity, self._files, self._clock, world

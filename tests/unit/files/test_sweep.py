@@ -38,6 +38,7 @@ def test_an_object_goes_seven_days_after_it_was_first_seen_without_a_reference(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sweep, "AT_ONCE", 1)
+    monkeypatch.setattr(sweep, "LISTED_AT_ONCE", 1)
     replaced = attach(node, "photos/1")
     wait(node, 8 * DAY_SECONDS)
     current = attach(node, "photos/1")
