@@ -21,7 +21,7 @@ from nuntwist.files.threads import FILE_THREADS, THREADS_PER_ADDRESS, FairThread
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
-from tests.support.conformance.file_stores import FileStoreTests
+from tests.support.conformance.file_stores import ID, FileStoreTests
 from tests.support.memory_nodes.rules import Site
 
 RULES = "[keys.a]\nfile = {}"
@@ -33,7 +33,16 @@ def store(tmp_path: Path) -> FileStore:
 
 
 class TestFolder(FileStoreTests):
-    pass
+    def test_a_writer_that_waited_for_the_lock_spares_the_complete_object(
+        self, store: FileStore, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        def let_another_writer_finish(*_: object) -> None:
+            monkeypatch.undo()
+            store.append(b"d", ID, 0, b"first", 5)
+
+        monkeypatch.setattr("fcntl.flock", let_another_writer_finish)
+        assert store.append(b"d", ID, 0, b"later", 5) == 5
+        assert store.read(b"d", ID, 0, 5) == b"first"
 
 
 @pytest.mark.parametrize("location", ["s3://", "s3:/bucket", "gs://bucket", "s3://bucket//a"])
