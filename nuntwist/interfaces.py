@@ -502,6 +502,7 @@ class IApplication(Interface):
     """A plugin with the functions of one database. ``nuntwist.app.App`` provides it."""
 
     name = Attribute("Its name in NUN_PLUGINS, which is the name of its database: str.")
+    queries = Attribute("The read-only functions that clients can call and watch, by name.")
     transactions = Attribute("The functions that clients can call, by name.")
     jobs = Attribute("Its jobs, by name.")
     routes = Attribute("Its HTTP routes.")
