@@ -49,6 +49,7 @@ _PARAMETERS: Final[dict[str, Any]] = {
     "value": {"n": 1},
     "action": "read",
     "id": 0,
+    "size": 1,
     "operations": [{"key": KEY, "value": 1}],
     "text": '[keys."k/{n}"]\nlist = "anyone"',
 }
@@ -75,6 +76,9 @@ _MORE_METHODS: Final[tuple[tuple[str, dict[str, Any]], ...]] = (
     ("remove", {"pattern": "k/*"}),
     ("call", {"name": "count_up"}),
     ("call", {"name": "count_up", "once": 1}),
+    ("read_call", {"name": "first"}),
+    ("watch", {"call": {"name": "first"}}),
+    ("file_url", {"key": "photo"}),
     ("set_rules", {"text": None}),
     ("command", {"text": f"get {KEY}"}),
     ("command", {"text": f"set {KEY} 5"}),

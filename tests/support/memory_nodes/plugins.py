@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from nuntwist.app import App, Context
+from nuntwist.app import App, Context, QueryContext
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
 from nuntwist.plugins import Changes, Command, CommandContext, ProposedWrite, Refused
 from nuntwist.testing import HeapClock, MemoryNode
@@ -89,15 +89,20 @@ def count_up(context: Context) -> None:
     context.set("calls", context.get("calls", 0) + 1)
 
 
+def first(context: QueryContext) -> Any:
+    return context.get("k/1")
+
+
 def _app_of(database: str) -> App:
     app = App(database)
     app.transaction(count_up)
+    app.query(first)
     return app
 
 
 APPS = [_app_of(f"d{suffix}") for suffix in ("", *range(100))]
 """One application for each of the databases ``d`` and ``d0`` to ``d99``. Each has the server
-function ``count_up``."""
+functions ``count_up`` and ``first``."""
 
 
 def node_with(*plugins: object, **options: Any) -> MemoryNode:

@@ -17,10 +17,13 @@ from typing import Final
 
 import pytest
 
+from nuntwist.access.rules.parser import stored_form
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.database import SERVER_PREFIXES
+from nuntwist.database.database import RULES_KEY, SERVER_PREFIXES
+from nuntwist.database.files import FileRecord, record_key
 from nuntwist.errors import INTERNAL, NO_PRIMARY, NOT_CAUGHT_UP
 from nuntwist.protocol.calls.call import Needs, Operation
+from nuntwist.server.node import Node
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.cases import CAMPAIGN
 from tests.support.inputs.examples import DATABASE, KEY, TOKEN, Example, examples_of
@@ -71,11 +74,24 @@ def contents(name: str) -> list[str]:
     return [*created, f"set {KEY} []", f"create-user {ANN} {TOKEN}"]
 
 
+def prepare_files(primary: Node, name: str, operation: str) -> None:
+    """Add the rules that an upload needs, or the file that a URL needs."""
+    database = primary.catalogue.by_name[name.encode()]
+    if operation == "upload":
+        primary.writer.decide(database, RULES_KEY, stored_form(f'keys."{KEY}".file = {{}}'))
+    elif operation == "file_url":
+        file_id = "0" * 32
+        record = FileRecord("photo", size=1, type="image/png", name="a", created=0)
+        primary.writer.decide(database, record_key(file_id), record.encode())
+        primary.writer.decide(database, b"photo", b'{"file":{"id":"%b"}}' % file_id.encode())
+
+
 @cache
 def alone(example: Example) -> tuple[bool | None, bool]:
     """Return whether a single node refuses the request, and whether it writes to the log."""
     node = MemoryNode(plugins=[Commands(), *APPS])
     node.admin(*contents("d"))
+    prepare_files(node.node, "d", example.operation)
     asker = Asker(node, example, "d")
     asker.prepare(ADMIN)
     before = node.node.journal.index
@@ -93,6 +109,8 @@ def concerns_of(kind: str) -> list[tuple[str, ...]]:
 def formed(kind: str, role: str, *commands: str) -> AllRoles:
     nodes = AllRoles(kind, role)
     nodes.admin(PRIMARY, *contents("d"), *commands)
+    prepare_files(nodes.nodes[PRIMARY].node, "d", "file_url")
+    nodes.run(0.1)
     nodes.until(nodes.is_equal)
     return nodes
 
@@ -186,7 +204,7 @@ def test_a_node_that_is_behind_gives_nothing_stale_to_linearizable_reads(
     nodes.admin(PRIMARY, f"use-db d {PASSWORD}", *NEW)
     ask(nodes, [*local, *reads])
     finish(nodes, local)
-    assert {"get", "keys", "query", "watch_json"} <= {
+    assert {"get", "keys", "query", "watch_json", "read_call", "watch_call"} <= {
         one.example.operation for one in saying(local, "stale")
     }
     nodes.run(0.5)
@@ -211,8 +229,10 @@ def writers(nodes: AllRoles, *concerns: str) -> list[Asker]:
     """Prepare each write, in a database of its own."""
     names = [f"d{number}" for number in range(len(WRITES))]
     nodes.admin(PRIMARY, *(command for name in names for command in contents(name)))
+    pairs = list(zip(WRITES, names, strict=True))
+    for example, name in pairs:
+        prepare_files(nodes.nodes[PRIMARY].node, name, example.operation)
     nodes.until(nodes.is_equal)
-    pairs = zip(WRITES, names, strict=True)
     askers = [nodes.asker(one, name, *ADMIN, *concerns) for one, name in pairs]
     nodes.run(0.1)
     return askers
@@ -288,7 +308,7 @@ def test_a_node_without_a_primary_refuses_writes_and_linearizable_reads(
         unready = [one for one in local if declared(one.example).needs is Needs.DATABASE]
         local = [one for one in local if declared(one.example).needs & Needs.ADMIN]
     else:
-        unready = [one for one in local if one.example.operation == "watch_json"]
+        unready = [one for one in local if one.example.operation in ("watch_json", "watch_call")]
         local = [one for one in local if one not in unready]
     assert saying(unready, NOT_CAUGHT_UP.message.decode()) == unready
     assert unlike_alone(local) == []
