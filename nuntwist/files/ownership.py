@@ -7,6 +7,10 @@ The id is an internal key of ``$admin``, so it survives a failover, and no backu
 copied data directory and a snapshot do contain it, so a primary replaces an id that it got that
 way. The primary logs the id again at each sweep, so a member that was seeded from a copy and has
 then followed its replica set keeps the id.
+
+The first deployment to use a store may be the staging copy, to which the uploads of production look
+unreferenced. So a deployment that uploads to the store of another one marks it as *shared*, and
+then neither deletes.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from nuntwist.pipeline.state_machine import StateMachine
 
 DEPLOYMENT_KEY: Final = FILE_PREFIX + b"deployment"
 OWNER_MARKER: Final = "owner"
+SHARED: Final = b"shared"
 
 
 class Ownership:
@@ -63,15 +68,21 @@ class Ownership:
         self._state.change(admin, SET, DEPLOYMENT_KEY, deployment_id)
         return deployment_id
 
-    def claim(self, store: FileStore, deployment_id: bytes, take_over: bool) -> bool:
+    def claim(
+        self, store: FileStore, deployment_id: bytes, take_over: bool, has_uploaded: bool
+    ) -> bool:
         """Mark the store unless another deployment has, and return whether it is ours. This blocks.
 
         A private store is marked too, because a copy may be configured with its absolute path.
+
+        :param has_uploaded: whether this deployment has issued a ticket since its last claim.
         """
         owner = store.read_marker(OWNER_MARKER)
         if owner != deployment_id and (owner is None or take_over or self._is_private(store)):
             store.write_marker(OWNER_MARKER, deployment_id)
             return True
+        if has_uploaded and owner not in (deployment_id, SHARED):
+            store.write_marker(OWNER_MARKER, SHARED)
         return owner == deployment_id
 
     def _is_private(self, store: FileStore) -> bool:

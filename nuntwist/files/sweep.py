@@ -23,7 +23,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.base.log_entry import REMOVE, SET
+from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.files import FILE_PREFIX, FileRecord, record_key
@@ -46,8 +46,8 @@ AT_ONCE: Final = 200
 LISTED_AT_ONCE: Final = 50_000
 """The ids in one listing of the store. It is large because each one reads a whole folder."""
 NOT_OWNER: Final = (
-    "the file store belongs to another deployment, so nothing is deleted from it; if this one has"
-    " replaced it, run nun-db files adopt"
+    "the file store belongs to another deployment or is shared with one, so nothing is deleted"
+    " from it; once only this one uses it, run nun-db files adopt"
 )
 _logger = Logger()
 
@@ -97,6 +97,7 @@ class Sweeper(NodePart):
         self._holds: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._next_listing = 0.0
+        self._tickets_since_claim = 0
         self._has_stopped = False
         pipeline.state.feed.of_keys.append((FILE_PREFIX, self._on_record))
 
@@ -161,9 +162,14 @@ class Sweeper(NodePart):
         async with self._sweeping:
             await self._claim(take_over=True)
 
-    def _on_record(self, *_: object) -> None:
+    def _on_record(self, database: StoredDatabase, entry: LogEntry) -> None:
+        if self._journal.not_primary is not None:
+            return
+        file_id = entry[KEY].removeprefix(FILE_PREFIX).decode("ascii", "replace")
+        if (record := database.files.records.get(file_id)) is not None and record.expires:
+            self._tickets_since_claim += 1
         # Claim the store with the first file, before a copy of this deployment can.
-        if self._timer is None and self._journal.not_primary is None:
+        if self._timer is None:
             self._schedule(0.0)
 
     def _schedule(self, delay: float) -> None:
@@ -206,7 +212,10 @@ class Sweeper(NodePart):
         await self._commit()
         store = self._files.store
         claim = self.ownership.claim
-        return bool(await self._files.in_thread(claim, store, deployment_id, take_over))
+        tickets = self._tickets_since_claim
+        is_owner = await self._files.in_thread(claim, store, deployment_id, take_over, tickets > 0)
+        self._tickets_since_claim -= tickets
+        return bool(is_owner)
 
     async def _commit(self) -> None:
         """Wait until neither a failover nor a power failure can undo the writes so far."""

@@ -25,6 +25,7 @@ from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signatures import ticket_of, url_signature
 from nuntwist.operations.common import selected
 from nuntwist.operations.writes.attachments import check_file
+from nuntwist.operations.writes.growth import Cost
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
@@ -92,8 +93,8 @@ class FileOperations:
         if value:
             value_checks.check(rule, to_text(value), "write", author.principal.is_visitor)
         self._check_quotas(database, rules, rule, record)
-        self.writer.check_room(author, INTERNAL_KEY_MEMORY + len(record.encode()))
         self.check_room(size)
+        self._charge_memory(author, database, rules, record)
         file_id = token_hex(16)
         self.writer.decide(database, record_key(file_id), record.encode())
         url = f"{_path(database, file_id)}?ticket={ticket_of(database, file_id)}"
@@ -133,6 +134,22 @@ class FileOperations:
             reason = f'the rate for "{rule.template.text}" is {rule.rate.text}'
             kind = ErrorKind.RATE_LIMITED
             raise CommandError(rule_error(rule, "write", reason, kind, retry_after_ms=wait))
+
+    def _charge_memory(
+        self, author: Author, database: StoredDatabase, rules: Rules, record: FileRecord
+    ) -> None:
+        """Check that a record fits in the node's memory, and charge it to ``[auth] growth``."""
+        memory = INTERNAL_KEY_MEMORY + len(record.encode())
+        self.writer.check_room(author, memory)
+        if rules.growth is None or not record.address:
+            return
+        cost = Cost(database, rules, rules.growth, record.address, total=memory)
+        cost.is_of_job = not author.principal.is_visitor
+        # The record outlives its key by a week, so removing the key refunds none of it.
+        cost.charges.append((record.key.encode(), 0))
+        if (refusal := self.writer.growth.refusal(cost)) is not None:
+            raise CommandError(refusal)
+        self.writer.growth.charge(cost)
 
     def _check_quotas(
         self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord

@@ -149,7 +149,8 @@ def _lacking(node: RemoteNode, number: str, files: Sequence[Reference]) -> Itera
         for database, group in groupby(files, lambda file: file.database):
             by_id = {file.file_id: file for file in group}
             for batch in batches(by_id, CHUNK):
-                command = f"restore-find {number} {word(database.decode())} {'|'.join(batch)}"
+                wanted = "|".join(f"{file_id}:{by_id[file_id].record.size}" for file_id in batch)
+                command = f"restore-find {number} {word(database.decode())} {wanted}"
                 lacking = node.expect(command, _MISSING)[1].split(",")
                 yield from (by_id[file_id] for file_id in batch if file_id in lacking)
                 bar.update(len(batch))
@@ -189,6 +190,7 @@ def _write_to(node: RemoteNode, number: str, file: Reference, offset: int, data:
     )
     for response in node.send(";".join(commands)).split("\n;"):
         if (found := _OFFSET.match(response)) is None:
-            raise node.refusal(response)
+            # Each of the commands has the same error, and errors end without a line break.
+            raise node.refusal(";".join(dict.fromkeys(response.split(";"))))
         offset = int(found[1])
     return offset

@@ -78,16 +78,20 @@ class Objects:
     def restore_find(
         self, session: Session, number: int, name: bytes, files: bytes
     ) -> Deferred[list[bytes]]:
-        """Let a restore use those of the given objects that are stored, and return the others."""
+        """Let a restore use those of the given objects that are stored, and return the others.
+
+        :param files: each as ``ID:SIZE``. An object of another size does not count as stored.
+        """
         restore = self.restores.find(number)
-        file_ids = [_checked_id(name, file) for file in names_in(files)]
+        pairs = (file.partition(b":") for file in names_in(files))
+        sizes = {_checked_id(name, file): size for file, _, size in pairs}
 
         async def find() -> list[bytes]:
             missing = []
             async with self.sweeper.deleting:
-                for file_id in file_ids:
+                for file_id, expected in sizes.items():
                     size = await self.files.in_thread(self.files.store.size, name, file_id)
-                    if size is None:
+                    if size is None or b"%d" % size != expected:
                         missing.append(file_id.encode())
                     else:
                         restore.objects[name, file_id] = size
@@ -117,10 +121,16 @@ class Objects:
             raise CommandError(b"the chunk is outside the file")
         self.files.check_room(size - offset)
 
+        def append() -> int:
+            objects = self.files.store
+            if not offset and objects.size(name, file_id) not in (None, size):
+                # Discard a truncated object, because the store would not replace it.
+                objects.delete(name, file_id)
+            return objects.append(name, file_id, offset, data, size)
+
         async def store() -> int:
-            append = self.files.store.append
             async with self.sweeper.deleting:
-                reached: int = await self.files.in_thread(append, name, file_id, offset, data, size)
+                reached: int = await self.files.in_thread(append)
             if reached == size:
                 restore.objects[name, file_id] = size
             return reached

@@ -70,7 +70,7 @@ def attachment_of(
         return _redeem(database, rule, key, str(given["receipt"]), now)
     # A client may send back a value that it has read before the file was replaced.
     record = database.files.records.get(str(given.get("id"))) if isinstance(given, dict) else None
-    if held is None or record is None or record.key.encode() != key:
+    if held is None or record is None or record.expires or record.key.encode() != key:
         reason = "the field `file` changes only by an upload, and a file belongs to one key"
         raise CommandError(rule_error(rule, "write", reason, ErrorKind.INVALID, path="/file"))
     return Attachment(current)

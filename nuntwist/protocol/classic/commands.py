@@ -283,7 +283,7 @@ TABLE: tuple[Command, ...] = (
     ),
     command("restore-drop ID", "Cancels a restore."),
     command(
-        "restore-find ID DB FILE|FILE", "Lists those files of a restore that are not stored.",
+        "restore-find ID DB FILE|FILE", "Lists the files, given as id:size, that are not stored.",
         show=names(b"files-missing"),
     ),
     command(

@@ -47,8 +47,9 @@ def test_files_are_restored_into_s3_and_only_their_owner_purges_them(
         assert "restored 2 databases" in run(production, f"restore {backups}/monday")
         with connect(url(production), "d", token="tok") as db:
             assert db.open_file("photos/1").read() == CONTENT
+            db.upload("photos/1", b"a copy replays this ticket")
             db.remove("photos/1")
-        assert "deleted 1 file" in run(production, "files purge -d d")
+        assert "deleted 2 files" in run(production, "files purge -d d")
         production.kill()
         production.start()
         assert "deleted 0 files" in run(production, "files purge -d d")
@@ -62,3 +63,6 @@ def test_files_are_restored_into_s3_and_only_their_owner_purges_them(
                 with connect(url(staging), "d", token="tok") as db:
                     assert db.get("photos/1") is None
                 staging.kill()
+        production.start()
+        assert "deleted 0 files" in run(production, "files purge -d d")
+        production.kill()

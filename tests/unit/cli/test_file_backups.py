@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
+from nuntwist.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
@@ -100,6 +101,27 @@ def test_a_missing_object_is_named_and_stops_a_restore(
     assert fresh.page("d", "t").call("get", key="photos/1")["value"] == {"file": None}
 
 
+def test_a_restore_replaces_a_truncated_object(run: Run, node: MemoryNode) -> None:
+    file_id = attach(node, "photos/1")
+    run(*A, "backup", "x")
+    node.node.files.store.delete(b"d", file_id)
+    node.node.files.store.append(b"d", file_id, 0, b"d", 1)
+    assert run(*A, "restore", "-d", "d", "--merge", "--missing", "x").err == ""
+    assert content(node, "photos/1") == b"data"
+
+
+def test_a_restore_reports_a_full_disk_once(
+    run: Run, node: MemoryNode, fresh: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(size: int) -> None:
+        raise NoRoom("the disk is full")
+
+    attach(node, "photos/1", LARGE)
+    run(*A, "backup", "x")
+    monkeypatch.setattr(fresh.node.files.store, "check_room", refuse)
+    assert run(*B, "restore", "x").err.count("too little disk space") == 1
+
+
 def test_an_archive_alone_finds_the_objects_that_the_node_still_has(
     run: Run, node: MemoryNode
 ) -> None:
@@ -155,6 +177,7 @@ def test_a_restored_copy_deletes_nothing_until_it_adopts_the_store(
     run(*B, "restore", "x")
     attach(node, "photos/2")
     is_refused(run(*B, "files", "purge", "-d", "d"), "nun-db files adopt")
+    assert run(*A, "files", "purge", "-d", "d").status == 0
     run(*B, "files", "adopt", "--yes")
     is_refused(run(*A, "files", "purge", "-d", "d"), "nun-db files adopt")
     assert run(*B, "files", "purge", "-d", "d").out == "deleted 1 file, 4 bytes\n"

@@ -186,3 +186,28 @@ def test_files_and_links_are_refused_whichever_comes_second() -> None:
     caller.link(third)
     response = third.node.page("shop", PASSWORD, user=USER).call("set_rules", text=RULES)
     assert "do not carry files" in response["message"]
+
+
+def test_a_ticket_counts_towards_the_growth_of_its_address() -> None:
+    site = Site(RULES.replace("[auth]", '[auth]\ngrowth = "2KiB/hour"'))
+    first, *_, last = (ask(site.visitor(user)) for user in ("ann", "bob", "cem", "dan"))
+    assert "url" in first
+    assert "the growth" in last["message"]
+    assert "url" in ask(site.back_end)
+
+
+def test_the_id_of_a_ticket_does_not_reveal_whether_a_hidden_key_exists() -> None:
+    site = Site('[keys."photos/{id}"]\nwrite = "anyone"\nfile = {}')
+    file_id = uploaded(site.visitor("ann"))["file"]["receipt"].partition(".")[0]
+    without_key = write(site, "visitor", "photos/1", {"file": {"id": file_id}})
+    site.set({"photos/1": {}})
+    assert write(site, "visitor", "photos/1", {"file": {"id": file_id}}) == without_key
+
+
+@pytest.mark.parametrize("name", ["file", "fil\\u0065"])
+def test_a_second_field_cannot_bring_a_replaced_file_back(site: Site, name: str) -> None:
+    site.set({"locked/1": uploaded(site.admin, key="locked/1")})
+    replaced = json.dumps(site.value("locked/1")["file"])
+    site.set({"locked/1": uploaded(site.admin, key="locked/1")})
+    command = f'set locked/1 {{"{name}":{replaced},"file":null}}'
+    assert "a field twice" in site.node.admin("use-db d t").ask(command)

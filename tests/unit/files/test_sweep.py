@@ -116,6 +116,17 @@ def test_a_copy_deletes_only_from_a_store_in_its_own_directory(
     assert bool(objects(node)) != is_private
 
 
+def test_nobody_deletes_from_a_store_to_which_two_deployments_upload(node: MemoryNode) -> None:
+    staging = Site(RULES, MemoryNode(file_store=node.node.files.store)).node
+    file_ids = {attach(staging, "photos/1"), attach(node, "photos/1")}
+    wait(staging, 9 * DAY_SECONDS)
+    assert objects(node) == file_ids
+    assert "files adopt" in purge(staging)
+    node.admin("files-adopt")
+    wait(staging, DAY_SECONDS)
+    assert purge(node).startswith("purged 1 4")
+
+
 def test_a_copied_directory_is_remembered_across_restarts() -> None:
     original = MemoryFiles()
     original.made = 1
