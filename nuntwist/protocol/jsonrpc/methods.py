@@ -172,7 +172,7 @@ class UploadParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     key: str
     size: Count
     type: Annotated[str, Meta(max_length=255)] = ""
-    name: Annotated[str, Meta(max_length=255)] = ""
+    name: Annotated[str, Meta(max_length=4_096)] = ""
     value: Raw = MISSING
 
 

@@ -131,7 +131,7 @@ def test_unfinished_uploads_count_towards_the_quotas_and_the_rate(site: Site) ->
 
 @pytest.mark.parametrize(
     ("given", "stored"),
-    [("", "file"), ("..", "_"), ("../a\n", ".._a_"), ("é" * 200 + ".png", "é" * 125 + ".png")],
+    [("", "file"), ("..", "_"), ("../a\n", ".._a_"), ("é" * 300 + ".png", "é" * 125 + ".png")],
 )
 def test_a_name_is_safe_to_save(site: Site, given: str, stored: str) -> None:
     site.set({"photos/1": uploaded(site.admin, name=given)})
