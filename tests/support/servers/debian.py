@@ -1,0 +1,78 @@
+"""A minimal Debian for the tests that boot systemd or build images, and wheels to install in it."""
+
+from __future__ import annotations
+
+import atexit
+import fcntl
+import functools
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+CHECKOUT = Path(__file__).parents[3]
+BOOT_DEBIAN = Path(__file__).with_name("boot-debian")
+CACHE = Path("/var/cache/nuntwist-tests")
+PROGRAMS = ("debootstrap", "systemd-nspawn", "podman", "buildah", "crun", "rsync")
+PACKAGES = "caddy,curl"
+
+
+def require_containers() -> None:
+    """Skip the test if containers cannot run here, or fail it if NUNTWIST_NEEDS_CONTAINERS is 1."""
+    stop = pytest.fail if os.environ.get("NUNTWIST_NEEDS_CONTAINERS") == "1" else pytest.skip
+    if sys.platform != "linux" or os.geteuid() != 0:
+        stop("containers need root on Linux")
+    missing = [program for program in PROGRAMS if shutil.which(program) is None]
+    if missing:
+        stop(f"containers need programs that are not installed: {', '.join(missing)}")
+    if subprocess.run(["unshare", "--mount", "--net", "true"], check=False).returncode != 0:
+        stop("containers need the permission to create namespaces")
+    if " cgroup2 " not in Path("/proc/mounts").read_text():
+        stop("containers need cgroup v2")
+
+
+def debian_root() -> Path:
+    """Return a root file system of the host's Debian release, with systemd, Python and Caddy.
+
+    The first call on a machine takes minutes. All checkouts share the result, so do not change it.
+    """
+    recipe = BOOT_DEBIAN.read_bytes() + PACKAGES.encode()
+    directory = CACHE / f"debian-{hashlib.sha256(recipe).hexdigest()[:12]}"
+    directory.mkdir(parents=True, exist_ok=True)
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (directory / "base").exists():
+            _run("env", f"PACKAGES={PACKAGES}", BOOT_DEBIAN, "make", directory)
+    return directory / "base"
+
+
+@functools.cache
+def wheelhouse() -> Path:
+    """Return a folder with this checkout's wheel and all that ``nuntwist[accounts]`` depends on.
+
+    The wheels are for Debian's Python. The folder is removed when this process ends.
+    """
+    directory = Path(tempfile.mkdtemp(prefix="nuntwist-wheels-"))
+    atexit.register(shutil.rmtree, directory)
+    # A build in the checkout would leave files there, and would pack those of earlier builds.
+    source = directory / "source"
+    listing = _run("git", "-C", CHECKOUT, "ls-files", "--cached", "--others", "--exclude-standard")
+    for name in listing.splitlines():
+        if (CHECKOUT / name).is_file():
+            (source / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(CHECKOUT / name, source / name)
+    wheels = directory / "wheels"
+    pip = (sys.executable, "-m", "pip", "--python", "/usr/bin/python3")
+    _run(*pip, "wheel", "--wheel-dir", wheels, f"{source}[accounts]")
+    return wheels
+
+
+def _run(*command: str | Path) -> str:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
