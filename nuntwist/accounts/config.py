@@ -9,6 +9,7 @@ import secrets
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
@@ -145,6 +146,15 @@ def _origin(given: Mapping[str, str]) -> tuple[str, str]:
         raise StartError(f"ACCOUNTS_ORIGIN must be {meaning}.")
     host = url.hostname or ""
     return origin, f"[{host}]" if ":" in host else host
+
+
+def ehlo_name(host: str) -> str:
+    """Return a host as SMTP's greeting needs it: a domain in ASCII, or an address literal."""
+    try:
+        address = ip_address(host.strip("[]"))
+    except ValueError:
+        return host if host.isascii() else host.encode("idna").decode()
+    return f"[IPv6:{address}]" if address.version == 6 else f"[{address}]"
 
 
 def _mail(given: Mapping[str, str]) -> SplitResult | None:

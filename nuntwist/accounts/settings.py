@@ -4,6 +4,7 @@ from os import environ
 from urllib.parse import unquote
 
 from django.contrib.messages import constants as message_levels
+from django.core.mail.utils import DNS_NAME
 
 from nuntwist.accounts import config
 
@@ -122,6 +123,9 @@ for _name, _client in CONFIG.clients.items():
 if CONFIG.github_url:
     SOCIALACCOUNT_PROVIDERS["github"]["GITHUB_URL"] = CONFIG.github_url
 
+# Django puts the machine's name into EHLO and Message-ID. That is often "localhost" or the id of a
+# container, which mail servers refuse or count as spam.
+DNS_NAME._fqdn = config.ehlo_name(CONFIG.host)  # type: ignore[attr-defined]  # a private name
 DEFAULT_FROM_EMAIL = CONFIG.sender
 if _mail := CONFIG.mail:
     EMAIL_HOST = _mail.hostname

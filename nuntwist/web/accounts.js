@@ -45,7 +45,21 @@ const storeItem = (name, text) => {
   else localStorage.setItem(name, text);
 };
 
+/** Return a closed database for server-side rendering. It has opened no connection and keeps no
+ * timer, so a build can exit. @param {Settings} settings @returns {Database} */
+const closedDatabase = (settings) => {
+  /** @type {any} */
+  const WebSocket = class {
+    close() {}
+  };
+  const url = "http://localhost";
+  const db = connect({ ...settings, url, WebSocket, outbox: false, persist: false });
+  db.close();
+  return db;
+};
+
 /** Connects to a database as the guest or the account of this browser. A page needs only one.
+ * During server-side rendering, `db` is closed and `email` is null.
  * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values */
 export class Accounts {
   /** The database, as `connect` returns it. Do not call its `signIn` or `signOut`; link to
@@ -55,7 +69,8 @@ export class Accounts {
 
   /** The same database, without the types of a schema. @type {Database} */
   #db;
-  #email = localStorage.getItem(EMAIL_ITEM);
+  /** @type {string | null} */
+  #email = null;
   /** @type {Set<(email: string | null) => void>} */
   #listeners = new Set();
   /** The latest response of `/accounts/token`. `previous` is the guest that this browser used
@@ -68,7 +83,8 @@ export class Accounts {
   /** The user of the last visit, whom the database assumes until its first login. */
   #initialUser;
   #hasBegunFlush = false;
-  #otherTabs = new BroadcastChannel("accounts");
+  /** @type {BroadcastChannel | undefined} */
+  #otherTabs;
 
   /** Start connecting. It throws `invalid` as `connect` does, and for a credential in the settings.
    * @param {Omit<Settings, "token" | "getToken" | "user">} settings those of `connect` */
@@ -78,10 +94,15 @@ export class Accounts {
       const message = `"${name}" is not a setting of Accounts, which gets the tokens itself`;
       throw new NuntwistError({ message, data: { kind: "invalid" } });
     }
-    this.#db = connect({ ...settings, getToken: this.getToken });
+    const isServer = !globalThis.window && !globalThis.location;
+    const open = isServer ? closedDatabase : connect;
+    this.#db = open({ ...settings, getToken: this.getToken });
     this.db = /** @type {any} */ (this.#db);
     this.#settings = settings;
     this.#initialUser = this.#db.user;
+    if (isServer) return;
+    this.#email = localStorage.getItem(EMAIL_ITEM);
+    this.#otherTabs = new BroadcastChannel("accounts");
     this.#otherTabs.onmessage = ({ data }) => {
       const grant = this.#grant;
       if (!grant || (data.user === grant.user && data.guest === grant.guest)) return;
@@ -102,7 +123,7 @@ export class Accounts {
   }
 
   /** Call a function with `email`, now and after each change. Returns a function that unsubscribes.
-   * In React, write `useSyncExternalStore(accounts.subscribe, () => accounts.email)`.
+   * In React, write `useSyncExternalStore(accounts.subscribe, () => accounts.email, () => null)`.
    * @type {(listener: (email: string | null) => void) => () => void} */
   subscribe = (listener) => {
     this.#listeners.add(listener);
@@ -115,7 +136,7 @@ export class Accounts {
    * rejected if no valid token can be obtained.
    * @type {() => Promise<string>} */
   getToken = async () => {
-    if (!isSecureContext) throw new Error("Accounts need HTTPS or localhost.");
+    if (!globalThis.isSecureContext) throw new Error("Accounts need HTTPS or localhost.");
     if (Date.now() > this.#expires - RENEW_MS) {
       try {
         // Without the lock, two tabs that open at once would each create a guest user.
@@ -158,7 +179,7 @@ export class Accounts {
       void Promise.allSettled([this.#db.signOut(), this.#db.signIn(this.getToken)]);
     }
     storeItem(ACCOUNT_ITEM, grant.guest ? null : grant.user);
-    this.#otherTabs.postMessage({ user: grant.user, guest: grant.guest });
+    this.#otherTabs?.postMessage({ user: grant.user, guest: grant.guest });
     if (account !== grant.user) this.#setEmail(null);
   }
 

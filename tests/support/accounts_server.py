@@ -129,8 +129,6 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
         "django.utils.timezone.now", lambda: datetime.fromtimestamp(server.now, UTC)
     )
     monkeypatch.setattr(mail, "outbox", [], raising=False)
-    # The header Message-ID would otherwise need a DNS query.
-    monkeypatch.setattr("django.core.mail.message.DNS_NAME", "app.test")
     with transaction.atomic():
         yield server
         transaction.set_rollback(True)

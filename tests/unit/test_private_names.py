@@ -88,10 +88,15 @@ def test_exactly_the_private_names_in_use_are_listed() -> None:
     assert used == {name for _, names in listed_rows() for name in re.findall(PRIVATE, names)}
 
 
-def test_each_package_with_private_names_has_an_upper_bound() -> None:
-    required = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    bounded = {re.split(r"\W", requirement)[0] for requirement in required if "<" in requirement}
-    assert {package.lower() for package, _ in listed_rows()} - bounded == {"python"}
+def test_no_untested_release_of_a_package_with_private_names_is_allowed() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    required = project["dependencies"] + project["optional-dependencies"]["accounts"]
+    bounds = {re.split(r"[^\w-]", text)[0]: text.partition("<")[2] for text in required}
+    constraints = (ROOT / "constraints.txt").read_text()
+    for package in {name.lower() for name, _ in listed_rows()} - {"python"}:
+        pins = re.findall(rf"^{package}==(\d+)\.(\d+)", constraints, re.MULTILINE)
+        major, minor = max((int(major), int(minor)) for major, minor in pins)
+        assert bounds[package] == f"{major}.{minor + 1}", package
 
 
 @pytest.mark.parametrize(

@@ -44,8 +44,7 @@ class Cron:
                 self._zone = ZoneInfo(timezone or "")
         except (ZoneInfoNotFoundError, ValueError, OSError):
             raise ValueError(
-                f"the time zone {timezone!r} is unknown: use a name such as Europe/Berlin, and"
-                " install the package tzdata if this system has no time zones"
+                f"the time zone {timezone!r} is unknown: use a name such as Europe/Berlin"
             ) from None
         try:
             self.next_after(0)

@@ -24,8 +24,8 @@ from nuntwist.cli.output import CliError, printable, say, shown
 from nuntwist.storage.files import DiskFiles, flush_to_disk
 
 _SECRET: Final = "secret"
-_DATABASE: Final = "accounts.sqlite3"
-_FILES: Final = (_SECRET, _DATABASE)
+DATABASE: Final = "accounts.sqlite3"
+_FILES: Final = (_SECRET, DATABASE)
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
 """What ``zipfile`` raises for a damaged file, depending on where the damage is."""
@@ -39,7 +39,7 @@ def backup(file: str, force: bool) -> None:
 
     FILE may be - or s3://BUCKET/KEY. Keep it secret: whoever has it can sign in as any user.
     """
-    data = _data_directory()
+    data = data_directory()
     with file_errors(str(data)):
         names = os.listdir(data)
     if not set(_FILES) <= set(names):
@@ -61,7 +61,7 @@ def restore(file: str) -> None:
 
     Stop the accounts server first. FILE may be - or s3://BUCKET/KEY.
     """
-    data = _data_directory()
+    data = data_directory()
     with reading(file) as source, file_errors(str(data)):
         data.mkdir(mode=0o700, exist_ok=True)
         if set(os.listdir(data)) - {"lost+found"}:
@@ -77,7 +77,8 @@ def restore(file: str) -> None:
     say(printable(f"Restored the accounts into {data}."))
 
 
-def _data_directory() -> Path:
+def data_directory() -> Path:
+    """Return the directory that ``ACCOUNTS_DATA`` names, or raise CliError if it is not set."""
     if not os.environ.get("ACCOUNTS_DATA"):
         raise CliError("Set ACCOUNTS_DATA to the directory of the accounts server's data.")
     return Path(os.environ["ACCOUNTS_DATA"])
@@ -87,17 +88,17 @@ def _make_archive(data: Path, temporary: Path) -> Path:
     """Write a backup of a data directory into a temporary directory, and return its path."""
     try:
         with (
-            closing(sqlite3.connect(data / _DATABASE)) as database,
-            closing(sqlite3.connect(temporary / _DATABASE)) as copy,
+            closing(sqlite3.connect(data / DATABASE)) as database,
+            closing(sqlite3.connect(temporary / DATABASE)) as copy,
         ):
             database.backup(copy)
             (verdict,) = copy.execute("PRAGMA quick_check(1)").fetchone()
     except sqlite3.Error as error:
-        raise CliError(printable(f"{data / _DATABASE} cannot be copied: {error}.")) from None
+        raise CliError(printable(f"{data / DATABASE} cannot be copied: {error}.")) from None
     # Fail if the copy is damaged. Otherwise the scheduled backups would gradually replace the
     # older, intact backups with damaged ones.
     if verdict != "ok":
-        raise CliError(printable(f"{data / _DATABASE} is damaged: restore an earlier backup."))
+        raise CliError(printable(f"{data / DATABASE} is damaged: restore an earlier backup."))
     with file_errors(str(data / _SECRET)):
         shutil.copyfile(data / _SECRET, temporary / _SECRET)
     path = temporary / "backup.zip"

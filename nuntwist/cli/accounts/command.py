@@ -9,6 +9,7 @@ import click
 
 from nuntwist.cli.accounts.backup import backup, restore
 from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.accounts.listing import list_accounts
 
 
 @click.group(invoke_without_command=True)
@@ -35,4 +36,5 @@ def accounts(context: click.Context, app: str | None) -> None:
 
 
 accounts.add_command(backup)
+accounts.add_command(list_accounts)
 accounts.add_command(restore)

@@ -1,5 +1,6 @@
 import type { Database, Settings, TypedDatabase } from "./nuntwist.js";
 /** Connects to a database as the guest or the account of this browser. A page needs only one.
+ * During server-side rendering, `db` is closed and `email` is null.
  * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values */
 export declare class Accounts<Schema = unknown> {
     #private;
@@ -16,7 +17,7 @@ export declare class Accounts<Schema = unknown> {
      * @returns {string | null} */
     get email(): string | null;
     /** Call a function with `email`, now and after each change. Returns a function that unsubscribes.
-     * In React, write `useSyncExternalStore(accounts.subscribe, () => accounts.email)`.
+     * In React, write `useSyncExternalStore(accounts.subscribe, () => accounts.email, () => null)`.
      * @type {(listener: (email: string | null) => void) => () => void} */
     subscribe: (listener: (email: string | null) => void) => () => void;
     /** Return a valid token, for example for a REST request. The last token is reused until shortly

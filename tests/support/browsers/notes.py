@@ -64,6 +64,7 @@ def share_a_note(ann: Page, ben: Page, code_for: Codes) -> None:
     """A guest writes a note, signs up and invites a second person, who signs up and reads it."""
     submit(ann, "A new note", "milk")
     expect(ann.get_by_role("listitem")).to_have_text(["milk"])
+    expect(ann.get_by_role("button", name="Delete my account")).to_be_hidden()
     sign_in(ann, "ann@example.com", code_for)
     submit(ann, "An address", "Ben@example.com")
     expect(ann.get_by_role("listitem")).to_have_text(["milk", "ben@example.com Withdraw"])

@@ -10,7 +10,7 @@ import pytest
 from django.conf import settings
 from django.core import mail
 
-from nuntwist.accounts import limits
+from nuntwist.accounts import config, limits
 from tests.support.accounts_server import CODE, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 
@@ -195,3 +195,12 @@ def test_development_prints_codes_without_limits_on_any_port(
     other_port = {"Origin": "http://localhost:9"}
     assert ann.post("/accounts/token", headers=other_port).status_code == 403
     assert Browser("127.0.0.1", "http://evil.test").post("/accounts/token").status_code == 400
+
+
+def test_the_mail_server_is_greeted_with_the_domain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(settings, "EMAIL_BACKEND", "django.core.mail.backends.smtp.EmailBackend")
+    with mock.patch("smtplib.SMTP") as smtp:
+        Browser("10.0.0.1").ask("ann@a.test")
+    assert smtp.call_args.kwargs["local_hostname"] == "app.test"
+    assert config.ehlo_name("192.0.2.1") == "[192.0.2.1]"
+    assert config.ehlo_name("[::1]") == "[IPv6:::1]"

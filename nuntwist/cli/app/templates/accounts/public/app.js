@@ -8,6 +8,7 @@ accounts.subscribe((email) => {
   find("#email").textContent = email;
   find("#guest").hidden = Boolean(email);
   find("#account").hidden = !email;
+  find("#delete").hidden = !email;
   find("#sharing").hidden = !email;
 });
 

@@ -3,7 +3,7 @@ import { useEffect, useState, useSyncExternalStore } from "react";
 import { accounts, db } from "./db";
 
 export function App() {
-  const email = useSyncExternalStore(accounts.subscribe, () => accounts.email);
+  const email = useSyncExternalStore(accounts.subscribe, () => accounts.email, () => null);
   const { user } = useUser(db);
   const status = useStatus(db);
   const shared = useWatch(db, user ? `shared/${user}/*` : null);
@@ -63,7 +63,7 @@ export function App() {
           ))}
         </ul>
       </section>
-      <button className="quiet" onClick={deleteAccount}>
+      <button className="quiet" hidden={!email} onClick={deleteAccount}>
         Delete my account
       </button>
     </main>

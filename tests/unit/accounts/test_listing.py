@@ -1,0 +1,44 @@
+"""``nun-db accounts list``, on the tables that the accounts server has written."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from django.db import connection
+
+from tests.support.accounts_server import Browser, server
+from tests.support.memory_nodes.fake_node import Network, Run, is_refused, run
+
+__all__ = ["run", "server"]
+
+
+@pytest.fixture
+def net() -> Network:
+    """An empty network, because the subcommand contacts no node."""
+    return Network()
+
+
+@pytest.mark.usefixtures("server")
+def test_accounts_are_listed_and_found_by_address_or_id(run: Run) -> None:
+    Browser("10.0.0.1").sign_in("ben@b.test")
+    ann = Browser("10.0.0.2").sign_in("ann@a.test")["user"]
+    Browser("10.0.0.3").ask("unfinished@a.test")
+    # The fixture never commits, so another connection needs a copy.
+    with closing(sqlite3.connect("accounts.sqlite3")) as copy:
+        copy.executescript("\n".join(connection.connection.iterdump()))
+    rows = run("accounts", "list", ACCOUNTS_DATA=".").out.splitlines()
+    assert [row.split()[1] for row in rows] == ["EMAIL", "ann@a.test", "ben@b.test"]
+    for text in ("@A.test", ann):
+        account = json.loads(run("accounts", "list", text, "--json", ACCOUNTS_DATA=".").out)
+        assert account["user"] == ann
+        assert account["last_sign_in"].endswith("Z")
+    is_refused(run("accounts", "list", "%", ACCOUNTS_DATA="."), "No account matches")
+
+
+def test_a_wrong_directory_gets_no_database(run: Run) -> None:
+    is_refused(run("accounts", "list", ACCOUNTS_DATA="."), "cannot be read")
+    assert not Path("accounts.sqlite3").exists()
