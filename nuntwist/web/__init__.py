@@ -1,12 +1,12 @@
 """The files that a node serves to browsers: the JavaScript client with its types, and the console.
 
 This package has no Python code. :mod:`nuntwist.net.http.nuntwist_js` serves the client, and
-:mod:`nuntwist.net.http.console` the console. docs/architecture.md lists all files. Read
+:mod:`nuntwist.net.http.console` the console. Read
 ``nuntwist.js`` (the public API) first, then ``session.js``, which connects the parts:
 ``connection.js``, ``requests.js``, ``outbox.js`` (stored writes), ``state.js`` (the node's data),
 ``pending.js`` (optimistic writes) and ``watches.js``. ``users.js`` remembers the last user, and
 ``cache.js`` stores the state for ``persist``. The console starts in ``console/app.js``.
-``uploads.js`` sends files.
+``uploads.js`` sends files, ``health.js`` detects a lost node, and ``host.js`` checks the runtime.
 ``storage.js`` has the outbox's access to IndexedDB and ``localStorage``.
 ``accounts.js`` is a separate module that connects with the tokens of the accounts server.
 ``bindings/`` has the hooks for React, the collection for TanStack DB and the provider for Yjs.
