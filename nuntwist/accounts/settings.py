@@ -125,7 +125,7 @@ if CONFIG.github_url:
 
 # Django puts the machine's name into EHLO and Message-ID. That is often "localhost" or the id of a
 # container, which mail servers refuse or count as spam.
-DNS_NAME._fqdn = config.ehlo_name(CONFIG.host)  # type: ignore[attr-defined]  # a private name
+DNS_NAME._fqdn = config.ehlo_name(CONFIG.host)
 DEFAULT_FROM_EMAIL = CONFIG.sender
 if _mail := CONFIG.mail:
     EMAIL_HOST = _mail.hostname
