@@ -416,8 +416,12 @@ class Scheduler:
         self.deadline = now + self.turn_seconds
         self._note_wait(now - self._trusted[0][1])
         for _ in range(len(self._trusted)):
-            with _logger.failuresHandled("unexpected error in a task"):
-                self._trusted.popleft()[0]()
+            task, _ = self._trusted.popleft()
+            # A context manager would cost as much as a short task.
+            try:
+                task()
+            except BaseException:
+                _logger.failure("unexpected error in a task")
             if self.turn_is_over():
                 break
 

@@ -1,7 +1,7 @@
-"""The fast path of the classic dialect: ``get KEY`` and ``set KEY VALUE`` on ordinary keys.
+"""The fast path of the classic dialect: ``get``, ``set`` and ``increment`` on ordinary keys.
 
 The general path (parse, authorise and run one command at a time) has the same effect; a test runs
-both on random conversations and compares every byte. This module exists because these two commands
+both on random conversations and compares every byte. This module exists because these commands
 are nearly all of the traffic, and each function call or attribute look-up that is saved is worth 2
 to 5 % of a node's throughput. So whatever is the same for all lines of a read (the session, the
 database, the watchers, the counters) is looked up once, outside the loops.
@@ -13,7 +13,7 @@ not, and leaves it to the general path:
 - the chunk is plain (see :data:`nuntwist.protocol.framing.Chunk`), so a line needs no
   cleaning and its key is no ``$`` key;
 - the policy of the session allows everything;
-- for ``set``, writes are accepted, the quota and the memory have room, and the key is not too long;
+- for a write, writes are accepted, the quota and the memory have room, and the key is not too long;
 - the key has no TTL, is not ephemeral, and has no open conflict.
 
 ``apply_sets`` is the fast path of a secondary, which gets these writes as replicated log entries.
@@ -31,7 +31,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import MASK, TOMBSTONE_VERSION, StoredDatabase
-from nuntwist.database.json_values import EMPTY
+from nuntwist.database.json_values import EMPTY, whole_number
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.protocol.classic.encoding import FRAMES, LINES
 from nuntwist.protocol.framing import frame_head
@@ -41,7 +41,8 @@ from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
-_G, _SPACE, DOLLAR = b"g $"
+_G, _S, _SPACE, DOLLAR = b"gs $"
+_INT64 = (-(2**63), 2**63 - 1)
 _REMOVED = (None, TOMBSTONE_VERSION)
 _SMALL_INT = (1 << 30) - 1
 """CPython compares integers up to this size faster."""
@@ -98,6 +99,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     if single == b"set ":
         try:
             at = stop = _sets(pipeline, session, database, lines)
+            pipeline.counters.sets += at
         except Exception as error:
             pipeline.journal.interrupted(error)
             raise
@@ -115,12 +117,16 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
             session.write(b"value " + value + b"\nok \n")
             pipeline.counters.gets += 1
             return 1
-    while at < stop and (line := lines[at]) and line[0] in b"gs":
+    while at < stop and (line := lines[at]) and line[0] in b"gsi":
         if line[0] == _G:
             count = _gets(pipeline, session, database, lines[at:stop], stop == len(lines))
         else:
             try:
-                count = _sets(pipeline, session, database, lines[at:stop])
+                if line[0] == _S:
+                    count = _sets(pipeline, session, database, lines[at:stop])
+                    pipeline.counters.sets += count
+                else:
+                    count = _increments(pipeline, session, database, lines[at:stop])
             except Exception as error:
                 pipeline.journal.interrupted(error)
                 raise
@@ -197,6 +203,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
     grown = created = 0
     expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
+    number = database.number
     index = responded = journal.index
     # The writes of a batch share one timestamp object, which saves a seventh of a small key.
     stamp = journal.stamps.last if entries else 0
@@ -221,7 +228,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
         if after > room and after > grown:
             break
         stamp = stamp or journal.stamps.next()
-        entry = (value, version, index + 1, stamp, SET, database.number, key)
+        entry = (value, version, index + 1, stamp, SET, number, key)
         if is_simple and not (watchers and key in watchers):
             shard[key] = entry
             if not version:
@@ -251,7 +258,29 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
         calls = index - responded
         session.output.add_responses("response", encoding.ok * calls, calls, index, 0)
         journal.index = database.last_index = index
-        pipeline.counters.sets += count
+    return count
+
+
+def _increments(
+    pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes]
+) -> int:
+    """Run the ``increment`` commands at the start of ``lines``, each as a ``set`` of its sum;
+    return how many were run."""
+    count = 0
+    for line in lines:
+        word, _, arguments = line.partition(b" ")
+        if word != b"increment":
+            break
+        key, _, amount = arguments.partition(b" ")
+        held = database.value(key)
+        number = 0 if held is None else whole_number(held, *_INT64)
+        added = whole_number(amount or b"1", *_INT64)
+        if number is None or added is None or abs(number + added) >= 2**63:
+            break
+        if not _sets(pipeline, session, database, [b"set %b %d" % (key, number + added)]):
+            break
+        count += 1
+        pipeline.counters.note_command("increment")
     return count
 
 

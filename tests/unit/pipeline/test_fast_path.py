@@ -29,6 +29,11 @@ COMMANDS = st.one_of(
     st.builds("set {} {}".format, KEYS, VALUES),
     st.builds("remove {}".format, KEYS),
     st.builds("increment {}".format, KEYS),
+    st.builds(
+        "increment {} {}".format,
+        KEYS,
+        st.sampled_from(["", "-3", "+2", " 4", "1 0", "x", 2**63 - 1, -(2**63), 2**63]),
+    ),
     st.builds("watch {}".format, KEYS),
     st.builds("unwatch {}".format, KEYS),
     st.builds("get-safe {}".format, KEYS),
