@@ -16,7 +16,7 @@ SECONDS_EACH ?= 60
 MINUTES ?= 30
 TESTS ?= tests/unit
 
-.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls mutate demo chat demo-sites bench bench-compare dist docs site picture format clean
+.PHONY: help run test test-long test-system pins campaign simulate fuzz stalls mutate demo chat demo-sites bench bench-results bench-compare dist docs site picture format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
@@ -125,6 +125,10 @@ demo-sites: $(VENV)/.run-installed
 
 bench: $(VENV)/.bench-installed
 	$(BIN)/python -m benchmarks $(ARGS)
+
+# This measures all published figures again, which takes about an hour.
+bench-results: $(VENV)/.bench-installed
+	$(BIN)/python -m benchmarks --rounds 3 --seconds 1 --out benchmarks/results.md $(ARGS)
 
 bench-compare: $(VENV)/.bench-installed
 	@test -n "$(REV)" || { echo "specify a revision: make bench-compare REV=HEAD~1" >&2; exit 1; }

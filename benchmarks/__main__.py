@@ -7,6 +7,8 @@ import json
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
 from pathlib import Path
 
 from benchmarks import run_k6
@@ -49,56 +51,69 @@ from tests.support.processes.launcher import pin
 
 TREE = Path(__file__).resolve().parent.parent
 HISTORY = TREE / "benchmarks" / "history"
-GROUPS = (
-    "set",
-    "get",
-    "ws",
-    "fanout",
-    "idle",
-    "memory",
-    "pause",
-    "keys",
-    "restart",
-    "durability",
-    "snapshot",
-    "position",
-    "replication",
-    "lag",
-    "failover",
-    "sync",
-    "hostile",
-    "crowd",
-    "reconnect",
-    "processor",
-    "workers",
-    "presence",
-    "engines",
-    "engine-delay",
-    "growth",
-    "snapshot-costs",
-    "rules",
-    "rest",
-    "indexes",
-    "log",
-    "filters",
-    "functions",
-    "client",
-    "jobs",
-    "files",
-    "links",
-    "k6",
-    "s3",
-    *json_dialect.GROUPS,
-)
-SETS: dict[str, Callable[[Bench], Iterator[Row]]] = {
-    "replication": replication.run,
-    "lag": lag.run,
-    "failover": failover.run,
-    "sync": sync.run,
-    "engines": engines.run,
-    "engine-delay": engines.run_delay,
-}
-"""The benchmarks that start their own replica sets, by the name that ``--only`` selects."""
+Measure = Callable[[Bench], Iterator[Row]]
+
+
+def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
+    """Return the title of each section of the results, the groups that select it, and its
+    benchmark. Each benchmark starts its own servers."""
+    dialect = [
+        (f"JSON dialect: {name}", {name}, partial(json_dialect.run, group=name))
+        for name in json_dialect.GROUPS
+    ]
+    rates = partial(_with_redis, partial(throughput.run, groups=selected))
+    return [
+        ("Log volume", {"log"}, log_volume.run),
+        ("Idle connections", {"idle"}, memory.run),
+        ("Costs of snapshots", {"snapshot-costs"}, snapshot_costs.run),
+        ("Presence", {"presence"}, presence.run),
+        ("Indexes", {"indexes"}, indexes.run),
+        ("Filters", {"filters"}, filters.run),
+        ("Growth", {"growth"}, growth.run),
+        ("Rules", {"rules"}, rules.run),
+        ("REST", {"rest"}, rest.run),
+        ("CPU time", {"processor"}, processor.run),
+        ("Engines", {"engines"}, engines.run),
+        ("Hostile clients", {"hostile"}, hostile.run),
+        ("Attacks", {"hostile"}, lambda bench: chain.from_iterable(attacks.parts(bench))),
+        ("Linked sites", {"links"}, links.run),
+        ("Snapshots", {"snapshot"}, snapshots.run),
+        ("S3", {"s3"}, s3.run),
+        ("Throughput", set(throughput.TITLES), rates),
+        ("Fan-out", {"fanout"}, partial(_with_redis, fanout.run)),
+        ("A million keys", million.GROUPS, partial(million.run, groups=selected)),
+        ("Durability", {"durability"}, durability.run),
+        ("Replication", {"replication"}, replication.run),
+        ("Replication lag", {"lag"}, lag.run),
+        ("Delay on engines", {"engine-delay"}, engines.run_delay),
+        ("Large audiences", {"crowd"}, crowd.run),
+        ("Query functions", {"functions"}, query_functions.run),
+        ("Jobs", {"jobs"}, jobs.run),
+        ("Files", {"files"}, files.run),
+        ("Workers", {"workers"}, workers.run),
+        ("Failover", {"failover"}, failover.run),
+        ("Full sync", {"sync"}, sync.run),
+        *dialect,
+        ("Returning clients", {"reconnect"}, reconnect.run),
+        ("The Python client", {"client"}, client.run),
+        ("Reading the log", {"position"}, oplog_position.run),
+        ("k6", {"k6"}, run_k6.rows),
+    ]
+
+
+def _with_redis(
+    measure: Callable[[Bench, Node, RedisServer | None], Iterator[Row]], bench: Bench
+) -> Iterator[Row]:
+    with bench.node() as node, bench.redis() as redis:
+        yield from measure(bench, node, redis)
+
+
+GROUPS = sorted({group for _, groups, _ in sections(set()) for group in groups})
+INTRODUCTION = """# Benchmark results
+
+Compare only the ratios, because machines differ by a factor of three. The baseline is Redis, unless
+a row or [the description of its group](README.md#what-is-measured) names another.
+"""
 OPEN_FILES = 12_000
 FAILURES = (ServerError, LoadError, OSError)
 """The errors that fail a single benchmark. They are reported, and the run continues."""
@@ -159,76 +174,6 @@ def settings_of(options: argparse.Namespace) -> Settings:
     return Settings(**{**base.facts(), **known, "tls": options.tls})
 
 
-def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
-    """Yield an iterator of results for each selected benchmark. Each starts its own servers."""
-    if groups & set(throughput.TITLES):
-        yield _together(bench, lambda node, redis: throughput.run(bench, node, redis, groups))
-    if "fanout" in groups:
-        yield _together(bench, lambda node, redis: fanout.run(bench, node, redis))
-    if "idle" in groups:
-        yield memory.run(bench)
-    if groups & million.GROUPS:
-        yield million.run(bench, groups)
-    if "durability" in groups:
-        yield durability.run(bench)
-    if "snapshot" in groups:
-        yield snapshots.run(bench)
-    if "snapshot-costs" in groups:
-        yield snapshot_costs.run(bench)
-    if "position" in groups:
-        yield oplog_position.run(bench)
-    if "hostile" in groups:
-        yield hostile.run(bench)
-        yield from attacks.parts(bench)
-    if "crowd" in groups:
-        yield crowd.run(bench)
-    if "reconnect" in groups:
-        yield reconnect.run(bench)
-    if "processor" in groups:
-        yield processor.run(bench)
-    if "presence" in groups:
-        yield presence.run(bench)
-    if "workers" in groups:
-        yield workers.run(bench)
-    if "growth" in groups:
-        yield growth.run(bench)
-    if "rules" in groups:
-        yield rules.run(bench)
-    if "rest" in groups:
-        yield rest.run(bench)
-    if "log" in groups:
-        yield log_volume.run(bench)
-    if "indexes" in groups:
-        yield indexes.run(bench)
-    if "filters" in groups:
-        yield filters.run(bench)
-    if "functions" in groups:
-        yield query_functions.run(bench)
-    if "client" in groups:
-        yield client.run(bench)
-    if "jobs" in groups:
-        yield jobs.run(bench)
-    if "files" in groups:
-        yield files.run(bench)
-    if "links" in groups:
-        yield links.run(bench)
-    if "k6" in groups:
-        yield run_k6.rows(bench)
-    if "s3" in groups:
-        yield s3.run(bench)
-    yield from (json_dialect.run(bench, name) for name in json_dialect.GROUPS if name in groups)
-    for name, group in SETS.items():
-        if name in groups:
-            yield group(bench)
-
-
-def _together(
-    bench: Bench, measure: Callable[[Node, RedisServer | None], Iterator[Row]]
-) -> Iterator[Row]:
-    with bench.node() as node, bench.redis() as redis:
-        yield from measure(node, redis)
-
-
 def collect(parts: Iterable[Iterator[Row]]) -> tuple[list[Row], list[str]]:
     """Run the benchmarks, and return their result rows and error messages.
 
@@ -274,46 +219,58 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     bench = Bench(directory, TREE, engine, settings, cores, with_redis, say)
     if options.action == "k6":
         return run_k6.run(bench)
-    names = ("nuntwist", "Redis")
+    names = ("nuntwist", "baseline")
     if options.action == "compare":
         earlier = directory / "earlier"
         short = compare.unpack(TREE, options.revision, earlier)
         names = ("this tree", short)
-        parts = iter([compare.run(bench, earlier, short, options.only)])
+        parts = [("Comparison", compare.run(bench, earlier, short, options.only))]
     else:
-        parts = stages(bench, options.only)
-    rows, failures = collect(parts)
-    text = report.table(rows, names, targets=options.action == "run")
-    text = f"{report.heading(known)}\n\n{text}\n"
-    print(text, end="")
-    data = {
-        **known,
-        "servers": names,
-        "settings": settings.facts(),
-        "rows": [report.row_as_data(row) for row in rows],
-        "failures": failures,
-    }
-    _write(options, text, data, rows)
+        chosen = (section for section in sections(options.only) if section[1] & options.only)
+        parts = [(title, measure(bench)) for title, _, measure in chosen]
+    text = f"{report.heading(known)}; {settings.rounds} rounds of {settings.seconds:g} s\n"
+    print(text, end="", flush=True)
+    rows: list[Row] = []
+    failures: list[str] = []
+    for title, part in parts:
+        new_rows, new_failures = collect([part])
+        if not (new_rows or new_failures):
+            continue
+        rows += new_rows
+        failures += new_failures
+        table = report.table(new_rows, names, targets=options.action == "run")
+        section = f"\n## {title}\n\n{table}\n"
+        if new_failures:
+            section += "\nThe rest of this benchmark has failed.\n"
+        print(section, end="", flush=True)
+        text += section
+        data = {
+            **known,
+            "servers": names,
+            "settings": settings.facts(),
+            "rows": [report.row_as_data(row) for row in rows],
+            "failures": failures,
+        }
+        # A whole run takes long, so an interrupted one keeps what it has measured.
+        _write(options, text, data)
+    if options.plot:
+        draw = plot.draw_growth if options.only == {"growth"} else plot.draw
+        say(draw(rows, options.plot))
     for failure in failures:
         print(f"benchmarks: {failure}", file=sys.stderr)
     return 1 if failures else 0
 
 
-def _write(
-    options: argparse.Namespace, text: str, data: dict[str, object], rows: Sequence[Row]
-) -> None:
+def _write(options: argparse.Namespace, text: str, data: dict[str, object]) -> None:
     """Write the output files that the options request."""
     if options.out:
-        options.out.write_text(text)
+        options.out.write_text(f"{INTRODUCTION}\n{text}")
     encoded = json.dumps(data, indent=1) + "\n"
     if options.json:
         options.json.write_text(encoded)
     if options.keep:
         HISTORY.mkdir(exist_ok=True)
         (HISTORY / f"{options.keep}.json").write_text(encoded)
-    if options.plot:
-        draw = plot.draw_growth if options.only == {"growth"} else plot.draw
-        say(draw(rows, options.plot))
 
 
 if __name__ == "__main__":
