@@ -2,18 +2,15 @@
 # All dependencies have wheels for this Python, so nothing is compiled.
 FROM python:3.11-slim AS build
 COPY . /source
-RUN python -m venv --without-pip /opt/nuntwist
-RUN pip --python /opt/nuntwist install --no-cache-dir --constraint /source/constraints.txt "/source[s3,nats,postgres]"
+RUN python -m venv /opt/nuntwist
+RUN /opt/nuntwist/bin/pip install --no-cache-dir --constraint /source/constraints.txt dumb-init "/source[accounts,s3,nats,postgres]"
 # Twisted keeps a list of its plugins beside them, where the user below may not write.
 RUN /opt/nuntwist/bin/twistd --help > /dev/null
-
-FROM build AS build-accounts
-RUN pip --python /opt/nuntwist install --no-cache-dir --constraint /source/constraints.txt "/source[accounts]"
 
 # The accounts server, which deploy/caddy/compose.yaml builds with this target.
 FROM python:3.11-slim AS accounts
 RUN install --directory --owner=nobody --mode=700 /data
-COPY --from=build-accounts /opt/nuntwist /opt/nuntwist
+COPY --from=build /opt/nuntwist /opt/nuntwist
 ENV PATH=/opt/nuntwist/bin:$PATH ACCOUNTS_DATA=/data ACCOUNTS_ADDRESS=0.0.0.0:3020 PYTHONUNBUFFERED=1
 USER nobody
 STOPSIGNAL SIGINT
@@ -31,10 +28,11 @@ ENV PATH=/opt/nuntwist/bin:$PATH \
     NUN_HTTP_ADDR=0.0.0.0:3013 \
     NUN_TCP_ADDR=0.0.0.0:3014 \
     NUN_METRICS_ADDR=0.0.0.0:3015
-USER nuntwist
 WORKDIR /data
 VOLUME /data
 EXPOSE 3012 3013 3014 3015
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m --retries=3 \
-    CMD ["python", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 3015, timeout=4); c.request('GET', '/readyz'); a = c.getresponse(); print(a.read().decode()); raise SystemExit(a.status != 200)"]
+    CMD ["python", "-I", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 3015, timeout=4); c.request('GET', '/readyz'); a = c.getresponse(); print(a.read().decode()); raise SystemExit(a.status != 200)"]
+# dumb-init reaps orphaned processes. The module gives /data to the user nuntwist, and drops root.
+ENTRYPOINT ["dumb-init", "--single-child", "python", "-I", "-m", "nuntwist.cli.app.entrypoint"]
 CMD ["twistd", "-n", "--pidfile=", "nundb"]

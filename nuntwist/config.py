@@ -274,6 +274,8 @@ def _check_s3(config: NodeConfig, sources: dict[str, str]) -> None:
 def _check_app(config: NodeConfig, sources: dict[str, str]) -> None:
     if "app_database" in sources and not config.app:
         raise ConfigError(f"{sources['app_database']} is set but no application is: set NUN_APP.")
+    if config.accounts_proxy == "on" and not config.accounts_url.startswith("http:"):
+        raise ConfigError("With NUN_ACCOUNTS_PROXY, NUN_ACCOUNTS_URL must begin with http://.")
 
 
 def _check_engine(config: NodeConfig, sources: dict[str, str]) -> None:

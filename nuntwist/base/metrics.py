@@ -119,6 +119,7 @@ class Counters:
     file_store_failures: int = _event("file_store_failures", "Chunks that the file store failed.")
     file_space_refusals: int = _event("file_space_refusals", "Uploads refused for lack of space.")
     transfers_refused: int = _event("file_queue_refusals", "Transfers refused as too many waited.")
+    accounts_failed: int = _event("accounts_proxy_failures", "Failed requests for accounts.")
     resumes_failed: int = _event("resume_failures", "Failed log reads for a resuming client.")
     sessions_expired: int = _event(
         "sessions_expired", "Sessions whose saved responses have expired."

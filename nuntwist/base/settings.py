@@ -360,6 +360,10 @@ class Settings:
         "NUN_ACCOUNTS_URL", base_url, ACCOUNTS_URL,
         "Accounts server that signs the tokens for rules with `[auth.accounts]`",
     )
+    accounts_proxy: str = setting(
+        "NUN_ACCOUNTS_PROXY", one_of("on", "off"), "off",
+        "Whether the HTTP port forwards `/accounts/*` to the accounts server: on or off",
+    )
     function_timeout: float = setting(
         "NUN_FUNCTION_TIMEOUT", seconds_or_zero, "2",
         "Seconds for which a transaction, a plugin or a step of an `async` job may block the node"

@@ -4,7 +4,7 @@
 receives as click's context object. A subcommand's module is imported only when the subcommand is
 used, because importing the server code is slow. Read this module first, then the subcommands:
 
-- ``app/`` has ``init``, ``dev``, ``apply``, ``types``, ``pack`` and ``jobs``, for applications.
+- ``app/`` has ``init``, ``dev``, ``serve``, ``apply``, ``types``, ``pack`` and ``jobs``.
 - ``domain/`` writes the files for Caddy and systemd.
 - ``start`` turns this process into a node.
 - ``accounts/`` runs the accounts server, and copies and restores its data.
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 _SUBCOMMANDS: Final = {
     "init": ("app.init:init", "Create an application"),
     "dev": ("app.dev:dev", "Run an application, and reload it on changes"),
+    "serve": ("app.serve:serve", "Run an application in production, on one port"),
     "apply": ("app.apply:apply", "Store the rules of an application"),
     "domain": ("domain.command:domain", "Write the files that put an application on a domain"),
     "start": ("start:start", "Run a node"),
@@ -79,7 +80,15 @@ _SUBCOMMANDS: Final = {
     "help": ("help", "Explain a subcommand"),
 }
 """For each subcommand: its location (module:function) and its summary in ``--help``."""
-_NEED_UNIX: Final = ("start", "accounts.command", "backup", "import_data", "oplog", "app.dev")
+_NEED_UNIX: Final = (
+    "start",
+    "accounts.command",
+    "backup",
+    "import_data",
+    "oplog",
+    "app.dev",
+    "app.serve",
+)
 """The modules that import the node's file handling, which works only on Unix."""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"
 """The environment variable that a shell's completion script sets to request completions."""

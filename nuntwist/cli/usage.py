@@ -14,6 +14,7 @@ _UNUSED: Final = {
     "start": ("host", "ca_file", "timeout"),
     "init": OF_A_NODE,
     "dev": OF_A_NODE,
+    "serve": OF_A_NODE,
     "types": OF_A_NODE,
     "pack": OF_A_NODE,
     "domain": OF_A_NODE,

@@ -52,6 +52,10 @@ EVENTS: Final = {
         "uploads and downloads refused as too many wait for the file store (block the address, or"
         " check the speed of NUN_FILES)"
     ),
+    "accounts_failed": (
+        "requests that got no response from the accounts server (check that it runs, or block the"
+        " address)"
+    ),
     "misdirected": "requests refused as no route accepts them (check the sender's URL and method)",
     "posts_cut_short": (
         "POST requests cut short as they sent many commands without a login (check the client's"

@@ -54,6 +54,7 @@ from nuntwist.interfaces import Engine, IOplog
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
+from nuntwist.net.http.accounts_proxy import accounts_proxy
 from nuntwist.net.http.monitoring import Monitoring, host_metrics
 from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
@@ -453,6 +454,7 @@ class NodeService(MultiService):
             self.node.routes,
             config.route_hosts,
             self.node.files,
+            accounts_proxy(config, self._reactor, self._clock),
         )
         self._rest = responses.rest
         self._site = HttpSite(

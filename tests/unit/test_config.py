@@ -129,6 +129,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_S3_RETRY": "0",
         "NUN_ROLE": "reader",
         "NUN_PUBLIC_DIR": "/pages",
+        "NUN_ACCOUNTS_PROXY": "on",
         "NUN_ACCOUNTS_URL": "http://accounts:3020",
         "NUN_FUNCTION_TIMEOUT": "0",
         "NUN_MAX_JOBS": "50",

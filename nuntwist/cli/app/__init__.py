@@ -10,5 +10,6 @@ In reading order:
   ``signatures`` describes the arguments and results of functions as JSON Schemas.
 - ``jobs`` lists, retries and discards stored jobs.
 - ``dev`` repeats ``apply`` and ``types`` whenever a file changes; ``processes`` runs its node, the
-  accounts server and Vite. That node is ``dev_node.tac``, with the route in ``accounts_proxy``.
+  accounts server and Vite.
+- ``serve`` runs that node and accounts server in production; ``entrypoint`` prepares a container.
 """

@@ -74,9 +74,10 @@ def checked_rules(folder: Path) -> str:
     return text
 
 
-def store_rules(calls: client.Admin, name: str, text: str) -> bool:
+def store_rules(calls: client.Admin, name: str, text: str, prints_token: bool = True) -> bool:
     """Give a database rules, creating it if necessary, and print what was done.
 
+    :param prints_token: whether to print the token of a new database.
     :return: False if the database had these rules already.
     :raise NuntwistError: the client's error, if the node refuses or cannot be reached.
     """
@@ -87,7 +88,8 @@ def store_rules(calls: client.Admin, name: str, text: str) -> bool:
     except client.NotFound:
         token = secrets.token_hex(16)
         calls.create_database(name, token)
-        say(f"Created the database {printable(name)}. Its secret token, for back ends: {token}")
+        secret = f" Its secret token, for back ends: {token}" if prints_token else ""
+        say(f"Created the database {printable(name)}.{secret}")
     calls.set_rules(name, text)
     say(f"Set the rules of {printable(name)}.")
     report_invalid_values(calls, name)

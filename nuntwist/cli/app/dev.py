@@ -19,10 +19,12 @@ from nuntwist.cli.app.apply import checked_rules, database_option, folder_argume
 from nuntwist.cli.app.processes import AccountsProcess, NodeProcess, PageServer
 from nuntwist.cli.output import CliError, flush, printable, remark, say
 from nuntwist.cli.python_client import client_errors
-from nuntwist.client.env_file import ENV_FILE, ignored_settings
+from nuntwist.client.env_file import ENV_FILE, env_file_variables, ignored_settings
+from nuntwist.client.testing import ROUTINE_LINE, inherited_environment
 from nuntwist.config import NodeConfig
 from nuntwist.server.application import RULES_FILE
 
+DATA_DIRECTORY: Final = ".nuntwist"
 POLL_MS: Final = 400
 """The interval at which ``nun-db dev`` polls the node for refused requests, in milliseconds."""
 LOAD_SECONDS: Final = 60
@@ -111,8 +113,23 @@ class _DevServer:
     def __init__(self, folder: Path, database: str, port: int, hosts: tuple[str, ...]) -> None:
         self._folder = folder
         self._database = database
-        self._node = NodeProcess(folder=folder, database=database, port=port, hosts=hosts)
-        self.url = self._node.url
+        self._node = NodeProcess(folder, database, hidden_lines=ROUTINE_LINE)
+        self.url = f"http://127.0.0.1:{port}"
+        # ``inherited_environment`` omits the shell's ``NUN_`` settings, because they may be those
+        # of a production replica set, which this node must not join.
+        self._node_environment = inherited_environment() | {
+            "NUN_DBS_DIR": str(folder / DATA_DIRECTORY),
+            "NUN_HTTP_ADDR": f"127.0.0.1:{port}",
+            "NUN_LOG_LEVEL": "debug",
+            "NUN_WS_ADDR": "",
+            "NUN_TCP_ADDR": "",
+            "NUN_ROUTE_HOSTS": ",".join(["localhost", *hosts]),
+        }
+        self._accounts_environment = inherited_environment() | {
+            "ACCOUNTS_DATA": str(folder / DATA_DIRECTORY / "accounts"),
+            "ACCOUNTS_MAIL": "print",
+            "ACCOUNTS_ORIGIN": self.url,
+        }
         self._pages = PageServer(folder, self.url)
         self._accounts = AccountsProcess(folder=folder, database=database, node_url=self.url)
         self._accounts_url: str | None = None
@@ -155,7 +172,8 @@ class _DevServer:
         is_current = not self._needs_restart and self._node.accounts_url == self._accounts_url
         if not is_current or not self._node.is_running:
             self._warn_of_ignored_settings()
-            self._node.restart(self._accounts_url)
+            environment = env_file_variables(self._folder) | self._node_environment
+            self._node.restart(environment, self._accounts_url)
             self._needs_restart = False
             self._was_running = True
 
@@ -172,7 +190,9 @@ class _DevServer:
             self._accounts_url = None
             self._accounts_were_running = False
             return
-        self._accounts.ensure_running()
+        variables = env_file_variables(self._folder)
+        settings = {name: text for name, text in variables.items() if name.startswith("ACCOUNTS_")}
+        self._accounts.ensure_running(settings | self._accounts_environment)
         self._accounts_were_running = True
         self._accounts_url = self._accounts.url
 

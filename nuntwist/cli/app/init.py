@@ -15,6 +15,8 @@ from nuntwist.cli.app.types import write_types
 from nuntwist.cli.output import CliError, printable, remark, say
 
 TEMPLATES: Final = Path(__file__).with_name("templates")
+_COPY_SOURCES: Final = b"COPY . .\n"
+_COPY_PAGES: Final = b"COPY --from=pages /app/public public\n"
 
 
 @click.command()
@@ -66,15 +68,21 @@ def _files(template: str, *, accounts: bool) -> dict[str, bytes]:
     unused_page = "src/"
     if template == "react":
         unused_page = "public/"
+        last_stage = files["Dockerfile"].replace(_COPY_SOURCES, _COPY_SOURCES + _COPY_PAGES)
         files |= _read_template("react")
+        files["Dockerfile"] += last_stage
+        files["dockerignore"] += b"public\n"
         files["src/style.css"] = files["public/style.css"]
         files[PACKAGE_FILE] = npm_package()
         manifest = files["package.json"]
         files["package.json"] = manifest.replace(b"PACKAGE_FILE", PACKAGE_FILE.encode())
     if accounts:
         files |= _read_template("accounts")
-    # The template stores this file without its leading dot, because packaging tools omit dotfiles.
-    files[".gitignore"] = files.pop("gitignore")
+        requirements = files["requirements.txt"]
+        files["requirements.txt"] = requirements.replace(b"\nnuntwist", b"\nnuntwist[accounts]")
+    # The template stores these files without a leading dot, because packaging tools omit dotfiles.
+    for name in ("gitignore", "dockerignore"):
+        files[f".{name}"] = files.pop(name)
     return {name: content for name, content in files.items() if not name.startswith(unused_page)}
 
 

@@ -1,16 +1,17 @@
-"""The child processes of ``nun-db dev``: the node, the accounts server and Vite."""
+"""The child processes of ``nun-db dev`` and ``serve``: the node, the accounts server and Vite."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -18,52 +19,34 @@ from typing import Final
 from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, flush, remark, say
-from nuntwist.client.env_file import env_file_variables
-from nuntwist.client.testing import (
-    ROUTINE_LINE,
-    START_SECONDS,
-    inherited_environment,
-)
+from nuntwist.client.testing import START_SECONDS
 from nuntwist.client.testing.child_node import END_WITH_PARENT, RUN_COMMAND_LINE, ChildNode
 
-DATA_DIRECTORY: Final = ".nuntwist"
 STOP_SECONDS: Final = 10.0
 """How long a child process may take to stop before it is killed. A node may never stop by itself if
 an application function is in an endless loop."""
 LOG_SECONDS: Final = 2.0
-"""How long to wait for the rest of the log of a node that has exited during its start."""
+"""How long to wait for the rest of the log of a node that has exited."""
 _NODE_PROGRAM: Final = "from twisted.scripts.twistd import run; run()"
-_NODE_FILE: Final = Path(__file__).with_name("dev_node.tac")
 _VITE_FILE: Final = Path(__file__).with_name("dev_vite.mjs")
 
 
 class NodeProcess:
-    """A node on loopback that serves an application.
+    """A node that serves an application.
 
     :param folder: the absolute path of the application.
     :param database: the name of the application's database.
-    :param port: the HTTP port.
-    :param hosts: the names besides ``localhost`` to which routes respond.
+    :param hidden_lines: matches the lines of the server log that are not printed.
     :ivar accounts_url: the accounts server that the running node trusts; None if it has none.
     """
 
-    def __init__(self, folder: Path, database: str, port: int, hosts: Sequence[str]) -> None:
-        self.url = f"http://127.0.0.1:{port}"
+    def __init__(self, folder: Path, database: str, hidden_lines: re.Pattern[str]) -> None:
         self.accounts_url: str | None = None
         self._folder = folder
+        self._database = database
+        self._hidden_lines = hidden_lines
         self._child: subprocess.Popen[str] | None = None
-        # ``inherited_environment`` omits the shell's ``NUN_`` settings, because they may be those
-        # of a production replica set, which this node must not join.
-        self._environment = inherited_environment() | {
-            "NUN_APP": str(folder),
-            "NUN_APP_DB": database,
-            "NUN_DBS_DIR": str(folder / DATA_DIRECTORY),
-            "NUN_HTTP_ADDR": f"127.0.0.1:{port}",
-            "NUN_LOG_LEVEL": "debug",
-            "NUN_WS_ADDR": "",
-            "NUN_TCP_ADDR": "",
-            "NUN_ROUTE_HOSTS": ",".join(["localhost", *hosts]),
-        }
+        self._relay: threading.Thread | None = None
 
     @property
     def is_running(self) -> bool:
@@ -75,49 +58,58 @@ class NodeProcess:
         """Whether the node has exited because a function could not be interrupted."""
         return self._child is not None and self._child.poll() == STUCK_STATUS
 
-    def restart(self, accounts_url: str | None) -> None:
+    def restart(self, variables: Mapping[str, str], accounts_url: str | None) -> None:
         """Stop the node if it runs, start it, and wait until it is ready.
 
+        :param variables: the environment of the node.
         :param accounts_url: the accounts server, to which the node forwards ``/accounts/*``.
         :raise CliError: if the node exits during startup, after it has printed the reason.
-        :raise Invalid: if ``.env`` is invalid. The node then keeps running.
         """
-        environment = env_file_variables(self._folder) | self._environment
+        environment = {**variables, "NUN_APP": str(self._folder), "NUN_APP_DB": self._database}
         if accounts_url is not None:
             environment["NUN_ACCOUNTS_URL"] = accounts_url
+            environment["NUN_ACCOUNTS_PROXY"] = "on"
         self.stop()
         self.accounts_url = accounts_url
         node = ChildNode(
             _NODE_PROGRAM,
-            ["-n", "--pidfile=", "-y", str(_NODE_FILE)],
+            ["-n", "--pidfile=", "nundb"],
             directory=self._folder,
             environment=environment,
             stdout=None,
             stderr=subprocess.PIPE,
         )
         self._child = node.process
-        relay = threading.Thread(target=_relay_log, args=(self._child,), daemon=True)
+        relay = threading.Thread(
+            target=_relay_log, args=(self._child, self._hidden_lines), daemon=True
+        )
         relay.start()
+        self._relay = relay
         if node.wait_until_ready() is None:
             self.stop()
-            # Wait only briefly for the rest of the log, because a subprocess of the application may
-            # keep the node's stderr pipe open.
-            relay.join(LOG_SECONDS)
             raise CliError("The node did not start.")
 
-    def stop(self) -> None:
-        """Stop the node if it runs, and wait for it to exit."""
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the node if it runs."""
         if self._child is not None:
-            _stop(self._child)
+            self._child.send_signal(number)
+
+    def stop(self, seconds: float = STOP_SECONDS) -> None:
+        """Stop the node if it runs, and kill it unless it exits within some seconds."""
+        if self._child is not None:
+            _stop(self._child, seconds)
+        if self._relay is not None:
+            # Wait only briefly for the rest of the log, because a subprocess of the application may
+            # keep the node's stderr pipe open.
+            self._relay.join(LOG_SECONDS)
 
 
 class AccountsProcess:
-    """The accounts server, on a free loopback port. It prints sign-in codes instead of mailing
-    them.
+    """The accounts server, on a free loopback port.
 
     :param folder: the absolute path of the application.
     :param database: the name of the application's database.
-    :param node_url: the URL of the node, which is also the origin of the pages.
+    :param node_url: the URL of the node.
     """
 
     def __init__(self, folder: Path, database: str, node_url: str) -> None:
@@ -125,17 +117,13 @@ class AccountsProcess:
             self._address = probe.getsockname()
         address = f"127.0.0.1:{self._address[1]}"
         self.url = f"http://{address}"
-        self._folder = folder
         self._child: subprocess.Popen[str] | None = None
         self._variables: dict[str, str] = {}
-        self._environment = inherited_environment() | {
+        self._environment = {
             "NUN_APP": str(folder),
             "ACCOUNTS_ADDRESS": address,
-            "ACCOUNTS_DATA": str(folder / DATA_DIRECTORY / "accounts"),
             "ACCOUNTS_DATABASE": database,
-            "ACCOUNTS_MAIL": "print",
             "ACCOUNTS_NODE": node_url,
-            "ACCOUNTS_ORIGIN": node_url,
         }
 
     @property
@@ -143,18 +131,12 @@ class AccountsProcess:
         """Whether the server has been started and has not exited."""
         return self._child is not None and self._child.poll() is None
 
-    def ensure_running(self) -> None:
-        """Start the server, or restart it if its settings in ``.env`` have changed.
+    def ensure_running(self, variables: dict[str, str]) -> None:
+        """Start the server with an environment, or restart it if that has changed.
 
         :raise CliError: if ``nuntwist[accounts]`` is not installed, or the server does not start.
             The server prints the reason itself.
-        :raise Invalid: if ``.env`` is invalid.
         """
-        variables = {
-            name: value
-            for name, value in env_file_variables(self._folder).items()
-            if name.startswith("ACCOUNTS_")
-        }
         if self.is_running and variables == self._variables:
             return
         require_extra()
@@ -184,19 +166,19 @@ class AccountsProcess:
             _stop(self._child)
 
 
-def _relay_log(child: subprocess.Popen[str]) -> None:
-    """Print a node's log, without its routine lines, until it ends."""
+def _relay_log(child: subprocess.Popen[str], hidden_lines: re.Pattern[str]) -> None:
+    """Print a node's log, without the hidden lines, until it ends."""
     assert child.stderr is not None
     with child.stderr:
         for line in child.stderr:
-            if not ROUTINE_LINE.match(line):
+            if not hidden_lines.match(line):
                 remark(line.rstrip().replace("NUN_HTTP_ADDR", "--port"))
 
 
-def _stop(child: subprocess.Popen[str]) -> None:
+def _stop(child: subprocess.Popen[str], seconds: float = STOP_SECONDS) -> None:
     child.terminate()
     try:
-        child.wait(STOP_SECONDS)
+        child.wait(seconds)
     except subprocess.TimeoutExpired:
         child.kill()
         child.wait()

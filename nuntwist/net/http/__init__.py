@@ -7,6 +7,7 @@ In reading order:
 - ``heads``             the limits of a request's headers and query parameters
 - ``responses``         helpers that write responses
 - ``app_routes``        passes a request to a route of an application
+- ``accounts_proxy``    forwards ``/accounts/*`` to the accounts server
 - ``classic_commands``  classic commands in the body of a POST
 - ``rest``              translates a request below ``/v1`` into a call
 - ``rest_session``      runs that call, and sends its result or a stream of events
@@ -16,5 +17,5 @@ In reading order:
 - ``files``             the public directory, and uploaded files
 - ``monitoring``        ``/metrics``, ``/healthz`` and ``/readyz``
 
-``fetch`` is the only HTTP client here; it downloads the keys of OpenID providers.
+``fetch`` downloads the keys of OpenID providers.
 """

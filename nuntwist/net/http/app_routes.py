@@ -152,12 +152,17 @@ def _visitor_token(request: Request) -> str | None:
     return None
 
 
-def _public_url(request: HttpRequest) -> str:
-    """Return the URL as the client has written it, since a signature may cover these bytes."""
+def public_scheme(request: HttpRequest) -> bytes:
+    """Return the scheme of the URL that the client has used."""
     # A tunnel to a development node is not a trusted proxy, but it must be able to report the
     # scheme. Like `Host`, the scheme is therefore only what the sender claims.
     forwarded = request.getHeader(b"x-forwarded-proto") or b""
-    scheme = b"https" if request.isSecure() or forwarded.startswith(b"https") else b"http"
+    return b"https" if request.isSecure() or forwarded.startswith(b"https") else b"http"
+
+
+def _public_url(request: HttpRequest) -> str:
+    """Return the URL as the client has written it, since a signature may cover these bytes."""
+    scheme = public_scheme(request)
     host = request.getHeader(b"host") or b"localhost"
     sender = getattr(request.getClientAddress(), "host", None)
     if request.channel.site.policy.trusted.includes(sender):

@@ -18,6 +18,7 @@ from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.accounts_proxy import ACCOUNTS_ROOT, MAX_BODY, AccountsProxy
 from nuntwist.net.http.app_routes import find_endpoints, report_misdirected, serve_route
 from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
 from nuntwist.net.http.console import CONSOLE, console_paths, console_response
@@ -72,6 +73,7 @@ class HttpResource(Resource):
     :param routes: the routes of applications, which take precedence over public files.
     :param route_hosts: the host names under which routes may be requested; empty for all.
     :param transfers: stores and reads uploaded files.
+    :param accounts: forwards ``/accounts/*``, and takes precedence over routes.
     """
 
     isLeaf = True
@@ -86,6 +88,7 @@ class HttpResource(Resource):
         routes: Routes | None = None,
         route_hosts: Sequence[str] = (),
         transfers: FileTransfers | None = None,
+        accounts: AccountsProxy | None = None,
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
@@ -95,13 +98,16 @@ class HttpResource(Resource):
         self._others = others or {}
         self._routes = routes
         self._transfers = transfers
+        self._accounts = accounts
         self._route_hosts = Origins(route_hosts, local_only=bool(route_hosts))
 
     def route_limit(self, method: bytes, target: bytes) -> int | None:
-        """Return the maximum body size of an upload's chunk, or of the application's route that
-        handles a URL; None for any other URL."""
+        """Return the maximum body size of an upload's chunk, of a request for accounts, or of the
+        route that handles a URL; None for any other URL."""
         if target.startswith(FILES_ROOT):
             return CHUNK_BYTES
+        if self._accounts and target.startswith(ACCOUNTS_ROOT):
+            return MAX_BODY
         endpoint = find_endpoints(self._routes, target).get(method.decode("latin-1"))
         return None if endpoint is None else endpoint.route.max_bytes
 
@@ -115,6 +121,11 @@ class HttpResource(Resource):
         if path in self._others:
             return self._others[path](request)
         asked = (request.getHeader(b"host") or b"").decode("latin-1")
+        if self._accounts and request.target.startswith(ACCOUNTS_ROOT):
+            behind, peer = _client_of(request)
+            if not count_client(request, behind):
+                return _refuse(request, 429, TOO_MANY)
+            return self._accounts.render(request, peer)
         if self._routes and (endpoints := find_endpoints(self._routes, request.target)):
             if not self._route_hosts.admit_host(asked):
                 return _refuse_host(request, asked, is_rest=False, reason=FOREIGN_ROUTE_HOST)

@@ -187,7 +187,6 @@ def test_dev_runs_the_accounts_server_only_while_the_rules_use_it(folder: Path) 
         with client.connect(dev.url, "app", token=guest["token"]) as visitor:
             assert visitor.call("roll", {"sides": 2}) == 7
             assert visitor.user == guest["user"]
-        assert "accounts-proxy" not in dev.printed()
         children = psutil.Process(dev.child.pid).children()
         next(child for child in children if child.cmdline()[-1] == "accounts").kill()
         wait_until(lambda: "accounts server has exited" in dev.printed(), "dev reports the exit")

@@ -1,0 +1,176 @@
+"""Forwards ``/accounts/*`` to the accounts server, if ``NUN_ACCOUNTS_PROXY`` is on.
+
+The accounts server has few connections, and trusts ``X-Forwarded-For`` from any sender. So a
+request is forwarded only when it is complete, with the client address that the node has determined,
+and its response is read at once, however slowly the client reads.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.endpoints import HostnameEndpoint, connectProtocol
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
+from twisted.web.server import NOT_DONE_YET
+
+from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.config import NodeConfig
+from nuntwist.net.http.app_routes import public_scheme
+from nuntwist.net.http.responses import respond
+from nuntwist.net.http.server import HttpRequest
+
+ACCOUNTS_ROOT: Final = b"/accounts/"
+MAX_BODY: Final = 16 << 10
+MAX_RESPONSE: Final = 1 << 20
+MAX_CONNECTIONS: Final = 48
+"""The connections to the accounts server: more than its threads, but few of the node's files."""
+MAX_PENDING: Final = 1000
+"""How many requests may use or wait for those connections."""
+MAX_PENDING_PER_ADDRESS: Final = 100
+TIMEOUT_SECONDS: Final = 60
+_REQUEST_HEADERS: Final = (
+    b"accept",
+    b"accept-language",
+    b"content-type",
+    b"cookie",
+    b"host",
+    b"origin",
+    b"referer",
+    b"user-agent",
+    b"x-csrftoken",
+)
+"""The only headers of a client that are forwarded."""
+_SET_BY_NODE: Final = (b"connection", b"date", b"server")
+_STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([2-5][0-9][0-9])\b")
+_Response = tuple[int, list[tuple[bytes, bytes]], bytes]
+
+
+class AccountsProxy:
+    """A buffering reverse proxy, which runs in the reactor.
+
+    :param endpoint: the client endpoint of the accounts server.
+    """
+
+    def __init__(self, endpoint: Any, clock: Any) -> None:
+        self._endpoint = endpoint
+        self._clock = clock
+        self._connections = DeferredSemaphore(MAX_CONNECTIONS)
+        self._pending: Counter[str] = Counter()
+
+    def render(self, request: HttpRequest, peer: str) -> int:
+        """Forward a request from the client address ``peer``, and send the response later."""
+        address = address_of(peer)
+        is_greedy = self._pending[address] >= MAX_PENDING_PER_ADDRESS
+        if is_greedy or self._pending.total() >= MAX_PENDING:
+            request.channel.site.policy.report("accounts_failed", peer, "too many are pending")
+            _send_error(request, 429 if is_greedy else 503)
+        else:
+            Deferred.fromCoroutine(self._forward(request, peer, address))
+        return NOT_DONE_YET
+
+    async def _forward(self, request: HttpRequest, peer: str, address: str) -> None:
+        policy = request.channel.site.policy
+        # A request stays pending when its client leaves, because the server still works on it.
+        closed = request.notifyFinish().addErrback(lambda _: None)
+        exchange = self._connections.run(self._exchange, _encode_request(request, peer))
+        self._pending[address] += 1
+        try:
+            data = await exchange.addTimeout(TIMEOUT_SECONDS, self._clock)
+            response = _parse_response(data, is_head=request.method == b"HEAD")
+        except Exception as error:
+            policy.report("accounts_failed", peer, type(error).__name__)
+            if not closed.called:
+                _send_error(request, 502)
+        else:
+            if not closed.called:
+                _send(request, response)
+        finally:
+            self._pending[address] -= 1
+            if not self._pending[address]:
+                del self._pending[address]
+
+    async def _exchange(self, message: bytes) -> bytes:
+        reader = _ResponseReader()
+        await connectProtocol(self._endpoint, reader)
+        reader.transport.write(message)
+        return await reader.response
+
+
+def accounts_proxy(config: NodeConfig, reactor: Any, clock: Any) -> AccountsProxy | None:
+    """Return the proxy of a node; None if it is off."""
+    if config.accounts_proxy == "off":
+        return None
+    url = urlsplit(config.accounts_url)
+    return AccountsProxy(HostnameEndpoint(reactor, url.hostname or "", url.port or 80), clock)
+
+
+class InvalidResponse(Exception):
+    """The response of the accounts server is malformed, incomplete or too large."""
+
+
+class _ResponseReader(Protocol):
+    """Collects all data until the server closes the connection."""
+
+    transport: Any
+
+    def __init__(self) -> None:
+        self.response: Deferred[bytes] = Deferred(lambda _: self.transport.abortConnection())
+        self._data = b""
+
+    def dataReceived(self, data: bytes) -> None:
+        self._data += data
+        if len(self._data) > MAX_RESPONSE:
+            self.transport.abortConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if not self.response.called:
+            self.response.callback(self._data)
+
+
+def _encode_request(request: HttpRequest, peer: str) -> bytes:
+    assert request.content is not None
+    body = request.content.read()
+    # With HTTP/1.0, the server uses no chunks, and closes the connection after its response.
+    lines = [
+        b"%b %b HTTP/1.0" % (request.method, request.target),
+        b"content-length: %d" % len(body),
+        b"x-forwarded-for: " + peer.encode(),
+        b"x-forwarded-proto: " + public_scheme(request),
+    ]
+    for name in _REQUEST_HEADERS:
+        if values := request.requestHeaders.getRawHeaders(name):
+            separator = b"; " if name == b"cookie" else b", "
+            lines.append(name + b": " + separator.join(values))
+    return b"\r\n".join([*lines, b"", body])
+
+
+def _parse_response(data: bytes, is_head: bool) -> _Response:
+    head, separator, body = data.partition(b"\r\n\r\n")
+    status = _STATUS_LINE.match(head)
+    if status is None or not separator or len(data) > MAX_RESPONSE:
+        raise InvalidResponse
+    fields = (line.partition(b":") for line in head.split(b"\r\n")[1:])
+    headers = [(name.lower(), value.strip()) for name, _, value in fields]
+    if not is_head and int(dict(headers).get(b"content-length", len(body))) != len(body):
+        raise InvalidResponse
+    return int(status[1]), headers, body
+
+
+def _send(request: HttpRequest, response: _Response) -> None:
+    status, headers, body = response
+    request.setResponseCode(status)
+    for name, value in headers:
+        if name not in _SET_BY_NODE:
+            request.responseHeaders.addRawHeader(name, value)
+    request.write(b"" if request.method == b"HEAD" else body)
+    request.finish()
+
+
+def _send_error(request: HttpRequest, status: int) -> None:
+    request.setHeader(b"retry-after", b"2")
+    respond(request, status, b'{"error": "Accounts are unavailable. Try again in a few seconds."}')

@@ -1,0 +1,115 @@
+"""The node forwards requests to the accounts server, and shields it from its clients."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred, succeed
+
+from nuntwist.net.http import accounts_proxy as proxy
+from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.server import HttpSite
+from nuntwist.net.proxy import TrustedProxies
+from nuntwist.testing import Connection, MemoryNode
+
+OK = b"HTTP/1.0 200 OK\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\nConnection: close\r\n\r\nhello"
+SENDER = "192.168.1.1"
+
+
+class Site:
+    """A node with the proxy, and the endpoint of a fake accounts server."""
+
+    def __init__(self) -> None:
+        node = self.node = MemoryNode()
+        pipeline = node.node.pipeline
+        root = HttpResource(pipeline, accounts=proxy.AccountsProxy(self, node.clock))
+        self.http = HttpSite(root, node.policy, node.clock, 1 << 20, pipeline, root.route_limit)
+        self.upstream: list[Connection] = []
+
+    def connect(self, factory: Any) -> Deferred[Any]:
+        self.upstream.append(Connection(self.node, factory))
+        return succeed(self.upstream[-1].protocol)
+
+    def post(self, header: str = "Accept: */*") -> Connection:
+        client = Connection(self.node, self.http)
+        client.deliver(f"POST /accounts/token?a=%20 HTTP/1.1\r\n{header}\r\n\r\n".encode())
+        return client
+
+    def respond(self, data: bytes) -> None:
+        connection = self.upstream.pop(0)
+        connection.deliver(data)
+        connection.close()
+
+
+@pytest.fixture
+def site() -> Site:
+    return Site()
+
+
+def test_only_a_complete_request_is_forwarded_and_the_response_keeps_its_cookies(
+    site: Site,
+) -> None:
+    client = site.post("Transfer-Encoding: chunked\r\nUpgrade: h2c\r\nCookie: a=1\r\nCookie: b=2")
+    client.deliver(b"2\r\nhi\r\n")
+    assert not site.upstream
+    client.deliver(b"0\r\n\r\n")
+    assert site.upstream[0].taken().decode().splitlines() == [
+        "POST /accounts/token?a=%20 HTTP/1.0",
+        "content-length: 2",
+        f"x-forwarded-for: {SENDER}",
+        "x-forwarded-proto: http",
+        "cookie: a=1; b=2",
+        "",
+        "hi",
+    ]
+    site.respond(OK)
+    response = client.taken()
+    assert b"Set-Cookie: a=1\r\nSet-Cookie: b=2\r\n" in response
+    assert b"hello" in response
+    assert b"close" not in response
+
+
+@pytest.mark.parametrize(("trusted", "client"), [([], SENDER), ([SENDER], "10.0.0.2")])
+def test_only_a_trusted_proxy_names_the_client(site: Site, trusted: list[str], client: str) -> None:
+    site.node.policy.trusted = TrustedProxies(trusted)
+    site.post("X-Forwarded-For: 10.0.0.1, 10.0.0.2\r\nX_Forwarded_For: 10.0.0.1")
+    request = site.upstream[0].taken().decode()
+    assert f"x-forwarded-for: {client}\r\n" in request
+    assert "10.0.0.1" not in request
+
+
+def test_a_large_body_is_refused(site: Site) -> None:
+    assert b" 413 " in site.post(f"Content-Length: {proxy.MAX_BODY + 1}").taken()
+
+
+@pytest.mark.parametrize(
+    "response",
+    [b"", b"HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\ncut", OK + bytes(proxy.MAX_RESPONSE)],
+    ids=["empty", "incomplete", "large"],
+)
+def test_an_invalid_response_becomes_502(site: Site, response: bytes) -> None:
+    client = site.post()
+    site.respond(response)
+    assert b" 502 " in client.taken()
+    assert site.node.node.counters.accounts_failed == 1
+
+
+def test_requests_count_until_they_time_out_even_if_their_clients_leave(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proxy, "MAX_PENDING", proxy.MAX_PENDING_PER_ADDRESS + 1)
+    site.node.policy.trusted = TrustedProxies([SENDER])
+    for _ in range(proxy.MAX_PENDING_PER_ADDRESS):
+        site.post().close()
+    assert b" 429 " in site.post().taken()
+    waiting = site.post("X-Forwarded-For: 10.0.0.1")
+    assert b" 503 " in site.post("X-Forwarded-For: 10.0.0.2").taken()
+    assert len(site.upstream) == proxy.MAX_CONNECTIONS
+    site.node.clock.advance(proxy.TIMEOUT_SECONDS + 1)
+    assert b" 502 " in waiting.taken()
+    assert all(connection.closed for connection in site.upstream)
+    site.upstream.clear()
+    client = site.post()
+    site.respond(OK)
+    assert b" 200 " in client.taken()
