@@ -38,11 +38,12 @@ file = { max_bytes = "1MiB", types = ["text/plain"] }
 read = "signed-in"
 """
 WEBHOOK = """
+import os
+from nuntwist.app import Response
+
 @app.route("/hook", methods=["POST"])
 def hook(db, request):
-    import os
     db.set("event", request.json())
-    from nuntwist.app import Response
     return Response(json={"address": request.address, "uid": os.getuid()})
 """
 FILE_CLIENT = """
@@ -181,7 +182,10 @@ def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     monkeypatch.setenv("BUILDAH_FORMAT", "docker")
     # Podman refuses a long path for its state.
     state = f"/run/nuntwist-podman-{os.getpid()}"
-    command = ("podman", f"--root={tmp_path}/storage", f"--runroot={state}")
+    # crun refuses a host that mixes both versions of cgroups, so it sees only the second.
+    script = 'umount -l /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; exec podman "$@"'
+    wrapper = ("unshare", "--mount", "sh", "-c", script, "podman")
+    command = (*wrapper, f"--root={tmp_path}/storage", f"--runroot={state}")
     archive = tmp_path / "debian.tar"
     unused = ("var/cache", "var/lib/apt", "usr/share/doc", "usr/share/locale", "usr/bin/caddy")
     run(
@@ -195,7 +199,6 @@ def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     run(*command, "import", *changes, archive, "docker.io/library/python:3.11-slim")
     yield command
     run(*command, "rm", "--all", "--force")
-    subprocess.run(["umount", "--quiet", tmp_path / "storage/overlay"], check=False)
     shutil.rmtree(state)
 
 
