@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from typing import Any
 
 from django.conf import settings
@@ -22,9 +23,10 @@ CLEAN_SECONDS = 60
 _logger = logging.getLogger(__name__)
 
 
-def serve() -> None:
+def serve(on_ready: Callable[[], None]) -> None:
     """Serve until the process gets SIGINT or SIGTERM. The environment has the settings.
 
+    :param on_ready: called when the server accepts connections.
     :raises StartError: a setting is invalid, or the data or the address cannot be used.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
@@ -41,6 +43,7 @@ def serve() -> None:
     server = _listen(limit_requests(application), settings.CONFIG.address)
     print(f"The accounts server listens on {_address_of(server)}.", flush=True)
     threading.Thread(target=_clean_forever, daemon=True).start()
+    on_ready()
     server.run()
 
 

@@ -5,7 +5,7 @@ receives as click's context object. A subcommand's module is imported only when 
 used, because importing the server code is slow. Read this module first, then the subcommands:
 
 - ``app/`` has ``init``, ``dev``, ``serve``, ``apply``, ``types``, ``pack`` and ``jobs``.
-- ``domain/`` writes the files for Caddy and systemd.
+- ``domain/`` writes the files for Caddy and systemd, and restores such a server.
 - ``start`` turns this process into a node.
 - ``accounts/`` runs the accounts server, and copies and restores its data.
 - ``keys`` has ``get``, ``set``, ``rm``, ``ls``, ``watch``, ``call`` and ``publish``; ``admin`` has
@@ -73,6 +73,7 @@ _SUBCOMMANDS: Final = {
     "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
     "backup": ("backup:backup", "Copy databases of a node into a file"),
     "restore": ("backup:restore", "Restore a backup into a node, or verify it"),
+    "restore-server": ("domain.restore:restore_server", "Rebuild a server from its backups"),
     "export": ("backup:export", "Write a database as JSON Lines"),
     "import": ("import_data:import_data", "Import JSON Lines, Firebase or another server"),
     "oplog": ("oplog:oplog", "Read, check or repair the log of a node"),
@@ -88,6 +89,7 @@ _NEED_UNIX: Final = (
     "oplog",
     "app.dev",
     "app.serve",
+    "domain.restore",
 )
 """The modules that import the node's file handling, which works only on Unix."""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"

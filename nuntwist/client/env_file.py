@@ -35,7 +35,7 @@ def env_file_variables(folder: Path) -> dict[str, str]:
     """
     return {
         name: value
-        for name, value in _read(folder / ENV_FILE).items()
+        for name, value in read_variables(folder / ENV_FILE).items()
         if name not in os.environ and not is_ignored(name)
     }
 
@@ -45,10 +45,14 @@ def ignored_settings(folder: Path) -> set[str]:
 
     :raise Invalid: if the file cannot be read or parsed.
     """
-    return {name for name in _read(folder / ENV_FILE) if is_ignored(name)}
+    return {name for name in read_variables(folder / ENV_FILE) if is_ignored(name)}
 
 
-def _read(file: Path) -> dict[str, str]:
+def read_variables(file: Path) -> dict[str, str]:
+    """Return all variables of a file with the syntax of ``.env``; none if there is no such file.
+
+    :raise Invalid: if the file cannot be read or parsed. The message quotes nothing from it.
+    """
     try:
         text = file.read_text("utf-8-sig")
     except (FileNotFoundError, IsADirectoryError):

@@ -31,8 +31,9 @@ def accounts(context: click.Context, app: str | None) -> None:
     if app is not None:
         os.environ["NUN_APP"] = app
     from nuntwist.accounts.server import serve
+    from nuntwist.server.notify import READY, notify
 
-    serve()
+    serve(on_ready=lambda: notify(READY, os.environ))
 
 
 accounts.add_command(backup)

@@ -3,4 +3,6 @@
 ``command`` copies ``templates/``, and fills in the domain and the database. Each template must also
 work unmodified, because some are used directly: the operator of a node without an application
 installs the units in ``templates/systemd``, and Docker Compose mounts the Caddyfile.
+
+The units and scripts start ``nun-db`` through ``launch``. ``restore`` rebuilds a lost server.
 """

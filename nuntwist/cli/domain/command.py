@@ -24,9 +24,11 @@ _NODE_FILES: Final = (
     "activate-release",
     "install",
     "node.env",
+    "nun-db",
     "systemd/nuntwist.service",
     "systemd/nuntwist-backup.service",
     "systemd/nuntwist-backup.timer",
+    "systemd/settings-backup.service",
 )
 _ACCOUNTS_FILES: Final = (
     "accounts.env",
@@ -37,14 +39,14 @@ _ACCOUNTS_FILES: Final = (
 _MODES: Final = {
     "activate-release": 0o755,
     "install": 0o755,
+    "nun-db": 0o755,
     "node.env": 0o600,
     "accounts.env": 0o600,
 }
 _LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DOMAIN: Final = re.compile(rf"(?P<host>(?:{_LABEL}\.)*{_LABEL})(?::(?P<port>[1-9][0-9]{{0,4}}))?")
 _DATABASE: Final = re.compile(r"[A-Za-z0-9_.-]+")
-"""Matches the database names that both systemd and the shell can read from a settings file without
-quotes."""
+"""Matches the database names that need no quotes in a settings file."""
 _ACCOUNTS_ROUTE: Final = re.compile(r"^\troute /accounts/\* \{\n.*?^\t\}\n\n", re.M | re.S)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
 import click
@@ -54,11 +55,7 @@ def repair(yes: bool, names: tuple[str, ...]) -> int:
     truncated part is saved in files with .cut- in their names, but the node loses those writes.
     Without --yes, only print the plan. Stop the node and copy its data directory first.
     """
-    with open_directory(repairing=True, may_be_empty=bool(names)) as files:
-        if os.geteuid() == 0 != (owner := os.stat(data_directory()).st_uid):
-            # Refuse to run as root on another user's directory, because the node could not read the
-            # files that root writes.
-            raise CliError(f"Run this as the owner of the directory: sudo -u '#{owner}' nun-db …")
+    with open_directory(repairing=True, may_be_empty=bool(names)) as files, _as_owner():
         files.lock()
         try:
             return _repair(files, yes, names)
@@ -66,6 +63,19 @@ def repair(yes: bool, names: tuple[str, ...]) -> int:
             raise CliError(f"The repair could not be completed: {error}.") from None
         finally:
             files.unlock()
+
+
+@contextmanager
+def _as_owner() -> Iterator[None]:
+    """Let root act as the owner of the data directory, so that the node can read the new files."""
+    directory = os.stat(data_directory())
+    with ExitStack() as stack:
+        if os.geteuid() == 0 and directory.st_uid != 0:
+            stack.callback(os.setegid, os.getegid())
+            os.setegid(directory.st_gid)
+            stack.callback(os.seteuid, 0)
+            os.seteuid(directory.st_uid)
+        yield
 
 
 def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import socket
 import sqlite3
 import subprocess
@@ -14,7 +13,6 @@ from pathlib import Path
 
 import httpx
 
-from nuntwist.cli.domain.command import TEMPLATES
 from tests.support.processes.harness import wait_until
 
 COMMAND = [sys.executable, "-m", "nuntwist.cli", "accounts"]
@@ -63,40 +61,6 @@ def test_the_server_prints_codes_logs_once_stops_cleanly_and_deletes_expired_ses
         with running(tmp_path, COMMAND):
             query = "SELECT * FROM django_session"
             wait_until(lambda: not db.execute(query).fetchall(), "the deletion of the session")
-
-
-def back_up_as_the_unit_does(data: Path, backups: Path) -> None:
-    unit = (TEMPLATES / "systemd/accounts-backup.service").read_text()
-    for line in re.findall(r"(?m)^ExecStart=(.*)", unit):
-        line = line.replace("$$", "$").replace("%%", "%")
-        line = line.replace("/opt/nuntwist/bin", os.path.dirname(sys.executable))
-        subprocess.run(["sh", "-c", line], cwd=backups, env=environment(data), check=True)
-
-
-def test_a_restored_nightly_backup_has_the_same_key_and_users(tmp_path: Path) -> None:
-    data, backups, copy = (tmp_path / name for name in ("data", "backups", "copy"))
-    backups.mkdir()
-    (backups / "old.zip").touch()
-    os.utime(backups / "old.zip", (0, 0))
-    origin = {"Origin": "http://localhost:3013"}
-    with httpx.Client() as client:
-        with running(data, COMMAND) as (child, address):
-            client.base_url = f"http://{address}/accounts/"
-            client.get("login/")
-            csrf = {"csrfmiddlewaretoken": client.cookies["csrftoken"]}
-            assert client.post("login/", data=csrf | {"email": "ann@a.test"}).is_redirect
-            code = re.findall(r" is ([A-Z0-9-]+)", child.stdout.readline())[0]
-            client.post("login/code/", data=csrf | {"code": code})
-            user = client.post("token", headers=origin).json()["user"]
-            keys = client.get("keys").json()
-            back_up_as_the_unit_does(data, backups)
-        (backup,) = backups.iterdir()
-        subprocess.run([*COMMAND, "restore", backup], env=environment(copy), check=True)
-        with running(copy, COMMAND) as (_, address):
-            client.base_url = f"http://{address}/accounts/"
-            assert client.get("keys").json() == keys
-            grant = client.post("token", headers=origin).json()
-            assert (grant["user"], grant["email"]) == (user, "ann@a.test")
 
 
 def test_a_failed_start_prints_one_sentence(tmp_path: Path) -> None:

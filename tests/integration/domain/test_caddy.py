@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import ssl
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,7 +13,6 @@ import httpx
 import pytest
 import yaml
 
-from nuntwist.cli import main
 from nuntwist.cli.app.init import TEMPLATES
 from nuntwist.cli.domain.command import TEMPLATES as FILES
 from nuntwist.client import Admin, connect
@@ -121,125 +118,6 @@ def test_compose_publishes_only_caddy() -> None:
     make_config({}, CREDENTIALS | environment)
     subnet = compose["networks"]["default"]["ipam"]["config"][0]["subnet"]
     assert environment["NUN_TRUSTED_PROXIES"] == subnet
-
-
-def activate(node: Process, place: Path, *arguments: str) -> int:
-    """Run ``activate-release`` on the releases in a folder, and return its exit status."""
-    script = (FILES / "activate-release").read_text()
-    script = re.sub("/srv/app|/etc/nuntwist|/etc/systemd/system", str(place), script)
-    script = script.replace("/opt/nuntwist/bin", os.path.dirname(sys.executable))
-    script = script.replace("systemctl reset-failed nuntwist", "true")
-    script = script.replace("systemctl reset-failed accounts", "true")
-    script = script.replace("systemctl start accounts", f"touch {place}/accounts-started")
-    restart = f"! [ {place}/current -ef {place}/fails-to-start ] && echo restart && read _"
-    script = script.replace("systemctl restart nuntwist", restart)
-    command = ["sh", "-c", script, "sh", *arguments]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
-        if b"restart\n" in shell.stdout:
-            if node.child is not None:
-                node.stop()
-            node.start()
-        shell.communicate(b"\n", timeout=LIMIT)
-    return shell.returncode
-
-
-def test_only_the_first_deployment_and_a_forced_one_skip_the_check(tmp_path: Path) -> None:
-    variables = settings(tmp_path)
-    (tmp_path / "nuntwist.env").write_text("\n".join(map("=".join, variables.items())))
-    strict = shutil.copytree(tmp_path / "v1", tmp_path / "strict")
-    (strict / "rules.toml").write_text('[keys.size]\nschema = { type = "string" }')
-    current = tmp_path / "current"
-    url = f"http://{variables['NUN_HTTP_ADDR']}"
-    with Process(tmp_path / "node", variables=variables) as node:
-        node.stop()
-        assert activate(node, tmp_path, "strict") == 1
-        assert current.resolve().name == "v1"
-        current.unlink()
-        assert activate(node, tmp_path, "v1") == 0
-        with connect(url, "app", user=USER, token=PASSWORD) as db:
-            db.set("size", 1)
-        assert activate(node, tmp_path, "strict") == 1
-        assert current.resolve().name == "v1"
-        node.stop()
-        assert activate(node, tmp_path, "--force", "strict") == 0
-        assert current.resolve().name == "strict"
-        assert Admin(url, USER, PASSWORD).check_values("app").invalid == 1
-
-
-def test_a_release_is_activated_or_rolled_back_and_a_broken_one_is_refused(tmp_path: Path) -> None:
-    variables = settings(tmp_path)
-    (tmp_path / "nuntwist.env").write_text("\n".join(map("=".join, variables.items())))
-    for name, result in (("v2", "100"), ("broken", "("), ("fails-to-start", "200")):
-        release = shutil.copytree(tmp_path / "v1", tmp_path / name)
-        source = (release / "functions.py").read_text()
-        (release / "functions.py").write_text(source.replace("return number", f"return {result}"))
-        (release / "rules.toml").write_text("[keys.die]")
-    url = f"http://{variables['NUN_HTTP_ADDR']}"
-    with Process(tmp_path / "node", variables=variables) as node:
-        for name, served in {
-            "v2": "v2",
-            "broken": "v2",
-            "fails-to-start": "v2",
-            "v1": "v1",
-        }.items():
-            assert (activate(node, tmp_path, name) == 0) == (name == served)
-            assert (tmp_path / "current").resolve().name == served
-            rules = (tmp_path / served / "rules.toml").read_text()
-            assert Admin(url, USER, PASSWORD).get_rules("app") == rules
-            with connect(url, "app", user=USER, token=PASSWORD) as db:
-                assert (db.call("roll", {"sides": 6}) == 100) == (served == "v2")
-
-
-def test_a_release_with_accounts_needs_their_unit_and_starts_it(tmp_path: Path) -> None:
-    variables = settings(tmp_path)
-    (tmp_path / "nuntwist.env").write_text("\n".join(map("=".join, variables.items())))
-    release = shutil.copytree(tmp_path / "v1", tmp_path / "v2")
-    (release / "rules.toml").write_text("[auth.accounts]\n[keys.die]")
-    with Process(tmp_path / "node", variables=variables) as node:
-        assert activate(node, tmp_path, "v2") == 1
-        assert (tmp_path / "current").resolve().name == "v1"
-        (tmp_path / "accounts.service").touch()
-        accounts_settings = Path(shutil.copy(FILES / "accounts.env", tmp_path))
-        assert activate(node, tmp_path, "v2") == 1
-        accounts_settings.write_text(accounts_settings.read_text() + "ACCOUNTS_MAIL=print\n")
-        assert activate(node, tmp_path, "v2") == 0
-        assert (tmp_path / "accounts-started").exists()
-
-
-def test_installing_again_keeps_the_settings(tmp_path: Path) -> None:
-    """Run ``install`` on a temporary directory, with stubs that only record their calls."""
-    for name in ("etc/caddy", "etc/systemd/system", "usr/local/bin", "stubs"):
-        (tmp_path / name).mkdir(parents=True)
-    for name in ("caddy", "useradd", "systemctl"):
-        (tmp_path / "stubs" / name).write_text(f'#!/bin/sh\necho {name} "$@" >> {tmp_path}/calls')
-        (tmp_path / "stubs" / name).chmod(0o755)
-    etc = tmp_path / "etc"
-    (etc / "caddy/Caddyfile").write_text("another site")
-
-    def install(rules: str) -> str:
-        (tmp_path / "rules.toml").write_text(rules)
-        assert main(["domain", "a.example", str(tmp_path), "--force"]) == 0
-        script = tmp_path / ".domain/install"
-        text = re.sub("/etc/|/usr/local/", rf"{tmp_path}\g<0>", script.read_text())
-        text = text.replace("/opt/nuntwist/bin", os.path.dirname(sys.executable))
-        script.write_text(text.replace("-g nuntwist ", ""))
-        path = f"{tmp_path}/stubs:{os.environ['PATH']}"
-        subprocess.run([script], env=os.environ | {"PATH": path}, check=True)
-        return (tmp_path / "calls").read_text()
-
-    assert "accounts" not in install("[keys.a]")
-    first = (etc / "nuntwist/nuntwist.env").read_text()
-    make_config({}, dict(re.findall(r"(?m)^(NUN_\w+)=(.*)", first)))
-    assert re.match(r"NUN_USER=admin\nNUN_PWD=\S{32}\n(?s:.*)NUN_APP=", first)
-    assert "systemctl enable accounts accounts-backup" in install("[auth.accounts]")
-    (etc / "nuntwist/accounts.env").write_text("edited")
-    install("[auth.accounts]")
-    assert (etc / "nuntwist/nuntwist.env").read_text() == first
-    assert (etc / "nuntwist/accounts.env").read_text() == "edited"
-    assert {path.stat().st_mode & 0o777 for path in (etc / "nuntwist").iterdir()} == {0o600}
-    assert sorted(os.listdir(etc / "systemd/system")) == sorted(os.listdir(FILES / "systemd"))
-    assert "/accounts/*" in (etc / "caddy/Caddyfile").read_text()
-    assert (etc / "caddy/Caddyfile.~1~").read_text() == "another site"
 
 
 def test_the_recipe_for_tls_without_caddy_serves_everything(tmp_path: Path) -> None:

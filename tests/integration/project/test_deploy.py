@@ -11,8 +11,6 @@ import os
 import re
 import shlex
 import shutil
-import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -117,16 +115,6 @@ def test_the_settings_in_the_guide_are_valid(credentials: dict[str, str]) -> Non
 # -- systemd ---------------------------------------------------------------------------------------
 
 
-def unit(name: str) -> dict[str, list[str]]:
-    """Return the values of a systemd unit for each of its keys."""
-    lines: dict[str, list[str]] = {}
-    for line in (TEMPLATES / "systemd" / name).read_text().splitlines():
-        key, equals, value = line.partition("=")
-        if equals and not line.startswith("#"):
-            lines.setdefault(key, []).append(value)
-    return lines
-
-
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 def test_systemd_analyze_accepts_the_units(tmp_path: Path) -> None:
     for file in UNITS:
@@ -138,65 +126,6 @@ def test_systemd_analyze_accepts_the_units(tmp_path: Path) -> None:
         timeout=LIMIT,
     )
     assert (checked.returncode, checked.stderr) == (0, "")
-
-
-def test_the_commands_of_the_units_start_back_up_reload_and_stop_a_node(
-    tmp_path: Path, credentials: dict[str, str]
-) -> None:
-    service = unit("nuntwist.service")
-    assert service["Type"] == ["notify"]
-    (setting,) = service["Environment"]
-    assert setting == "NUN_DBS_DIR=/var/lib/nuntwist"
-    assert service["StateDirectory"] == ["nuntwist"]
-    ports = dict(zip(PORTS, free_ports(4), strict=True))
-    variables = credentials | {
-        "NUN_DBS_DIR": str(tmp_path / "data"),
-        "NUN_WS_ADDR": f"127.0.0.1:{ports['3012']}",
-        "NUN_HTTP_ADDR": f"127.0.0.1:{ports['3013']}",
-        "NUN_TCP_ADDR": f"127.0.0.1:{ports['3014']}",
-        "NOTIFY_SOCKET": str(tmp_path / "notify"),
-    }
-    (start,) = service["ExecStart"]
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.settimeout(LIMIT)
-        manager.bind(variables["NOTIFY_SOCKET"])
-        with Started(tmp_path, shlex.split(here(start)), variables, ports) as node:
-            assert manager.recv(100) == b"READY=1", node.log
-            (create, _) = blocks("Create the first database")
-            program = f"nun-db -h http://127.0.0.1:{ports['3013']} "
-            command = here(create.splitlines()[-1]).replace("nun-db ", program)
-            run(f"{create.splitlines()[0]}; {command}", tmp_path, variables)
-            back_up, tidy = (
-                here(one).replace("$$", "$").replace("%%", "%")
-                for one in unit("nuntwist-backup.service")["ExecStart"]
-            )
-            run(back_up.replace("nun-db ", program), tmp_path, variables)
-            old = tmp_path / "old.nun"
-            old.touch()
-            os.utime(old, (0, 0))
-            run(tidy, tmp_path, variables)
-            (backup,) = tmp_path.glob("*.nun")
-            assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d{6}\.nun", backup.name)
-            # Send the signals of `systemctl reload` and `systemctl stop`.
-            assert service["ExecReload"] == ["/bin/kill -HUP $MAINPID"]
-            node.child.send_signal(signal.SIGHUP)
-            assert "pong" in post(node.http, "ping")
-            node.child.terminate()
-            assert manager.recv(100) == b"STOPPING=1"
-            assert node.child.wait(LIMIT) == 0
-
-
-def run(command: str, cwd: Path, variables: dict[str, str]) -> str:
-    done = subprocess.run(
-        ["sh", "-c", command],
-        cwd=cwd,
-        env=clean_environment(**variables),
-        capture_output=True,
-        text=True,
-        timeout=LIMIT,
-    )
-    assert done.returncode == 0, done
-    return done.stdout
 
 
 # -- Docker ----------------------------------------------------------------------------------------

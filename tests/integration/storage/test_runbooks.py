@@ -95,7 +95,7 @@ class Shop:
     def follow(self, title: str) -> str:
         """Run the commands of a runbook, and return their output."""
         before, start, after = RUNBOOKS[title].partition("systemctl start nuntwist\n")
-        output = self.shell(before)
+        output = self.shell(before.removeprefix("systemctl stop nuntwist\n"))
         if start:
             self.node.start()
         return output + self.shell(after)

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,45 @@ def wheelhouse() -> Path:
     pip = (sys.executable, "-m", "pip", "--python", "/usr/bin/python3")
     _run(*pip, "wheel", "--wheel-dir", wheels, f"{source}[accounts]")
     return wheels
+
+
+class Machine:
+    """A fresh Debian under a real systemd, with only a loopback network. Enter it to boot it.
+
+    :param binds: the host's folders that the machine can read, by their paths in the machine.
+    """
+
+    def __init__(self, directory: Path, binds: dict[str, Path]) -> None:
+        directory.mkdir()
+        (directory / "base").symlink_to(debian_root())
+        self._directory = directory
+        self._binds = [f"{source}:{target}" for target, source in binds.items()]
+
+    def __enter__(self) -> Machine:
+        _run(BOOT_DEBIAN, "start", self._directory, *self._binds)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _run(BOOT_DEBIAN, "stop", self._directory)
+
+    def written(self, path: str) -> Path:
+        """Return where the host can read a file or a folder that the machine has created."""
+        return self._directory / "changes" / path.lstrip("/")
+
+    def run(self, script: str, status: int = 0) -> str:
+        """Run a shell script as root, check its exit status, and return all that it has printed."""
+        shell = [str(BOOT_DEBIAN), "run", str(self._directory), "bash", "-ec"]
+        result = subprocess.run(
+            [*shell, script],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=600,
+            check=False,
+        )
+        print(f"{time.strftime('%X')} $ {script}\n{result.stdout}", flush=True)
+        assert result.returncode == status, result.stdout + _run(*shell, "journalctl -n 40")
+        return result.stdout.strip()
 
 
 def _run(*command: str | Path) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import random
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -86,13 +87,18 @@ def test_a_node_without_its_log_starts_from_its_snapshots_after_a_repair(
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can read the files of others")
-def test_repair_as_root_is_refused_with_advice_to_run_as_the_owner(
-    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    written(tmp_path, files)
-    os.chown(tmp_path, 3012, 3013)
-    assert repair(tmp_path, "--yes") == 1
-    assert "sudo -u '#3012'" in capfd.readouterr().err
+def test_repair_as_root_writes_files_that_belong_to_the_owner(files: MemoryFiles) -> None:
+    files.contents[LOG][len(files.contents[LOG]) // 2] ^= 1
+    # Another user cannot enter the parents of tmp_path.
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        directory = Path(name)
+        written(directory, files)
+        for path in (directory, *directory.iterdir()):
+            os.chown(path, 3012, 3013)
+        assert repair(directory, "--yes") == 0
+        assert os.geteuid() == 0
+        owners = {(path.stat().st_uid, path.stat().st_gid) for path in directory.glob("*.cut-*")}
+        assert owners == {(3012, 3013)}
 
 
 def test_verify_reports_a_missing_log_and_points_to_repair(

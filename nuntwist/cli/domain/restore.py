@@ -1,0 +1,115 @@
+"""``nun-db restore-server``: rebuilds a server from the nightly backups of its units."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+import click
+
+from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.output import CliError, printable, say
+
+SETTINGS: Final = Path("/etc/nuntwist/nuntwist.env")
+ACCOUNTS_DATA: Final = Path("/var/lib/private/accounts")
+_NUN_DB: Final = (sys.executable, "-P", "-m", "nuntwist.cli")
+_USER: Final = "u nuntwist - - /var/lib/nuntwist"
+
+
+@click.command("restore-server")
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.option(
+    "--date", type=click.DateTime(["%Y-%m-%d"]), help="The day of the backups  [default: the last]"
+)
+@click.option("--force", is_flag=True, help="Replace the settings and the data of this server")
+@click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
+def restore_server(
+    folder: Path, date: datetime | None, force: bool, allow_missing_files: bool
+) -> None:
+    """Restore the settings, release, data, files and accounts of a server, and start it.
+
+    FOLDER holds the directories nuntwist-backups, settings-backups and accounts-backups of a server
+    that was set up with nun-db domain. Run this as root, with Caddy installed.
+    """
+    if os.geteuid() != 0 or shutil.which("caddy") is None:
+        raise CliError("Run this as root, on a machine that has Caddy.")
+    if SETTINGS.exists() and not force:
+        raise CliError("This server is installed already; --force replaces its settings and data.")
+    data = _newest(folder / "nuntwist-backups", f"{date.date() if date else '????-??-??'}T*.nun")
+    # Accounts of another day would not match the users that the data names.
+    day = data.name.partition("T")[0]
+    settings = _newest(folder / "settings-backups", f"{day}T*.tar.gz")
+    names = _run("tar", "--list", "--file", settings, capture=True).splitlines()
+    accounts = None
+    if "etc/systemd/system/accounts.service" in names:
+        require_extra()
+        accounts = _newest(folder / "accounts-backups", f"{day}T*.zip")
+        # A trial finds damage before anything is replaced.
+        with tempfile.TemporaryDirectory() as trial:
+            _unpack_accounts(accounts, Path(trial))
+    options = ["--force", "--with-credentials"]
+    if allow_missing_files:
+        options.append("--allow-missing-files")
+    else:
+        _run(*_NUN_DB, "restore", "--check", data)
+
+    try:
+        # Visitors must not reach a node without its data, or be signed out by empty accounts.
+        _run("systemctl", "disable", "--quiet", "--now", "caddy")
+        _restore_installation(settings)
+        if accounts is not None:
+            _restore_accounts(accounts)
+        _run("systemctl", "restart", "nuntwist")
+        _run("/usr/local/bin/nun-db", "restore", *options, data)
+        _run("systemctl", "enable", "--quiet", "nuntwist", "settings-backup")
+        _run("systemctl", "enable", "--quiet", "--now", "caddy", "nuntwist-backup.timer")
+    except CliError as error:
+        raise CliError(f"{error} The site is offline until you repeat this with --force.") from None
+    say(printable(f"The server runs with the backup {data.stem}."))
+
+
+def _newest(directory: Path, pattern: str) -> Path:
+    backup = max(directory.absolute().glob(pattern), default=None)
+    if backup is None:
+        raise CliError(printable(f"There is no {directory / pattern}; --date selects another day."))
+    return backup
+
+
+def _restore_installation(archive: Path) -> None:
+    # tar finds owners by their names, so the user must exist first.
+    _run("systemd-sysusers", "--inline", _USER)
+    _run("tar", "--extract", "--directory", "/", "--file", archive)
+    _run("systemctl", "daemon-reload")
+    _run("/usr/local/bin/activate-release", "--prepare", "current")
+
+
+def _restore_accounts(archive: Path) -> None:
+    _run("systemctl", "stop", "accounts")
+    ACCOUNTS_DATA.parent.mkdir(mode=0o700, exist_ok=True)
+    if ACCOUNTS_DATA.exists():
+        previous = ACCOUNTS_DATA.rename(f"{ACCOUNTS_DATA}-{int(time.time())}")
+        say(f"The previous accounts are in {previous}.")
+    _unpack_accounts(archive, ACCOUNTS_DATA)
+    _run("systemctl", "enable", "--quiet", "accounts", "accounts-backup")
+    _run("systemctl", "start", "accounts")
+
+
+def _unpack_accounts(archive: Path, target: Path) -> None:
+    _run("env", f"ACCOUNTS_DATA={target}", *_NUN_DB, "accounts", "restore", archive, capture=True)
+
+
+def _run(*command: str | Path, capture: bool = False) -> str:
+    """Run a program, which prints its own errors. With ``capture``, return its output."""
+    output = subprocess.PIPE if capture else None
+    result = subprocess.run(command, stdout=output, errors="replace", umask=0o022, check=False)
+    if result.returncode != 0:
+        raise CliError(printable(f"This step has failed: {shlex.join(map(str, command))}."))
+    return result.stdout or ""

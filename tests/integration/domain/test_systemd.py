@@ -1,0 +1,240 @@
+"""Follows docs/operations/domain.md as root under a real systemd.
+
+The commands come from the guide. The machines have no network, so Caddy is installed already and
+issues its own certificate, pip reads folders of wheels, and rsync copies locally.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+from zipfile import ZipFile
+
+from nuntwist.cli import main
+from nuntwist.client.env_file import env_file_variables
+from tests.support.documents import ROOT
+from tests.support.processes.harness import wait_until
+from tests.support.servers.debian import Machine, require_containers, wheelhouse
+
+ORIGIN = "https://app.example.com"
+CURL = (
+    "curl --silent --fail-with-body --insecure --resolve app.example.com:443:127.0.0.1"
+    f" --cookie cookies --cookie-jar cookies --header 'Origin: {ORIGIN}'"
+)
+VARIABLES = "SHOP_A=a\\b\nSHOP_B=b #c\nexport SHOP_C=exported-secret\nSHOP_D=two $words\n"
+RULES = '\n[keys.photo]\nfile = { max_bytes = "1MiB", types = ["text/plain"] }\n'
+FUNCTIONS = """
+import os
+import subprocess
+
+try:
+    from greeting import VERSION
+except ImportError:
+    VERSION = None
+
+@app.transaction
+def describe(context) -> dict:
+    variables = {name: value for name, value in os.environ.items() if name.startswith("SHOP_")}
+    return {"version": VERSION, "variables": variables}
+
+@app.transaction
+def begin(context) -> None:
+    context.schedule(convert, {})
+
+@app.job(attempts=1)
+def convert(db) -> None:
+    db.set("converted", [VERSION, subprocess.run(["./tool"]).returncode])
+"""
+# Node.js and Chromium make this system call. The tool then runs until the test lets it end.
+TOOL = """#!/usr/bin/env python3
+import ctypes, os, time
+import greeting
+ctypes.CDLL(None).pkey_alloc(0, 0)
+os.chdir(os.environ["NUN_APP_DATA"])
+open("running", "w").close()
+while os.path.exists("running"):
+    time.sleep(0.05)
+"""
+
+
+def documented(word: str, page: str = "domain.md") -> str:
+    """Return the first shell block of a page that has a word, adapted to the machines."""
+    text = (ROOT / "docs/operations" / page).read_text()
+    blocks = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
+    block = next(block for block in blocks if word in block)
+    (wheel,) = wheelhouse().glob("nuntwist-*.whl")
+    block = block.replace("PATH[", f"/wheels/{wheel.name}[")
+    block = block.replace("nun-db domain", "nun-db domain --tls-internal")
+    return re.sub(r"root@[\w.]+:", "", block)
+
+
+def write_sources(folder: Path) -> None:
+    """Write the application, and two versions of a package for it."""
+    app = folder / "my-app"
+    assert main(["init", "--accounts", str(app)]) == 0
+    additions = {"functions.py": FUNCTIONS, "rules.toml": RULES, ".env": VARIABLES, "tool": TOOL}
+    for name, text in additions.items():
+        with (app / name).open("a") as file:
+            file.write(text)
+    (app / "tool").chmod(0o700)
+    (folder / "pip.conf").write_text("[global]\nno-index = 1\nfind-links = /wheels /sources\n")
+    for version in (1, 2):
+        info = f"greeting-{version}.dist-info"
+        metadata = f"Metadata-Version: 2.1\nName: greeting\nVersion: {version}\n"
+        with ZipFile(folder / f"greeting-{version}-py3-none-any.whl", "w") as wheel:
+            wheel.writestr("greeting.py", f"VERSION = {version}")
+            wheel.writestr(f"{info}/METADATA", metadata)
+            wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+            wheel.writestr(f"{info}/RECORD", "")
+
+
+def copy_release(machine: Machine, name: str, change: str = "true") -> None:
+    machine.run(f"rm -rf my-app; cp -a /sources/my-app .; cd my-app; {change}")
+    machine.run(documented("my-app/").replace("/v1/", f"/{name}/"))
+
+
+def wait_for(machine: Machine, condition: str) -> None:
+    wait_until(lambda: machine.run(f"set +e; {condition}; echo $?") == "0", condition)
+
+
+def describe(machine: Machine) -> Any:
+    return json.loads(machine.run("nun-db call -d app describe"))
+
+
+def install(machine: Machine) -> str:
+    """Serve the first release, and return the token of its database."""
+    machine.run(documented("apt install"))
+    copy_release(machine, "v1")
+    machine.run(documented("nun-db domain"))
+    machine.run("test -s /etc/caddy/Caddyfile.~1~; cat my-app/.env >> /etc/nuntwist/nuntwist.env")
+    machine.run("echo ACCOUNTS_MAIL=mistyped >> /etc/nuntwist/accounts.env")
+    assert "ACCOUNTS_MAIL must be" in machine.run("activate-release v1", status=1)
+    machine.run("test ! -e /srv/app/current; systemctl stop accounts")
+    machine.run("sed -i s/mistyped/print/ /etc/nuntwist/accounts.env")
+    output = machine.run(documented("activate-release v1"))
+    return re.findall(r"for back ends: (\w+)", output)[0]
+
+
+def sign_in_and_write(machine: Machine) -> None:
+    submit = f"{CURL} -d csrfmiddlewaretoken=$(awk '/csrftoken/ {{ print $7 }}' cookies)"
+    machine.run(f"{CURL} -o /dev/null {ORIGIN}/accounts/login/")
+    machine.run(f"{submit} -d email=ann@a.test {ORIGIN}/accounts/login/")
+    wait_for(machine, "journalctl -u accounts | grep -q 'The code for'")
+    (code,) = re.findall(r"ann@a.test is ([A-Z0-9-]+)", machine.run("journalctl -u accounts"))
+    machine.run(f"{submit} -d code={code} {ORIGIN}/accounts/login/code/")
+    machine.run(f"""{note_request(machine)} -X PUT --json '"buy milk"'""")
+    machine.run("echo sunrise > photo.txt; nun-db files upload -d app photo photo.txt")
+
+
+def note_request(machine: Machine) -> str:
+    """Return the command that requests the note of the user whose cookies the machine has."""
+    grant = json.loads(machine.run(f"{CURL} -X POST {ORIGIN}/accounts/token"))
+    assert grant["email"] == "ann@a.test"
+    url = f"{ORIGIN}/v1/db/app/keys/notes/{grant['user']}/1"
+    return f"{CURL} --oauth2-bearer {grant['token']} {url}"
+
+
+def check_site(machine: Machine, token: str) -> None:
+    wait_for(machine, f"{CURL} -o /dev/null {ORIGIN}/")
+    assert "buy milk" in machine.run(note_request(machine))
+    machine.run(f"{CURL} --oauth2-bearer {token} {ORIGIN}/v1/db/app/keys/photo")
+    assert machine.run("nun-db files download -d app photo -") == "sunrise"
+
+
+def deploy_and_roll_back(machine: Machine) -> None:
+    for name, version in (("v2", 1), ("v3", 2)):
+        lines = f"nuntwist[accounts]==0.1\ngreeting=={version}"
+        copy_release(machine, name, f"echo '{lines}' >> requirements.txt")
+        machine.run(f"umask 077; activate-release {name}")
+        assert describe(machine)["version"] == version
+    # The rollback needs neither a running node nor the packages' index.
+    machine.run("systemctl stop nuntwist; PIP_FIND_LINKS=/none activate-release --force v2")
+    assert describe(machine)["version"] == 1
+
+
+def refuse_bad_releases(machine: Machine) -> None:
+    changes = {
+        "No matching distribution": "echo absent > requirements.txt",
+        "SyntaxError": "echo '(' >> functions.py",
+        "v2 stays active": "sed -i 's/maxLength = 280/maxLength = 2/' rules.toml",
+        "v2 is served again": "echo 'assert os.getuid() == 0' >> functions.py",
+    }
+    for number, (message, change) in enumerate(changes.items()):
+        copy_release(machine, f"bad{number}", f"rm -f requirements.txt; {change}")
+        assert message in machine.run(f"activate-release bad{number}", status=1)
+        assert machine.run("readlink /srv/app/current") == "/srv/app/v2"
+
+
+def stop_during_a_job(machine: Machine) -> None:
+    marker = "/var/lib/nuntwist/app-data/running"
+    machine.run("nun-db call -d app begin")
+    wait_for(machine, f"test -e {marker}")
+    machine.run(f"""
+        systemctl stop --no-block nuntwist
+        while systemctl is-active --quiet nuntwist; do sleep 0.05; done
+        rm {marker}
+        systemctl stop nuntwist""")
+
+
+def back_up(machine: Machine) -> None:
+    machine.run("systemctl start nuntwist-backup settings-backup accounts-backup")
+    machine.run("""
+        for file in /var/lib/*-backups/2*; do
+            touch -d '16 days ago' $file
+            mv $file ${file/backups?2/backups/1}
+        done""")
+    machine.run(documented("settings-backups"))
+    assert machine.run("find backups -mtime +14") == ""
+    secrets = "/var/lib/settings-backups/* /etc/nuntwist/*"
+    assert machine.run(f"stat -c '%U %a' {secrets} | uniq") == "root 600"
+
+
+def repair(machine: Machine) -> None:
+    machine.run("""
+        nun-db --strict --timeout 600 exec 'snapshot true app; oplog-clean'
+        nun-db backup night.nun
+        systemctl stop nuntwist
+        sed -i 's/buy milk/buy silk/' /var/lib/nuntwist/*.part""")
+    machine.run("systemctl start nuntwist", status=1)
+    runbook = documented("--set-aside", "runbooks.md").replace("shop", "app")
+    machine.run(runbook.replace("2026-12-27T10:41:00Z", "$(date -Iseconds -d +1sec)"))
+    assert machine.run("find /var/lib/nuntwist ! -user nuntwist") == ""
+
+
+def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machine(
+    tmp_path: Path,
+) -> None:
+    require_containers()
+    sources = tmp_path / "sources"
+    write_sources(sources)
+    variables = env_file_variables(sources / "my-app")
+    binds = {"/wheels": wheelhouse(), "/sources": sources, "/etc/pip.conf": sources / "pip.conf"}
+    enabled_units = "find /etc/systemd/system -type l | sort"
+    with Machine(tmp_path / "first", binds) as first:
+        token = install(first)
+        assert describe(first) == {"version": None, "variables": variables}
+        sign_in_and_write(first)
+        deploy_and_roll_back(first)
+        refuse_bad_releases(first)
+        # Installing again, as an upgrade does, keeps the settings.
+        first.run("cp -r /etc/nuntwist .; /srv/app/v1/.domain/install; diff -r {/etc,.}/nuntwist")
+        stop_during_a_job(first)
+        first.run("journalctl | grep exported-secret", status=1)
+    with first:
+        check_site(first, token)
+        first.run("systemctl reload nuntwist")
+        assert json.loads(first.run("nun-db get -d app converted")) == [1, 0]
+        back_up(first)
+        units = first.run(enabled_units)
+    # The second machine would install the same packages, which is the slowest step.
+    binds |= {"/opt/nuntwist": first.written("/opt/nuntwist"), "/saved": first.written("/root")}
+    with Machine(tmp_path / "second", binds) as second:
+        second.run("cp -r /saved/backups /saved/cookies .")
+        second.run(documented("restore-server"))
+        check_site(second, token)
+        assert describe(second) == {"version": 1, "variables": variables}
+        assert second.run(enabled_units) == units
+        repair(second)
+        check_site(second, token)

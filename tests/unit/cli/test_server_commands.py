@@ -1,0 +1,86 @@
+"""What the launcher of a server runs, and which backups ``nun-db restore-server`` accepts."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nuntwist.cli import main
+from nuntwist.cli.domain import launch, restore
+
+
+def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls: list[Any] = []
+    monkeypatch.setattr(os, "execve", lambda *arguments: calls.append(arguments))
+    monkeypatch.setattr(os, "environ", {"NUN_DBS_DIR": "default"})
+    settings = tmp_path / "settings"
+    settings.write_text("export NUN_DBS_DIR=a\\b #c\nNUN_HTTP_ADDR=127.0.0.1:9")
+    (tmp_path / "current").symlink_to("v1")
+    arguments = ["--release", str(tmp_path / "current"), str(settings), "-h", "url", "dbs"]
+    launch.main(arguments)
+    program, command, environment = calls.pop()
+    assert (program, command[-3:]) == (sys.executable, arguments[-3:])
+    assert (environment["NUN_DBS_DIR"], environment["NUN_URL"]) == ("a\\b", "http://127.0.0.1:9")
+    python = tmp_path / "v1" / launch.RELEASE_PYTHON
+    python.parent.mkdir(parents=True)
+    python.touch()
+    launch.main(arguments)
+    assert calls.pop()[0] == str(python)
+
+    settings.write_text("A='secret")
+    with pytest.raises(SystemExit, match=r"settings, line 1: expected NAME=value\.$"):
+        launch.main(arguments)
+    settings.unlink()
+    with pytest.raises(SystemExit, match="There is no"):
+        launch.main(arguments)
+
+
+@pytest.mark.parametrize(
+    ("options", "failing", "message", "has_begun"),
+    [
+        ("--date 2026-01-01", None, "installed already", False),
+        ("--force", None, "accounts-backups/2026-01-02T*.zip", False),
+        ("--force --date 2026-01-01", "--check", "step has failed", False),
+        ("--force --date 2026-01-01", "accounts", "step has failed", False),
+        ("--force --date 2026-01-01", "--prepare", "site is offline", True),
+        ("--force --date 2026-01-01 --allow-missing-files", "--check", "backup 2026-01-01T2", True),
+    ],
+)
+def test_a_restore_begins_only_with_intact_backups_of_one_day(
+    *,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    options: str,
+    failing: str | None,
+    message: str,
+    has_begun: bool,
+) -> None:
+    programs = []
+
+    def run(command: list[str], **_: object) -> subprocess.CompletedProcess[str]:
+        programs.append(command[0])
+        listing = "etc/systemd/system/accounts.service\n"
+        return subprocess.CompletedProcess(command, int(failing in command), listing)
+
+    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(shutil, "which", str)
+    monkeypatch.setattr(restore, "SETTINGS", tmp_path)
+    monkeypatch.setattr(restore, "ACCOUNTS_DATA", tmp_path / "accounts")
+    for kind, suffix in (("nuntwist", "nun"), ("settings", "tar.gz"), ("accounts", "zip")):
+        (tmp_path / f"{kind}-backups").mkdir()
+        for time in ("01T1", "01T2", "02T1"):
+            (tmp_path / f"{kind}-backups/2026-01-{time}.{suffix}").touch()
+    (tmp_path / "accounts-backups/2026-01-02T1.zip").unlink()
+    main(["restore-server", str(tmp_path), *options.split()])
+    assert message in "".join(capsys.readouterr())
+    assert ("systemctl" in programs) == has_begun
