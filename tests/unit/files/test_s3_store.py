@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import boto3
 import pytest
@@ -22,4 +23,5 @@ def store() -> Iterator[FileStore]:
 
 
 class TestS3(FileStoreTests):
-    pass
+    # moto is not thread-safe, so only SeaweedFS can run this test.
+    test_of_concurrent_last_chunks_one_wins: Any = None
