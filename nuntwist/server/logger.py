@@ -77,6 +77,7 @@ _UNSAFE = re.compile(
 _CHATTY = {
     "twisted.internet": LogLevel.warn,
     "twisted.application": LogLevel.warn,
+    "twisted.web.client": LogLevel.warn,
     "log_legacy": LogLevel.warn,
     "autobahn": LogLevel.error,
     AUDIT: LogLevel.warn,

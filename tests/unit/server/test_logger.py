@@ -225,6 +225,12 @@ def test_the_messages_of_twisted_about_ports_appear_only_at_the_level_debug() ->
     assert text in shown("debug", **fields)
 
 
+def test_outgoing_http_connections_appear_only_at_the_level_debug() -> None:
+    namespace = "twisted.web.client._HTTP11ClientFactory"
+    assert shown("info", log_namespace=namespace) == ""
+    assert shown("debug", log_namespace=namespace) != ""
+
+
 def test_the_warnings_of_autobahn_about_clients_appear_only_at_the_level_debug() -> None:
     fields = {"log_namespace": "autobahn.twisted.websocket.Protocol", "log_level": LogLevel.warn}
     assert shown("info", **fields) == ""
