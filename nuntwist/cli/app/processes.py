@@ -54,9 +54,14 @@ class NodeProcess:
         return self._child is not None and self._child.poll() is None
 
     @property
+    def exit_status(self) -> int | None:
+        """The exit status, or the negated number of the fatal signal; None before an exit."""
+        return None if self._child is None else self._child.poll()
+
+    @property
     def was_stuck(self) -> bool:
         """Whether the node has exited because a function could not be interrupted."""
-        return self._child is not None and self._child.poll() == STUCK_STATUS
+        return self.exit_status == STUCK_STATUS
 
     def restart(self, variables: Mapping[str, str], accounts_url: str | None) -> None:
         """Stop the node if it runs, start it, and wait until it is ready.
@@ -130,6 +135,11 @@ class AccountsProcess:
     def is_running(self) -> bool:
         """Whether the server has been started and has not exited."""
         return self._child is not None and self._child.poll() is None
+
+    @property
+    def exit_status(self) -> int | None:
+        """The exit status, or the negated number of the fatal signal; None before an exit."""
+        return None if self._child is None else self._child.poll()
 
     def ensure_running(self, variables: dict[str, str]) -> None:
         """Start the server with an environment, or restart it if that has changed.

@@ -83,6 +83,16 @@ def _interrupt_once(*_: object) -> None:
     raise KeyboardInterrupt
 
 
+def _report_restart(process: str, status: int | None) -> None:
+    # A process that is killed cannot log the reason itself.
+    reason = f"has exited with status {status}"
+    if status is not None and status < 0:
+        reason = f"was killed by signal {-status}"
+    if status == -signal.SIGKILL:
+        reason += " (check whether memory ran out)"
+    remark(f"The {process} {reason}, and starts again.")
+
+
 def addresses(bind: str, port: int) -> tuple[str, str]:
     """Return the address that the node listens on, and the URL at which this machine reaches it.
 
@@ -176,7 +186,7 @@ class _Server:
             the rest of the application works without it.
         """
         if not self._node.is_running:
-            remark("The node has exited, and starts again.")
+            _report_restart("node", self._node.exit_status)
             # Its workers need a moment to notice that, and to release the port.
             time.sleep(POLL_SECONDS)
             self._node.restart(self._environment, self._accounts_url)
@@ -188,7 +198,7 @@ class _Server:
             self._restart_accounts()
 
     def _restart_accounts(self) -> None:
-        remark("The accounts server has exited, and starts again.")
+        _report_restart("accounts server", self._accounts.exit_status)
         try:
             self._accounts.ensure_running(self._accounts_environment)
         except (CliError, OSError) as error:

@@ -54,10 +54,12 @@ def test_a_wildcard_address_is_reached_on_loopback() -> None:
         serve.addresses("example.com", 80)
 
 
-def test_only_a_failure_of_the_node_ends_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_failure_of_the_node_ends_the_server(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     folder = init.TEMPLATES / "accounts"
-    node = Mock()
-    accounts = Mock(is_running=False)
+    node = Mock(exit_status=-9)
+    accounts = Mock(is_running=False, exit_status=1)
     admin = Mock()
     monkeypatch.setattr(os, "environ", dict(SETTINGS))
     monkeypatch.setattr(serve, "time", Mock(monotonic=lambda: 1.0))
@@ -78,6 +80,9 @@ def test_only_a_failure_of_the_node_ends_the_server(monkeypatch: pytest.MonkeyPa
     node.restart.side_effect = CliError("no node")
     with pytest.raises(CliError, match="no node"):
         server.supervise()
+    log = capsys.readouterr().err
+    assert "The accounts server has exited with status 1," in log
+    assert "The node was killed by signal 9 (check whether memory ran out)," in log
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change an owner")
