@@ -11,7 +11,7 @@ RUN ls nuntwist-*.whl || { echo "Copy the wheel of nuntwist beside the Dockerfil
     && twistd --help > /dev/null
 COPY . .
 RUN chmod -R a+rX .
-# Commands in the container, such as `nun-db backup`, find the node at NUN_HTTP_ADDR.
+# Whatever $PORT is, the node also listens on 127.0.0.1:3013, where `nun-db backup` looks for it.
 ENV NUN_DBS_DIR=/data ACCOUNTS_DATA=/data/accounts NUN_HTTP_ADDR=127.0.0.1:3013
 EXPOSE 3013
 # dumb-init reaps orphaned processes. The module gives /data to the user nuntwist, and drops root.
