@@ -24,6 +24,8 @@ from functools import partial
 from multiprocessing.connection import Connection
 from typing import NamedTuple
 
+import psutil
+
 from benchmarks.cluster import lag
 from benchmarks.harness import sets
 from benchmarks.harness.bench import Bench
@@ -277,6 +279,8 @@ def _ping(node: Node, pipe: Connection) -> None:
     # keeps working, and that CPU time would be counted as the latency of a ping.
     pin(0, node.cores or own_cores())
     maximum = Waits(0.0, 0.0, 0)
+    # The node is no child of this process, so `node.memory` would report that it has ended.
+    process = psutil.Process(node.pid)
     with closing_all(node.connect(1)) as (probe,):
         pipe.send(None)
         while not pipe.poll(0.001):
@@ -286,7 +290,7 @@ def _ping(node: Node, pipe: Connection) -> None:
             maximum = Waits(
                 max(maximum.work, work),
                 max(maximum.clock, clock),
-                max(maximum.memory, node.memory()),
+                max(maximum.memory, process.memory_info().rss),
             )
     pipe.send(maximum)
 

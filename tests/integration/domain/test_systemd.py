@@ -71,7 +71,7 @@ def documented(word: str, page: str = "domain.md") -> str:
 
 
 def write_sources(folder: Path) -> None:
-    """Write the application, and two versions of a package for it."""
+    """Write the application, two versions of a package for it, and one that nuntwist refuses."""
     app = folder / "my-app"
     assert main(["init", "--accounts", str(app)]) == 0
     additions = {"functions.py": FUNCTIONS, "rules.toml": RULES, ".env": VARIABLES, "tool": TOOL}
@@ -80,11 +80,11 @@ def write_sources(folder: Path) -> None:
             file.write(text)
     (app / "tool").chmod(0o700)
     (folder / "pip.conf").write_text("[global]\nno-index = 1\nfind-links = /wheels /sources\n")
-    for version in (1, 2):
-        info = f"greeting-{version}.dist-info"
-        metadata = f"Metadata-Version: 2.1\nName: greeting\nVersion: {version}\n"
-        with ZipFile(folder / f"greeting-{version}-py3-none-any.whl", "w") as wheel:
-            wheel.writestr("greeting.py", f"VERSION = {version}")
+    for name, version in (("greeting", 1), ("greeting", 2), ("cronsim", 1)):
+        info = f"{name}-{version}.dist-info"
+        metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+        with ZipFile(folder / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+            wheel.writestr(f"{name}.py", f"VERSION = {version}")
             wheel.writestr(f"{info}/METADATA", metadata)
             wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
             wheel.writestr(f"{info}/RECORD", "")
@@ -157,6 +157,7 @@ def deploy_and_roll_back(machine: Machine) -> None:
 def refuse_bad_releases(machine: Machine) -> None:
     changes = {
         "No matching distribution": "echo absent > requirements.txt",
+        "conflict with those of nuntwist": "echo cronsim==1 > requirements.txt",
         "SyntaxError": "echo '(' >> functions.py",
         "v2 stays active": "sed -i 's/maxLength = 280/maxLength = 2/' rules.toml",
         "v2 is served again": "echo 'assert os.getuid() == 0' >> functions.py",
