@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred
 
@@ -21,12 +21,15 @@ from nuntwist.errors import (
     ErrorKind,
     RequestFailed,
 )
-from nuntwist.files.transfers import FileTransfers
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc.parser import call_of
 from nuntwist.sessions.identity import JobRun
+
+if TYPE_CHECKING:
+    # The file stores need Unix, and `nun-db init`, `types` and `apply` also run on Windows.
+    from nuntwist.files.transfers import FileTransfers
 
 MAX_WAITING: Final = 10_000
 """The maximum number of pending requests of one session."""

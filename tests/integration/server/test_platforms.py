@@ -106,6 +106,16 @@ def test_on_windows_a_subcommand_that_needs_a_node_names_the_supported_systems(w
     assert "needs Linux, macOS or WSL" in sentence
 
 
+def test_on_windows_no_subcommand_fails_with_a_traceback() -> None:
+    ended = on_windows(
+        "from nuntwist.cli import _SUBCOMMANDS, main\n"
+        "print(*[name for name in _SUBCOMMANDS if main([name, '--help'])])"
+    )
+    assert "Traceback" not in ended.stderr
+    refused = "dev serve start accounts backup restore restore-server export import oplog"
+    assert ended.stdout.splitlines()[-1] == refused
+
+
 def test_on_windows_the_client_works_and_an_embedded_node_says_what_it_needs() -> None:
     ended = on_windows(
         "import nuntwist.client, nuntwist.cli.admin, nuntwist.cli.exec, nuntwist.cli.keys\n"
