@@ -14,6 +14,7 @@ from nuntwist.testing import MemoryNode
 from tests.fuzz import wire
 from tests.fuzz.target import nothing_fails
 from tests.fuzz.valid import ROUTES, request
+from tests.support.memory_nodes.rules import Site
 
 HEADERS = [
     b"Host",
@@ -106,6 +107,23 @@ def test_hostile_urls_cause_no_server_error(
     node = wire.http_node()
     for ending in ENDINGS:
         survives(node, request(start + ending, headers, body))
+
+
+def test_hostile_requests_with_the_signature_of_a_file_cause_no_server_error() -> None:
+    site = Site('[keys."f"]\nfile = {}\n')
+
+    def chunk_url() -> bytes:
+        return f"{site.admin.call('upload', key='f', size=3)['url']}&offset=0".encode()
+
+    uploaded = json.loads(site.node.request(b"PUT", b"abc", chunk_url())[1])
+    site.set({"f": {"file": {"receipt": uploaded["receipt"]}}})
+    variants = [(b"", [name + b": " + value]) for name in HEADERS for value in VALUES]
+    variants += [(ending, []) for ending in ENDINGS]
+    for ending, headers in variants:
+        # Each exchange advances the clock, so an earlier signature would expire.
+        file_url = site.admin.call("file_url", key="f")["url"].encode()
+        survives(site.node, request(b"GET " + file_url + ending, headers, b""))
+        survives(site.node, request(b"PUT " + chunk_url() + ending, headers, b"abc"))
 
 
 def test_every_route_in_the_openapi_document_is_fuzzed() -> None:
