@@ -89,8 +89,8 @@ def test_log_indexes_have_no_gaps_and_stamps_never_decrease(
     ops = [op for batch in oplog.read(0) for op in batch]
     assert [op[INDEX] for op in ops] == list(range(1, len(ops) + 1))
     created, set_a, increment, set_b, remove, again = [op[3] for op in ops]
-    # A plain ``set`` gets the same timestamp as the operation before it in its batch.
-    assert created < set_a < increment == set_b < remove == again
+    # A write on the fast path gets the same timestamp as the operation before it in its batch.
+    assert created < set_a == increment == set_b < remove == again
 
 
 # -- a log that refuses writes ---------------------------------------------------------------------

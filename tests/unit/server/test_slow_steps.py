@@ -113,9 +113,9 @@ def test_the_report_of_a_slow_step_names_the_request_without_its_arguments(
     client = node.tcp()
     client.send("use-db shop hush")
     monkeypatch.setattr(dispatch, "unmet_need", lambda *_: process.compute(1.0))
-    client.send("increment hush")
+    client.send("remove hush")
     (line,) = process.end_step()
-    assert "method increment, database shop, client " in line
+    assert "method remove, database shop, client " in line
     assert "hush" not in line
 
 
