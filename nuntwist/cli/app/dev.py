@@ -152,7 +152,11 @@ class _DevServer:
         self._forward_routes()
 
     def _forward_routes(self) -> None:
-        functions = self._admin.functions(self._database)
+        try:
+            functions = self._admin.functions(self._database)
+        except client.NuntwistError:
+            # If the node has exited, ``report`` says so, and the next reload forwards the routes.
+            return
         paths = [function["path"] for function in functions if function["kind"] == "route"]
         self._pages.forward([*paths, "/accounts/*"] if self._accounts_url else paths)
 
@@ -232,8 +236,7 @@ class _DevServer:
             else:
                 reloaded |= files
         if reloaded and self._node.is_running:
-            with suppress(client.NuntwistError):
-                self._forward_routes()
+            self._forward_routes()
             say(printable(f"Reloaded {', '.join(sorted(map(str, reloaded)))}."))
 
     def report(self) -> None:

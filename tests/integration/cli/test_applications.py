@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import httpx
@@ -12,12 +13,15 @@ import psutil
 import pytest
 
 from nuntwist import client
+from nuntwist.cli.app.dev import _DevServer
+from nuntwist.cli.app.processes import PageServer
 from nuntwist.client.testing import TemporaryNode
 from tests.support.documents import ROOT, blocks
 from tests.support.npm import link_packages
 from tests.support.processes.command_line import fetch, is_refused, nun_db, url
 from tests.support.processes.dev import Dev
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
+from tests.support.processes.ports import free_ports
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/applications.md"
 READS_A_KEY = """
@@ -173,6 +177,17 @@ def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder:
         (node,) = psutil.Process(dev.child.pid).children()
         dev.child.kill()
         wait_until(lambda: has_exited(node), "the node ends with dev")
+
+
+def test_dev_survives_a_node_that_exits_as_soon_as_its_page_is_announced(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (port,) = free_ports(1)
+    with closing(_DevServer(folder=folder, database="app", port=port, hosts=())) as server:
+        monkeypatch.setattr(PageServer, "start", lambda _: server.close())
+        server.start()
+        server.report()
+    assert "The node has exited" in capsys.readouterr().err
 
 
 def test_dev_runs_the_accounts_server_only_while_the_rules_use_it(folder: Path) -> None:
