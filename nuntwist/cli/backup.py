@@ -21,7 +21,14 @@ import msgspec
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.cli.archive_files import S3, STANDARD, file_errors, reading, writing
-from nuntwist.cli.classic_client import Refused, RemoteNode, batches, begins_with, word
+from nuntwist.cli.classic_client import (
+    Refused,
+    RemoteNode,
+    batches,
+    begins_with,
+    split_replies,
+    word,
+)
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileBackup, FileRestore, name_missing
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
@@ -593,7 +600,7 @@ def _send_pieces(node: RemoteNode, number: str, data: bytes) -> None:
     pieces = [data[at : at + PIECE] for at in range(0, len(data), PIECE)]
     texts = (base64.b64encode(piece).decode() for piece in pieces)
     response = node.send(";".join(f"restore-write {number} {text}" for text in texts))
-    parts = response.split(";")
+    parts = split_replies(response)
     if parts != ["empty"] * len(pieces):
         # Report the first error; the commands after it fail only because of it.
         refusal = next((part for part in parts if part != "empty"), "")

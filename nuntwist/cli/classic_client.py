@@ -33,7 +33,7 @@ STEP_SECONDS: Final = 60.0
 DROP_SECONDS: Final = 5.0
 BATCH: Final = 200
 """The maximum number of commands in one request."""
-_SHOWN: Final = 200
+_SHOWN: Final = 500
 """The maximum number of characters of an error response to print."""
 _LISTED: Final = re.compile(r"^(\S+) : (\w+)", re.MULTILINE)
 _OTHER_NAME: Final = (62, 64)
@@ -268,6 +268,14 @@ def batches(texts: Iterable[str], size: int) -> Iterator[list[str]]:
 def begins_with(response: str, fixed_text: bytes) -> bool:
     """Whether a response begins with a constant of :mod:`nuntwist.protocol.classic.fixed_texts`."""
     return response.startswith(fixed_text.decode())
+
+
+def split_replies(text: str) -> list[str]:
+    """Split a response without values into the replies to its commands.
+
+    A semicolon before a space is part of an error message, because no reply begins with a space.
+    """
+    return re.split(";(?! )", text)
 
 
 def first_line(text: str) -> str:

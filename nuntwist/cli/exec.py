@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import click
 
-from nuntwist.cli.classic_client import LOGGED_IN, RemoteNode, begins_with, word
+from nuntwist.cli.classic_client import LOGGED_IN, RemoteNode, begins_with, split_replies, word
 from nuntwist.cli.output import CliError, complain, interruptible, printable, say
 from nuntwist.errors import CommandError
 from nuntwist.protocol.classic.fixed_texts import DATABASE_CREATED, INVALID_AUTH, PERMISSION_DENIED
@@ -172,7 +172,7 @@ def parts_of(response: str) -> Iterator[str]:
     for piece in re.split(r"(?<=\n);", response):
         data = _DATA.search(piece) if piece.endswith("\n") else None
         end = len(piece) if data is None else data.start()
-        yield from filter(None, piece[:end].split(";"))
+        yield from filter(None, split_replies(piece[:end]))
         yield from filter(None, [piece[end:]])
 
 

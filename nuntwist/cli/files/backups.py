@@ -17,7 +17,7 @@ from itertools import groupby
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.cli.classic_client import RemoteNode, batches, word
+from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
 from nuntwist.cli.files.backup_folder import BackupFolder
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NuntwistError, counted
@@ -191,6 +191,6 @@ def _write_to(node: RemoteNode, number: str, file: Reference, offset: int, data:
     for response in node.send(";".join(commands)).split("\n;"):
         if (found := _OFFSET.match(response)) is None:
             # Each of the commands has the same error, and errors end without a line break.
-            raise node.refusal(";".join(dict.fromkeys(response.split(";"))))
+            raise node.refusal(split_replies(response)[0])
         offset = int(found[1])
     return offset

@@ -14,12 +14,15 @@ from nuntwist.files.stores import FileStore
 from nuntwist.files.stores.s3 import S3Store
 from nuntwist.storage.snapshots.stores.s3 import connect
 from tests.support.conformance.file_stores import DATA, ID, MIB, FileStoreTests, fill
-from tests.support.file_transfers import RULES, call, download, finish, put, upload
+from tests.support.file_transfers import RULES, call, download, finish, origin, put, upload
+from tests.support.processes.command_line import CREDENTIALS, fetch, nun_db
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import LIMIT, Process, no_trace_of_trouble, wait_until
+from tests.support.processes.ports import free_ports
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.wire import create_with_rules
 from tests.support.processes.workers import on_worker, paused, worker_of
+from tests.support.servers import nats
 from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, Seaweed, objects_under
 
 KILL_AT = """
@@ -172,3 +175,28 @@ def test_a_replica_set_needs_s3_and_continues_after_a_failover(s3: Seaweed, tmp_
         url = call(primary, "file_url", key="f/1")["url"]
         for place in nodes.running:
             assert download(nodes.processes[place], url) == DATA
+
+
+def test_a_node_on_an_engine_refuses_rules_and_backups_with_files_unless_it_has_s3(
+    start: Start, s3: Seaweed, tmp_path: Path
+) -> None:
+    single = start()
+    create_with_rules(single, "d", RULES)
+    upload(single, "f/1", b"sunrise")
+    archive = str(tmp_path / "backup.nun")
+    assert nun_db("--host", origin(single), *CREDENTIALS, "backup", archive).returncode == 0
+    rules = tmp_path / "rules.toml"
+    rules.write_text(RULES)
+    with nats.single(tmp_path) as server:
+        address = f"127.0.0.1:{free_ports(1)[0]}"
+        node = start(variables={"NUN_OPLOG": nats.url_of(server.port), "NUN_TCP_ADDR": address})
+        wait_until(lambda: fetch(node, "/readyz")[0] == 200, "the election")
+        node.create("e")
+        for command in ("restore", archive), ("rules", "set", "-d", "e", str(rules)):
+            assert "set NUN_FILES" in nun_db("--host", origin(node), *CREDENTIALS, *command).stderr
+        assert node.stop() == 0
+        node.variables.update(in_s3(s3))
+        node.start()
+        wait_until(lambda: fetch(node, "/readyz")[0] == 200, "the election")
+        assert nun_db("--host", origin(node), *CREDENTIALS, "restore", archive).returncode == 0
+        assert download(node, call(node, "file_url", key="f/1")["url"]) == b"sunrise"

@@ -401,6 +401,7 @@ def test_a_timeout_or_an_interrupt_is_reported(run: Run, net: Network) -> None:
         ("value a;b;value c\n;value d;e", ["value a;b;value c\n", "value d", "e"]),
         ("value a;b\n;\n", ["value a;b\n", "\n"]),
         ("value a\nb;c\n", ["value a\nb;c\n"]),
+        ("empty;it is full; remove keys;empty", ["empty", "it is full; remove keys", "empty"]),
     ],
 )
 def test_a_response_is_split_into_one_part_per_command(response: str, parts: list[str]) -> None:
