@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.client import Admin, connect
+from nuntwist.client import Admin, NuntwistError, connect
 from tests.support.processes.command_line import fetch, url
 from tests.support.processes.harness import (
     LIMIT,
@@ -193,3 +193,25 @@ def test_an_upgrade_node_by_node_loses_no_write_call_or_job(
                 assert replica.get("reminders/tomorrow") == 1
                 assert replica.get("export/finished") == 1
             no_trace_of_trouble(node.log)
+
+
+def test_new_rules_are_refused_while_a_node_of_the_previous_release_is_connected(
+    tmp_path: Path, previous_release: Path
+) -> None:
+    with Nodes(tmp_path, direct=True) as nodes:
+        nodes.start(0, 1)
+        nodes.wait_until_formed()
+        old_node = nodes.processes[2]
+        old_node.variables["PYTHONPATH"] = str(previous_release)
+        nodes.start(2)
+        nodes.wait_until_formed()
+        primary = nodes.processes[nodes.primary()]
+        primary.create("app")
+        admin = Admin(url(primary), USER, PASSWORD)
+        template = '[keys."notes/{id}"]\nlist = "anyone"\n'
+        array = 'where = [["tags[]"]]'
+        for setting in ("file = {}", array):
+            with pytest.raises(NuntwistError, match=f"older release on {nodes.addresses[2]}"):
+                admin.set_rules("app", template + setting)
+        upgrade(old_node)
+        admin.set_rules("app", template + array)

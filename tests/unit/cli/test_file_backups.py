@@ -12,6 +12,7 @@ import pytest
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
+from tests.support.documents import ROOT
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
 from tests.support.memory_nodes.rules import Site
@@ -63,6 +64,14 @@ def test_every_mode_restores_the_files_of_its_keys(
     assert content(fresh, "photos/1", name) == LARGE
     assert run(*B, "files", "purge", "-d", name.decode()).out == "deleted 0 files, 0 bytes\n"
     assert objects(fresh, name) == ({large} if "--pattern" in options else {large, empty})
+
+
+def test_a_backup_of_the_first_release_with_files_can_be_restored(
+    run: Run, fresh: MemoryNode
+) -> None:
+    archive = ROOT / "tests/recorded/format_versions/backup-with-files/backup"
+    assert run(*B, "restore", str(archive)).err == ""
+    assert content(fresh, "photos/1") == b"sunrise"
 
 
 def test_backups_share_objects_until_none_names_them(
