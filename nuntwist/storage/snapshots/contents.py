@@ -12,6 +12,7 @@ read it through a point-in-time view, so those changes are not in the snapshot.
 
 from __future__ import annotations
 
+import gc
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -130,6 +131,9 @@ def write_base(
     for keys in key_index.slices(key_index.extent(), COPIED_KEYS):
         slices.append(tuple(keys))
         if len(keys) == COPIED_KEYS:
+            # The garbage collector visits a tuple of bytes once, and then ignores it. Visiting all
+            # slices in one later collection would stop the node for 100 ms per million keys.
+            gc.collect(0)
             yield None
     removed = SortedList[bytes]()
     yield from _find_removed(view, slices, removed)

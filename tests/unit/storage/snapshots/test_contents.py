@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import islice, pairwise
@@ -14,7 +15,14 @@ from nuntwist.database.database import SESSION_PREFIX, SnapshotSize, StoredDatab
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.database.view import View
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.snapshots.contents import SLICE, Loader, delta_cost, read_delta, write_base
+from nuntwist.storage.snapshots.contents import (
+    COPIED_KEYS,
+    SLICE,
+    Loader,
+    delta_cost,
+    read_delta,
+    write_base,
+)
 
 
 def entry(key: bytes, value: bytes = b"v") -> LogEntry:
@@ -93,6 +101,14 @@ def test_a_base_ignores_changes_that_are_made_while_it_is_written(
         for key in (b"k%d-new" % (step * 97), b"k%d" % (step * 101), b"k%d" % (10_002 - step)):
             database.store((b"later", 1, 2, 2, SET, 7, key))
     assert writer.entries() == [*sorted(entries), internal]
+
+
+def test_the_copy_of_the_key_index_leaves_no_work_for_a_later_garbage_collection() -> None:
+    writer: Any = Writer()
+    database = holding(numbered(2 * COPIED_KEYS))
+    for _ in write_base(writer, View(database, 1), 4, SnapshotSize()):
+        tracked = gc.get_objects(generation=0)
+        assert COPIED_KEYS not in [len(item) for item in tracked if type(item) is tuple]
 
 
 def test_only_a_few_large_values_are_written_in_each_step() -> None:
