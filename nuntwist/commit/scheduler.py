@@ -7,7 +7,7 @@ turn, each queue gets its own slice of time, so none of them can starve another:
 1. Sessions with a token, the admin and other nodes: first come, first served.
 2. Visitors, and callers that have not logged in: by least time used
    (:mod:`nuntwist.commit.fair_queue`).
-3. WebSocket handshakes: also by least time used. While the other queues are long, only one
+3. TLS and WebSocket handshakes: also by least time used. While the other queues are long, only one
    handshake runs per turn, so that thousands of clients that reconnect after a restart are
    admitted no faster than they can be served.
 
@@ -20,9 +20,13 @@ An attacker can create users for free, and so could run each long task as a diff
 tasks take a fifth of the CPU time, all users at their address are heavy. Short tasks do not count
 towards this, so many ordinary users can share an address.
 
-After a step that has blocked the reactor for ``SLOW_STEP_SECONDS``, no task runs for
+After a step that has blocked the reactor for ``SLOW_STEP_SECONDS``, no request runs for
 ``PEER_SECONDS``. In that time the node exchanges heartbeats and acknowledgements with its peers, so
 a series of slow steps does not add up to a silence that causes an election.
+
+Long tasks leave only a few turns in a second, and so would starve the handshakes. A health check
+over TLS needs a handshake, and clients leave a node that does not respond to it. So after a long
+task, waiting handshakes have priority for a time that is proportional to the length of that task.
 """
 
 from __future__ import annotations
@@ -59,7 +63,11 @@ SHORT_QUEUE: Final = 32
 SLOW_STEP_SECONDS: Final = 0.25
 """A turn that exceeds its deadline by this many seconds contains a slow step."""
 PEER_SECONDS: Final = 0.05
-"""How long all tasks wait after a slow step, so that the primary can renew its lease."""
+"""How long all requests wait after a slow step, so that the primary can renew its lease."""
+LONG_TASK_SECONDS: Final = 0.02
+"""A slice that exceeds its deadline by this many seconds contains a long task."""
+HANDSHAKE_RATIO: Final = 0.5
+"""For how long handshakes have priority after a long task, as a fraction of its length."""
 HEAVY_SHARE: Final = 0.4
 """The share of CPU time that all heavy users (those that have recently used much of it) get
 together while other clients are active."""
@@ -144,6 +152,8 @@ class Scheduler:
         self._last_light: CpuAccount | None = None
         self._light_at = self._other_light_at = self.trusted_at = -math.inf
         self._highest_level = self._paused_until = self._overloaded_at = -math.inf
+        self._handshakes_first_until = -math.inf
+        self._were_visitors_skipped = False
         self._is_unpausing = False
         self._is_serving_peers = False
 
@@ -389,14 +399,44 @@ class Scheduler:
         handshakes = self._handshakes
         if self._end_turn():
             self.open_turn()
-        if may_run_tasks and (self._trusted or visitors.addresses or handshakes.addresses):
+        if handshakes.size and self.seconds() < self._handshakes_first_until:
+            self._run_handshakes_first()
+        elif may_run_tasks and (self._trusted or visitors.addresses or handshakes.addresses):
             self.open_turn()
-            if self._trusted:
+            # A slow step ends the turn. If the visitors lost their slice to one, they run next.
+            if self._trusted and not self._were_visitors_skipped:
                 self._run_trusted()
-            if visitors.addresses and self._may_run_tasks():
+                self._note_long_task()
+            self._were_visitors_skipped = bool(visitors.addresses) and not self._may_run_tasks()
+            if visitors.addresses and not self._were_visitors_skipped:
                 self._run_fairly(visitors, visitors.size)
+                self._note_long_task()
             if handshakes.addresses and self._may_run_tasks():
                 self._run_fairly(handshakes, 1 if self.is_busy else handshakes.size)
+
+    def _note_long_task(self) -> None:
+        """Give the handshakes priority if the slice that has just ended contained a long task."""
+        now = self.seconds()
+        overrun = now - self.deadline
+        if overrun > LONG_TASK_SECONDS:
+            until = now + min(overrun, MAX_CHARGE) * HANDSHAKE_RATIO
+            self._handshakes_first_until = max(self._handshakes_first_until, until)
+
+    def _run_handshakes_first(self) -> None:
+        """Spend this turn's slice on handshakes alone, including those of heavy addresses."""
+        self.open_turn()
+        self._handshakes.unpause()
+        # Leave the turn's deadline as it is. During the peers' time it has expired, which keeps a
+        # request that arrived together with its handshake from running.
+        slice_end = self.seconds() + self.turn_seconds
+        for _ in range(self._handshakes.size):
+            taken = self._handshakes.take(lambda _: False)
+            assert taken is not None
+            account, task, _since = taken
+            with _logger.failuresHandled("unexpected error in a task"):
+                self._run_charged(account, self.seconds(), task)
+            if self.seconds() > slice_end:
+                break
 
     def _may_run_tasks(self) -> bool:
         """Return False during the peers' time, which begins now if this turn had a slow step."""

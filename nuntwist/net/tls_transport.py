@@ -55,6 +55,8 @@ class TlsTransport(TLSMemoryBIOProtocol):
     transport: Any
     queued_input = b""
     _begun = False
+    _has_delivered = False
+    """Whether the wrapped protocol has received any input."""
     _is_paused = False
     """Whether the wrapped protocol has paused reading."""
     _has_task = False
@@ -115,7 +117,9 @@ class TlsTransport(TLSMemoryBIOProtocol):
             return account
         if self._is_proxy:
             return None
-        user = NOT_LOGGED_IN if self._handshakeDone else HANDSHAKES
+        # The first request may be a health check, which must not wait behind the requests of
+        # visitors. So decrypting it counts as a part of the handshake.
+        user = NOT_LOGGED_IN if self._has_delivered else HANDSHAKES
         return self._scheduler.accounts.of(self._address, user)
 
     def _hold(self, data: bytes, *, keep_reading: bool = False) -> None:
@@ -185,6 +189,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
         except SSL.Error:
             failure = Failure()
         if records and not self._aborted:
+            self._has_delivered = True
             began = self._scheduler.seconds()
             self.wrappedProtocol.dataReceived(b"".join(records))
             self._protocol_seconds += self._scheduler.seconds() - began

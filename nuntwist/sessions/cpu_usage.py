@@ -26,7 +26,7 @@ the least recent login are evicted first."""
 NOT_LOGGED_IN: Final = "not logged in"
 """The pseudo-user whose account all callers from an address share until they have logged in."""
 HANDSHAKES: Final = "handshakes"
-"""The pseudo-user whose account is charged for the WebSocket handshakes of an address."""
+"""The pseudo-user whose account is charged for the TLS and WebSocket handshakes of an address."""
 
 Task: TypeAlias = Callable[[], object]
 

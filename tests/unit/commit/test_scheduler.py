@@ -15,6 +15,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.commit.scheduler import CALM_SECONDS, PEER_SECONDS
 from nuntwist.database.queries.query import Selection
 from nuntwist.pipeline.dispatch import Dispatcher
+from nuntwist.sessions.cpu_usage import HANDSHAKES
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
 from tests.support.memory_nodes.busy_node import (
     MS,
@@ -263,3 +264,35 @@ def test_no_queue_runs_in_the_time_of_the_peers_after_a_slow_step(
     busy.clock.advance(10.0)
     intervals = [later - earlier for earlier, later in pairwise(starts)]
     assert intervals == pytest.approx([1.0 + PEER_SECONDS] * 3)
+
+
+def test_a_flood_of_handshakes_has_priority_only_for_a_part_of_a_long_task(busy: Busy) -> None:
+    scheduler = busy.node.node.pipeline.scheduler
+    starts = []
+
+    def long_task() -> None:
+        starts.append(busy.clock.now)
+        busy.clock.spend(0.4)
+
+    for _ in range(3):
+        scheduler.submit(None, long_task)
+    for _ in range(2000):
+        scheduler.submit(scheduler.accounts.of("a", HANDSHAKES), lambda: busy.clock.spend(MS))
+    busy.clock.advance(10.0)
+    intervals = [later - earlier for earlier, later in pairwise(starts)]
+    assert intervals == pytest.approx([0.6, 0.6], abs=10 * MS)
+
+
+def test_slow_steps_of_back_ends_do_not_starve_visitors(busy: Busy) -> None:
+    scheduler = busy.node.node.pipeline.scheduler
+    callers = []
+
+    def slow_step(caller: str) -> None:
+        callers.append(caller)
+        busy.clock.spend(0.4)
+
+    for address in "abc":
+        scheduler.submit(None, lambda: slow_step("back end"))
+        scheduler.submit(scheduler.accounts.of(address), lambda: slow_step("visitor"))
+    busy.clock.advance(10.0)
+    assert callers == ["back end", "visitor"] * 3
