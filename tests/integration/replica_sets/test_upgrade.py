@@ -32,9 +32,16 @@ from tests.support.processes.harness import (
 from tests.support.processes.launcher import clean_environment
 from tests.support.processes.replica_set import Nodes
 
-PREVIOUS_RELEASE = "1e3e9345dc5a3568c2e020689f7544036fef1895"
-"""The commit of release 1.3.0."""
+PREVIOUS_RELEASE = "bf52385ad3ff3d369d1060b8c7d6d266e4083ae9"
+"""The commit of release 1.4.0."""
 HERE = Path(__file__).parent
+RULES = """
+[keys."notes/{id}"]
+read = "anyone"
+list = "anyone"
+where = [["tags[]"]]
+"""
+"""The primary accepts an array in ``where`` only if every node reports that it can read it."""
 FUNCTIONS = """
 from twisted.internet import reactor
 from twisted.internet.task import deferLater
@@ -195,7 +202,7 @@ def test_an_upgrade_node_by_node_loses_no_write_call_or_job(
             no_trace_of_trouble(node.log)
 
 
-def test_new_rules_are_refused_while_a_node_of_the_previous_release_is_connected(
+def test_a_node_of_the_previous_release_joins_and_enforces_the_rules_of_a_new_primary(
     tmp_path: Path, previous_release: Path
 ) -> None:
     with Nodes(tmp_path, direct=True) as nodes:
@@ -208,10 +215,15 @@ def test_new_rules_are_refused_while_a_node_of_the_previous_release_is_connected
         primary = nodes.processes[nodes.primary()]
         primary.create("app")
         admin = Admin(url(primary), USER, PASSWORD)
-        template = '[keys."notes/{id}"]\nlist = "anyone"\n'
-        array = 'where = [["tags[]"]]'
-        for setting in ("file = {}", array):
-            with pytest.raises(NuntwistError, match=f"older release on {nodes.addresses[2]}"):
-                admin.set_rules("app", template + setting)
-        upgrade(old_node)
-        admin.set_rules("app", template + array)
+        admin.set_rules("app", RULES)
+        nodes.wait_until_equal()
+        note = {"tags": ["red"]}
+        with connect(url(old_node), "app", token="tok", timeout=LIMIT) as db:
+            db.set("notes/1", note)
+        nodes.wait_until_equal()
+        with connect(url(old_node), "app", timeout=LIMIT) as visitor:
+            assert visitor.get("notes/1") == note
+            with pytest.raises(NuntwistError) as caught:
+                visitor.get("secret")
+            assert caught.value.kind == "forbidden"
+        no_trace_of_trouble(old_node.log)
