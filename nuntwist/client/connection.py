@@ -320,10 +320,24 @@ class Connection:
 
     def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
         """Try once to move a chunk of a file to or from the current node."""
-        if self._is_ready:
-            return self._http.send(websocket_url(self._url), request, reply)
-        reply(self.error or Unavailable(f"no connection to {self.problem}"))
-        return self._timeout
+        if not self._is_ready:
+            reply(self.error or Unavailable(f"no connection to {self.problem}"))
+            return self._timeout
+        # The chunk may be the only request that can reveal a frozen node.
+        watchdog = self._watchdog
+        watchdog.sent()
+
+        def finish(outcome: object) -> None:
+            watchdog.received(is_response=True)
+            reply(outcome)
+
+        def give_up() -> NuntwistError:
+            # Unlike a request on the WebSocket, an abandoned chunk gets no late response.
+            watchdog.received(is_response=True)
+            return abandon()
+
+        abandon = self._http.send(websocket_url(self._url), request, finish)
+        return give_up
 
     def subscribe(self, subscription: Subscription) -> None:
         """Begin a subscription."""

@@ -116,6 +116,8 @@ export class Connection {
   #slowOpen;
   /** @type {Watchdog | undefined} */
   #watchdog;
+  /** The chunks of uploads that are in flight. @type {Set<AbortController>} */
+  #chunks = new Set();
   /** The requests of `ask`, by id. @type {Map<string, any>} */
   #asked = new Map();
   #lastId = 0;
@@ -250,6 +252,7 @@ export class Connection {
     if (this.ended) return;
     this.ended = error;
     this.#listening.abort();
+    for (const chunk of this.#chunks) chunk.abort();
     this.#disconnect(1000);
     if (status) this.#setStatus(status);
     this.#events.onEnd(error, status === "refused");
@@ -280,6 +283,8 @@ export class Connection {
   /** Open a WebSocket. @param {string} address */
   #dial(address) {
     this.#address = address;
+    // A chunk that was aborted at the disconnect could be retried at the old address.
+    for (const chunk of this.#chunks) chunk.abort();
     const last = this.#unreachable.get(address);
     const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
@@ -363,6 +368,19 @@ export class Connection {
   /** Return the HTTP address of a path on the current node. @param {string} path */
   urlOf(path) {
     return this.#address.replace(/^ws(.*)\/v1\/ws$/, "http$1") + path;
+  }
+
+  /** Track a chunk of an upload, which may be the only request that can reveal a frozen node. It is
+   * aborted when the client reconnects or ends. Returns a function to call when the attempt is over.
+   * @param {AbortController} chunk */
+  trackChunk(chunk) {
+    const watchdog = this.#watchdog;
+    watchdog?.sent();
+    this.#chunks.add(chunk);
+    return () => {
+      watchdog?.received(true);
+      this.#chunks.delete(chunk);
+    };
   }
 
   /** Send an HTTP request to the current node, with the user's token.

@@ -31,11 +31,14 @@ function afterDelayOrAbort(milliseconds, signal, end) {
 }
 
 /** Send one chunk. Returns where to continue, or the `problem` that another attempt may overcome.
- * @param {string} url @param {Blob} body @param {AbortSignal} [signal]
+ * @param {Connection} connection @param {string} path @param {Blob} body
+ * @param {AbortSignal} [signal]
  * @returns {Promise<{offset?: number, receipt?: string, problem?: string}>} */
-async function sendChunk(url, body, signal) {
+async function sendChunk(connection, path, body, signal) {
+  const url = connection.urlOf(path);
   const attempt = new AbortController();
   const cancelTimeout = afterDelayOrAbort(CHUNK_TIMEOUT_MS, signal, () => attempt.abort());
+  const stopTracking = connection.trackChunk(attempt);
   let response;
   let result;
   try {
@@ -45,6 +48,7 @@ async function sendChunk(url, body, signal) {
     return { problem: String(error) };
   } finally {
     cancelTimeout();
+    stopTracking();
   }
   if (response.ok) return result;
   const { status } = response;
@@ -66,8 +70,9 @@ async function sendChunks(connection, ticket, file, { onprogress, signal }) {
   for (;;) {
     if (signal?.aborted) throw abortReason(signal);
     if (connection.ended) throw connection.ended;
-    const url = connection.urlOf(`${ticket.url}&offset=${offset}`);
-    const result = await sendChunk(url, file.slice(offset, offset + chunkBytes), signal);
+    const path = `${ticket.url}&offset=${offset}`;
+    const chunk = file.slice(offset, offset + chunkBytes);
+    const result = await sendChunk(connection, path, chunk, signal);
     const previous = offset;
     offset = result.offset ?? offset;
     if (offset > furthest || result.receipt) {

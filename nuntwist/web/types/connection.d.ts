@@ -123,6 +123,10 @@ export declare class Connection {
     end(status: Status | undefined, error: NuntwistError): void;
     /** Return the HTTP address of a path on the current node. @param {string} path */
     urlOf(path: string): string;
+    /** Track a chunk of an upload, which may be the only request that can reveal a frozen node. It is
+     * aborted when the client reconnects or ends. Returns a function to call when the attempt is over.
+     * @param {AbortController} chunk */
+    trackChunk(chunk: AbortController): () => void;
     /** Send an HTTP request to the current node, with the user's token.
      * @param {string} path @param {RequestInit} [options] */
     fetch(path: string, options?: RequestInit): Promise<Response>;

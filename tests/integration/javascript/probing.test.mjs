@@ -1,4 +1,4 @@
-// The HTTP probe that the client sends before it opens a WebSocket, with a fake network and clock.
+// The HTTP probes with which the client chooses a node, with a fake network and clock.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
@@ -68,4 +68,50 @@ test("browsers other than Firefox send no probe", async (t) => {
   const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
   assert.ok((await page.wait(180)).length > 20);
   assert.deepEqual(page.probed, []);
+});
+
+/** Begin an upload to the node `a`, which ignores chunks. If frozen, it ignores health checks too. */
+async function stalledUpload(t, isFrozen) {
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0", url: ["http://b", "http://a"] });
+  globalThis.WebSocket = class {
+    constructor() {
+      queueMicrotask(() => this.onopen());
+    }
+    send(text) {
+      const result = { user: null, time: 0, url: "/file?ticket", chunk_bytes: 9, version: "1" };
+      this.onmessage({ data: JSON.stringify({ id: JSON.parse(text).id, result }) });
+    }
+    close() {}
+  };
+  globalThis.fetch = async (address, { method, signal }) => {
+    page.probed.push(address);
+    if (address.startsWith("http://a") && (isFrozen || method === "PUT")) {
+      await new Promise((_, reject) => signal.addEventListener("abort", reject));
+    }
+    return { ok: true, status: 200, json: async () => ({ offset: 1, receipt: "r" }) };
+  };
+  await page.wait(1);
+  page.db.upload("photo", new Blob(["a"])).then(
+    (version) => (page.outcome = version),
+    (error) => (page.outcome = error.kind),
+  );
+  return page;
+}
+
+test("an upload leaves a frozen node, although no other request waits", async (t) => {
+  const page = await stalledUpload(t, true);
+  await page.wait(10);
+  assert.equal(page.outcome, "1");
+  page.probed = [];
+  await page.wait(20);
+  assert.deepEqual(page.probed, []);
+});
+
+test("an upload waits for a slow node, until the database is closed", async (t) => {
+  const page = await stalledUpload(t, false);
+  await page.wait(30);
+  assert.equal(page.outcome, undefined);
+  page.db.close();
+  await page.wait(1);
+  assert.equal(page.outcome, "closed");
 });

@@ -141,7 +141,8 @@ class MemoryDatabase(Database):
     """
 
     def __init__(self, node: MemoryNode, name: str = "board", **settings: Any) -> None:
-        self.driver = MemoryDriver(node, Settings(URL, name, **{"token": "tok", **settings}))
+        urls = settings.pop("url", URL)
+        self.driver = MemoryDriver(node, Settings(urls, name, **{"token": "tok", **settings}))
         super().__init__(run_blocking(database.Database.start(self.driver, wait=True)))
 
 

@@ -18,6 +18,7 @@ from nuntwist import client
 from nuntwist.cli import main
 from nuntwist.client import blocking
 from nuntwist.client.network.chunks import HttpConnection
+from nuntwist.client.network.health import HealthCheck
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, MemoryDriver, memory_admin
@@ -142,6 +143,33 @@ def test_a_lasting_failure_ends_an_upload(db: MemoryDatabase, failure: bytes, er
     intercept(db, *[failure] * 100)
     with pytest.raises(error):
         db.upload("photo", b"a", timeout=3)
+
+
+@pytest.mark.parametrize("is_upload", [True, False])
+@pytest.mark.parametrize("is_frozen", [True, False])
+def test_a_transfer_leaves_a_frozen_node_but_not_a_slow_one(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch, is_upload: bool, is_frozen: bool
+) -> None:
+    db = MemoryDatabase(node, url=["http://first", "http://second"])
+    checked: list[str] = []
+
+    def check_health(url: str, check: HealthCheck) -> None:
+        checked.append(url)
+        if "second" in url or not is_frozen:
+            check.receive(b"HTTP/1.1 200")
+
+    monkeypatch.setattr(db.driver, "check_health", check_health)
+    db.upload("photo", b"a")
+    db.driver.run(3)
+    intercept(db, b"")
+    timeout = 10 if is_frozen else 30
+    if is_upload:
+        db.upload("photo", b"a", timeout=timeout)
+    assert db.open_file("photo", timeout=timeout).read() == b"a"
+    assert db.file_url("photo").startswith("http://second" if is_frozen else "http://first")
+    checked.clear()
+    db.driver.run(20)
+    assert checked == []
 
 
 def test_closing_the_database_ends_an_upload(db: MemoryDatabase) -> None:
