@@ -19,6 +19,8 @@ import contextlib
 import faulthandler
 import os
 import random
+import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -92,6 +94,7 @@ from nuntwist.sessions.audit import Audit
 from nuntwist.storage.files import DiskFiles, InThread
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
 
 THREADS = 2
@@ -235,6 +238,9 @@ class NodeService(MultiService):
         self._identity = identity
         file_store = open_store(config.files_location, config)
         self._closing.callback(file_store.close)
+        # A silent bucket must not delay the stop. The store survives a crash at any step, and no
+        # client is left to get the result.
+        is_bucket = config.files_location.startswith("s3://")
         self.node = Node(
             info=NodeInfo(
                 self._address(),
@@ -263,7 +269,7 @@ class NodeService(MultiService):
             fatal=self._end_after_exception,
             time_limit=self._app.time_limit,
             file_store=file_store,
-            in_file_thread=self._threads("files", FILE_THREADS),
+            in_file_thread=self._threads("files", FILE_THREADS, daemon=is_bucket),
         )
 
     def _address(self) -> str:
@@ -326,9 +332,15 @@ class NodeService(MultiService):
 
         return fetch(self._reactor, url)
 
-    def _threads(self, name: str, count: int = THREADS) -> InThread:
-        pool = ThreadPool(0, count, name)
-        self._closing.callback(pool.stop)
+    def _threads(self, name: str, count: int = THREADS, daemon: bool = False) -> InThread:
+        """Create a thread pool. The node's stop waits for its calls, unless ``daemon`` is set."""
+        pool: Any = ThreadPool(0, count, name)
+        if daemon:
+            pool.threadFactory = partial(threading.Thread, daemon=True)
+            stopper = threading.Thread(target=pool.stop, name=f"stopping {name}", daemon=True)
+            self._closing.callback(stopper.start)
+        else:
+            self._closing.callback(pool.stop)
 
         def run(function: Any, *args: Any) -> Deferred[Any]:
             if not pool.started:
@@ -614,6 +626,8 @@ class NodeService(MultiService):
         return Deferred.fromCoroutine(self._stop()) if was_running else succeed(None)
 
     async def _stop(self) -> None:
+        if isinstance(self._storage, DiskStorage):
+            self._storage.begin_stop(time.monotonic)
         supervisor = self._app.supervisor
         if supervisor is not None:
             supervisor.stop_spawning()

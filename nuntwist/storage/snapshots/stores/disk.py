@@ -225,6 +225,11 @@ class DiskStorage:
             error=str(reason.value),
         )
 
+    def begin_stop(self, seconds: Callable[[], float]) -> None:
+        """From now on, give up on a silent bucket. ``seconds`` returns the monotonic time."""
+        if self._copy is not None and self._copy.target is not None:
+            self._copy.target.begin_stop(seconds)
+
     def close(self) -> None:
         """Close the connections to S3. The storage keeps no local files open."""
         if self._copy is not None:

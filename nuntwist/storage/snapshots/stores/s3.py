@@ -48,7 +48,7 @@ from nuntwist.storage.snapshots.stores.manifest import (
 try:
     import boto3
     from botocore.config import Config
-    from botocore.exceptions import BotoCoreError, ClientError
+    from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
 except ImportError:
     raise StartError(
         "S3 needs boto3, which is not installed: install it with: pip install boto3."
@@ -58,6 +58,8 @@ MANIFEST: Final = "manifest"
 CONNECT_SECONDS: Final = 5
 READ_SECONDS: Final = 20
 """A request fails when the S3 server is silent for this long."""
+STOP_SILENCE_SECONDS: Final = 10
+"""A stopping node gives up when a request fails after the server has been silent for this long."""
 DELETED_AT_ONCE: Final = 1_000
 """The maximum number of objects in one DeleteObjects request."""
 
@@ -143,6 +145,43 @@ def reason_of(error: Exception) -> str:
     return _REASONS.get(name) or f"{name}: {error}".splitlines()[0].rstrip(" .:")
 
 
+class CircuitBreaker:
+    """Refuses all requests and retries of a stopping node once the server has proved silent.
+
+    A deadline for the whole stop would also cut off a large upload to a healthy bucket.
+
+    :param seconds: returns the monotonic time. Any thread may call it.
+    """
+
+    def __init__(self, uri: str, seconds: Callable[[], float]) -> None:
+        self._uri = uri
+        self._seconds = seconds
+        self._silent_since = seconds()
+        self._is_waiting = False
+        self._has_tripped = False
+
+    def trip(self) -> None:
+        """Refuse all further attempts."""
+        self._has_tripped = True
+
+    def before_attempt(self, **_: object) -> None:
+        """Handle botocore's ``request-created``; raise StorageUnavailable to refuse the attempt."""
+        if self._has_tripped:
+            raise StorageUnavailable(f"{self._uri} does not respond, and the node is stopping")
+        if not self._is_waiting:
+            self._is_waiting = True
+            self._silent_since = self._seconds()
+
+    def after_attempt(self, response_dict: dict[str, Any] | None, **_: object) -> None:
+        """Handle botocore's ``response-received``, which also reports a lack of response."""
+        # A proxy returns 5xx for a silent server.
+        if response_dict is not None and response_dict["status_code"] < 500:
+            self._is_waiting = False
+            self._silent_since = self._seconds()
+        elif self._seconds() - self._silent_since >= STOP_SILENCE_SECONDS:
+            self.trip()
+
+
 class Prefix:
     """The objects under one prefix of a bucket. All requests raise StorageUnavailable if they still
     fail after their retries.
@@ -157,6 +196,14 @@ class Prefix:
         self._bucket = bucket
         self._root = f"{prefix}/" if prefix else ""
         self._retries = retries
+        self._breaker: CircuitBreaker | None = None
+
+    def begin_stop(self, seconds: Callable[[], float]) -> None:
+        """Put a :class:`CircuitBreaker` in front of all requests, including the running ones."""
+        self._breaker = CircuitBreaker(self.uri(), seconds)
+        events = self._client.meta.events
+        events.register_first("request-created.s3", self._breaker.before_attempt)
+        events.register("response-received.s3", self._breaker.after_attempt)
 
     def uri(self, name: str = "") -> str:
         """Return the URI of an object, or of the prefix if the name is empty."""
@@ -179,7 +226,9 @@ class Prefix:
                     return None
                 try:
                     return response["Body"].read(), str(response["ETag"])
-                except BotoCoreError:
+                except BotoCoreError as error:
+                    if self._breaker is not None and isinstance(error, ReadTimeoutError):
+                        self._breaker.trip()
                     # botocore does not retry a request after its response has started.
                     failures += 1
                     if failures > self._retries:
