@@ -13,11 +13,13 @@ from typing import NoReturn
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
+from twisted.logger import globalLogPublisher
 
 # This must precede the first import of a helper, so that its failed assertions show their values.
 pytest.register_assert_rewrite("tests.support")
 
 from tests.support.cases import CAMPAIGN  # noqa: E402
+from tests.support.log_formats import FORMAT_FAILURES  # noqa: E402
 from tests.support.processes import reaper  # noqa: E402
 from tests.support.processes.ports import free_ports  # noqa: E402
 
@@ -89,6 +91,27 @@ def _no_real_network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
 
     for name in ("bind", "connect", "connect_ex"):
         monkeypatch.setattr(socket.socket, name, refuse)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    """Read the logs of child processes before ``tmp_path`` is deleted."""
+    folder = getattr(item, "funcargs", {}).get("tmp_path")
+    if folder is not None and item.get_closest_marker("integration"):
+        # These are the logs of a ``TemporaryNode``, and of nodes that have no ``Launcher``.
+        for name in ("node.log", "log", "screen"):
+            for path in (*folder.glob(name), *folder.glob(f"*/{name}")):
+                FORMAT_FAILURES.follow(path)
+    FORMAT_FAILURES.scan_files()
+
+
+@pytest.fixture(autouse=True)
+def _log_events_can_be_formatted() -> Generator[None]:
+    """Fail any test during which this process or a child logs an event with a wrong format."""
+    globalLogPublisher.addObserver(FORMAT_FAILURES)
+    yield
+    if messages := FORMAT_FAILURES.take():
+        pytest.fail(messages[0])
 
 
 @pytest.fixture

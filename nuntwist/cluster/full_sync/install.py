@@ -97,8 +97,8 @@ class Installer:
             counters.tails_cut += 1
             counters.entries_cut += lost
         _logger.info(
-            "full sync installed, up to log entry {index}; {told} watched keys had another value"
-            " before",
+            "full sync installed, up to log entry {index}; {notified} watched keys had another"
+            " value before",
             index=position.index,
             notified=notified,
         )

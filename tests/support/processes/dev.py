@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
+from tests.support.log_formats import FORMAT_FAILURES
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 
@@ -33,6 +34,7 @@ class Dev:
         self._folder = folder
         self._output = folder.with_suffix(".log")
         self._output.write_text("")
+        FORMAT_FAILURES.follow(self._output)
         self._position = 0
         environment = clean_environment()
         environment.pop("PYTHONPATH", None)

@@ -26,6 +26,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from tests.support.log_formats import FORMAT_FAILURES
 from tests.support.processes.forkserver import CAN_FORK, fork_node
 from tests.support.processes.forkserver import ROOT as ROOT
 from tests.support.processes.launcher import (
@@ -88,6 +89,7 @@ def run_to_end(
         text=True,
         timeout=LIMIT,
     )
+    FORMAT_FAILURES.scan(done.stdout + done.stderr)
     return done.returncode, done.stdout, done.stderr
 
 
@@ -150,6 +152,10 @@ class Process(Launcher):
         arguments = [*NODE_ARGUMENTS, *self.options]
         if self._before or not CAN_FORK or not all(name.startswith("NUN_") for name in given):
             self.spawn([*self._before, *twistd(self.setup), *arguments], environment)
+            code = Path(environment["PYTHONPATH"])
+            if code != ROOT and (code / "nuntwist").is_dir():
+                # The log events of an earlier release cannot be fixed.
+                FORMAT_FAILURES.ignore(self.log_path)
             return
         self.new_log().close()
         self.child = fork_node(arguments, environment, self.directory, self.log_path, self.setup)

@@ -16,6 +16,7 @@ from typing import IO
 
 import psutil
 
+from tests.support.log_formats import FORMAT_FAILURES
 from tests.support.processes.forkserver import ROOT, Forked
 
 LIMIT = 60.0
@@ -96,6 +97,7 @@ class Launcher:
     def new_log(self) -> IO[bytes]:
         """Increment ``starts``, and open a new log file for the output of the next process."""
         self.starts += 1
+        FORMAT_FAILURES.follow(self.log_path)
         return self.log_path.open("wb")
 
     def spawn(
