@@ -443,6 +443,8 @@ class Scheduler:
         if not self._is_serving_peers and self.seconds() > self.deadline + SLOW_STEP_SECONDS:
             self._is_serving_peers = True
             self.call_later(PEER_SECONDS, self._resume_tasks)
+            # The slow step may have run as soon as its input arrived, outside any queue.
+            self._note_long_task()
         return not self._is_serving_peers
 
     def _resume_tasks(self) -> None:

@@ -296,3 +296,13 @@ def test_slow_steps_of_back_ends_do_not_starve_visitors(busy: Busy) -> None:
         scheduler.submit(scheduler.accounts.of(address), lambda: slow_step("visitor"))
     busy.clock.advance(10.0)
     assert callers == ["back end", "visitor"] * 3
+
+
+def test_handshakes_also_run_first_after_a_slow_step_that_was_never_queued(busy: Busy) -> None:
+    scheduler = busy.node.node.pipeline.scheduler
+    order = []
+    scheduler.run_soon(None, lambda: busy.clock.spend(0.4))
+    scheduler.submit(None, lambda: order.append("request"))
+    scheduler.submit(scheduler.accounts.of("a", HANDSHAKES), lambda: order.append("handshake"))
+    busy.clock.advance(1.0)
+    assert order == ["handshake", "request"]
