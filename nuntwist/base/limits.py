@@ -53,14 +53,16 @@ class Memory:
     :param limit: the bytes beyond which writes may not add data; 0 for unlimited.
     :ivar room: the bytes that are left; negative above the limit.
     :ivar reserved: the part of the limit that visitors may not fill.
+    :ivar responses: the part of the used memory that holds clients' responses for retries.
     """
 
-    __slots__ = ("limit", "reserved", "room")
+    __slots__ = ("limit", "reserved", "responses", "room")
 
     def __init__(self, limit: int = 0) -> None:
         self.limit = limit
         self.reserved = limit * (100 - VISITOR_PERCENT) // 100
         self.room = limit or _NO_LIMIT
+        self.responses = 0
 
     @property
     def used(self) -> int:
@@ -91,10 +93,11 @@ class Usage:
     :ivar keys: how many keys have a value, without internal keys.
     :ivar size: bytes of these keys and their values.
     :ivar internal: the estimated memory of the internal keys, which the quota does not count.
+    :ivar responses: the part of ``internal`` that holds clients' responses for retries.
     :ivar memory: the node's memory estimate, which includes this database.
     """
 
-    __slots__ = ("has_quota", "internal", "keys", "memory", "quota", "size")
+    __slots__ = ("has_quota", "internal", "keys", "memory", "quota", "responses", "size")
 
     def __init__(self, quota: Quota = UNLIMITED) -> None:
         self.quota = quota
@@ -102,6 +105,7 @@ class Usage:
         self.keys = 0
         self.size = 0
         self.internal = 0
+        self.responses = 0
         self.memory = Memory()
 
     def move_to(self, memory: Memory) -> None:
@@ -109,8 +113,15 @@ class Usage:
         previous one."""
         own = self.keys * KEY_MEMORY + self.size + self.internal
         self.memory.room += own
+        self.memory.responses -= self.responses
         self.memory = memory
         memory.room -= own
+        memory.responses += self.responses
+
+    def note_responses(self, memory: int) -> None:
+        """Account for ``memory`` more bytes, or fewer, of responses that are saved for retries."""
+        self.responses += memory
+        self.memory.responses += memory
 
     def grow(self, keys: int, memory: int) -> None:
         """Account for writes that have created ``keys`` new keys, and have added ``memory`` bytes

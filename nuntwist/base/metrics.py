@@ -121,6 +121,9 @@ class Counters:
     transfers_refused: int = _event("file_queue_refusals", "Transfers refused as too many waited.")
     accounts_failed: int = _event("accounts_proxy_failures", "Failed requests for accounts.")
     resumes_failed: int = _event("resume_failures", "Failed log reads for a resuming client.")
+    sessions_forgotten_early: int = _event(
+        "sessions_forgotten_early", "Sessions whose saved responses were dropped to make room."
+    )
     sessions_expired: int = _event(
         "sessions_expired", "Sessions whose saved responses have expired."
     )

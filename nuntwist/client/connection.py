@@ -596,6 +596,7 @@ class Connection:
         # omit the parameter, which would slow the node down.
         self.requests.marks_backlog = outcome.outbox and outcome.rights == "rules"
         self.requests.allows_late_retries = outcome.late_retries
+        self.requests.retry_token = outcome.retry_token
         if self._is_ready:
             return
         self._is_ready = True

@@ -87,6 +87,7 @@ class Request:
     :ivar id: the JSON-RPC id of the attempt in flight; 0 while the request is queued.
     :ivar once: the sequence number of a write; 0 until it is assigned, and then constant.
     :ivar sent_at: when it was first sent; None if no attempt can have run.
+    :ivar retry_token: the token of the login that preceded ``sent_at``.
     """
 
     method: str
@@ -102,6 +103,7 @@ class Request:
     id: int = 0
     once: int = 0
     sent_at: float | None = None
+    retry_token: str = ""
 
     @property
     def may_be_done(self) -> bool:
@@ -147,6 +149,7 @@ class Requests:
     :ivar marks_backlog: whether writes that were queued while offline are sent with the parameter
         ``backlog``.
     :ivar allows_late_retries: whether the node accepts ``age_ms``; version 1.3.0 does not.
+    :ivar retry_token: the token of the present login; empty on a node of release 1.4.0.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
 
@@ -156,6 +159,7 @@ class Requests:
         self.message_limit: int | None = None
         self.marks_backlog = False
         self.allows_late_retries = False
+        self.retry_token = ""
         self.is_paused = False
         # The requests that are QUEUED or EARLY, in order.
         self._waiting: OrderedDict[Request, None] = OrderedDict()
@@ -282,6 +286,8 @@ class Requests:
         answered = next(iter(self._numbers), once) - 1
         again = request.sent_at is not None
         params = {**request.params, "once": once, "answered": answered, "again": again}
+        if again and request.retry_token and self.retry_token:
+            params["retry_token"] = request.retry_token
         if is_late:
             params["age_ms"] = round(age * 1000)
         if request.is_backlog and self.marks_backlog:
@@ -312,12 +318,15 @@ class Requests:
         request.state = state
         if request.sent_at is None:
             request.sent_at = self._seconds()
+            request.retry_token = self.retry_token
         self._sent[request_id] = request
         self._send(text)
         return True
 
     def _refuse(self, request: Request, error: NuntwistError) -> bool:
         self._dequeue(request)
+        if request.may_be_done:
+            error = OutcomeUnknown(f"the write may have been done, and cannot be retried: {error}")
         request.reply(error)
         return False
 

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias
 
 from nuntwist.base.heap import permanent_dicts
-from nuntwist.base.limits import Usage
-from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry
+from nuntwist.base.limits import INTERNAL_KEY_MEMORY, Usage
+from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.expired_sessions import EXPIRED_PREFIX, ExpiredSessions
 from nuntwist.database.files import FILE_PREFIX, StoredFiles, named_file
 from nuntwist.database.jobs import StoredJobs
@@ -53,6 +53,9 @@ RESERVED_NAMES = frozenset((ALL_USERS, SIGNED))
 """Names that no user can have."""
 SESSION_PREFIX = b"$$session_"
 """Prefix of the saved responses for retried writes (:mod:`nuntwist.pipeline.idempotency`)."""
+RESTORED = SESSION_PREFIX + b"restored"
+"""The key that records the log index of the last restore, before which writes have no saved
+responses. An empty value stands for the log index of the key itself."""
 LIFETIME_PREFIX = b"$$lifetime_"
 """Prefix of the records of a key's expiry and owner (:mod:`nuntwist.database.lifetimes`)."""
 MEMBERS_KEY = b"$$members"
@@ -124,6 +127,11 @@ class SnapshotSize:
     is_sorted: bool = True
 
 
+def user_of_session(key: bytes) -> bytes:
+    """Return the visitor in a key ``$$session_USER/NAME``; empty for other clients' sessions."""
+    return key[len(SESSION_PREFIX) :].rpartition(b"/")[0]
+
+
 def is_secret(key: bytes) -> bool:
     """Whether a key's value must never be shown: token hashes, signing keys and link tokens."""
     if key in (TOKEN_KEY, SIGNING_KEYS, ANONYMOUS_KEY):
@@ -156,7 +164,7 @@ class StoredDatabase:
         (``SESSION_PREFIX``), least recently written first. It is an OrderedDict because a plain
         dict is slow to find its first key after many removals.
     :ivar session_bytes: the sum of the sizes in ``sessions``.
-    :ivar visitor_sessions: each visitor's keys in ``sessions``, named ``$$session_USER/NAME``.
+    :ivar visitor_sessions: each visitor's keys in ``sessions``, in the same order.
     :ivar expired_sessions: for sessions whose saved responses have expired, which of their writes
         have already run.
     :ivar usage: its size, for the quota and the memory limit.
@@ -189,7 +197,7 @@ class StoredDatabase:
     links: LinkState | None = None
     sessions: OrderedDict[bytes, int] = field(default_factory=OrderedDict)
     session_bytes: int = 0
-    visitor_sessions: dict[bytes, set[bytes]] = field(default_factory=dict)
+    visitor_sessions: dict[bytes, list[bytes]] = field(default_factory=dict)
     expired_sessions: ExpiredSessions = field(default_factory=ExpiredSessions)
     scans: list[OpenView] = field(default_factory=list)
     usage: Usage = field(default_factory=Usage)
@@ -354,15 +362,16 @@ class StoredDatabase:
     def sort_by_age(self) -> None:
         """Sort ``sessions``, ``conflicts`` and ``resolved`` by log index, as a snapshot does not
         keep their order."""
-        for key in sorted(self.sessions, key=self._age):
+        for key in sorted(self.sessions, key=self.index_of):
             self.sessions.move_to_end(key)
-        for pending in self.conflicts.values():
-            pending.sort(key=self._age)
-        in_order = sorted(self.conflicts.items(), key=lambda item: self._age(item[1][0]))
+        for keys in (*self.visitor_sessions.values(), *self.conflicts.values()):
+            keys.sort(key=self.index_of)
+        in_order = sorted(self.conflicts.items(), key=lambda item: self.index_of(item[1][0]))
         self.conflicts = dict(in_order)
-        self.resolved = dict.fromkeys(sorted(self.resolved, key=self._age))
+        self.resolved = dict.fromkeys(sorted(self.resolved, key=self.index_of))
 
-    def _age(self, key: bytes) -> int:
+    def index_of(self, key: bytes) -> int:
+        """Return the log index of a key's entry or tombstone; 0 if there is none."""
         entry = self.find(key)
         return 0 if entry is None else entry[INDEX]
 
@@ -384,7 +393,7 @@ class StoredDatabase:
             # The keys of a visitor's saved responses could have this prefix too, depending on the
             # user id. Those keys always contain a slash, which tells them apart.
             self.expired_sessions.update(key, value)
-        elif key.startswith(SESSION_PREFIX):
+        elif key.startswith(SESSION_PREFIX) and key != RESTORED:
             self._index_session(key, value)
         elif key.startswith(JOB_PREFIX):
             self.jobs.apply(entry)
@@ -394,12 +403,21 @@ class StoredDatabase:
             self.rules = value
 
     def _index_session(self, key: bytes, value: bytes | None) -> None:
-        self.session_bytes += len(value or b"") - self.sessions.pop(key, 0)
+        was_stored = key in self.sessions
+        growth = len(value or b"") - self.sessions.pop(key, 0)
+        self.session_bytes += growth
         if value is not None:
             self.sessions[key] = len(value)
-        if user := key[len(SESSION_PREFIX) :].rpartition(b"/")[0]:
-            own = self.visitor_sessions.setdefault(user, set())
-            (own.discard if value is None else own.add)(key)
+        # The sessions in `$admin` belong to forwarding nodes, which are not evicted for memory.
+        if self.number != ADMIN_ID:
+            added_keys = (value is not None) - was_stored
+            self.usage.note_responses(growth + added_keys * (INTERNAL_KEY_MEMORY + len(key)))
+        if user := user_of_session(key):
+            own = self.visitor_sessions.setdefault(user, [])
+            if was_stored:
+                own.remove(key)
+            if value is not None:
+                own.append(key)
             if not own:
                 del self.visitor_sessions[user]
 

@@ -1,4 +1,4 @@
-"""What a database remembers of the sessions whose saved responses have expired.
+"""What a database remembers of the sessions whose saved responses were dropped.
 
 Of each such session it keeps a hash of the name, and the lowest sequence number that has not run.
 So a late retry is refused, whatever the client's clock says, and a write that has not run is
@@ -8,9 +8,8 @@ The records are stored in numbered *chunks*. Each is a key whose value is the JS
 ``{HASH: NUMBER, ...}``. Records are added to the newest chunk, and the oldest chunk is removed when
 there are too many.
 
-Sessions that were evicted, or lost in a restore, have no record. A *horizon* stands for them: the
-time up to which writes may have run without leaving a record. The database and each visitor can
-have one. It is stored like a record, under :func:`horizon_name`, in milliseconds since 1970.
+A *horizon* stands for sessions that have no record (:mod:`nuntwist.pipeline.session_eviction`). The
+database and each visitor can have one, which is stored like a record.
 """
 
 from __future__ import annotations
@@ -29,67 +28,84 @@ FULL_CHUNKS: Final = 400
 """How many chunks are kept besides the newest. They hold at least 100,000 records."""
 CHUNK_VERSION: Final = 1
 """The version of a chunk's key. Release 1.3.0 stores no horizons, and writes the version 0."""
+_RECORD_BYTES: Final = 22
+_HORIZON: Final = b"horizon index "
+_HORIZON_TIME: Final = b"horizon "
 
 _decode = json.Decoder(dict[str, int]).decode
 
 
 class ExpiredSessions:
     """The records of one database's expired sessions, decoded from the keys (chunks) that store
-    them."""
+    them.
+
+    :ivar size: the approximate bytes of the stored records.
+    """
 
     def __init__(self) -> None:
         self._chunks: dict[int, dict[str, int]] = {}
+        self.size = 0
 
     def update(self, key: bytes, value: bytes | None) -> None:
         """Update the records after a key that stores a chunk of them was set, or removed (``value``
         is None)."""
         chunk_number = int(key.removeprefix(EXPIRED_PREFIX))
-        if value is None:
-            self._chunks.pop(chunk_number, None)
-        else:
-            self._chunks[chunk_number] = _decode(value)
+        self.size -= _RECORD_BYTES * len(self._chunks.pop(chunk_number, ()))
+        if value is not None:
+            records = self._chunks[chunk_number] = _decode(value)
+            self.size += _RECORD_BYTES * len(records)
 
     def next_number(self, session_key: bytes) -> int:
         """Return the lowest sequence number that a session may use; 1 if it has no record."""
-        digest = _hash(session_key)
-        return max((chunk[digest] for chunk in self._chunks.values() if digest in chunk), default=1)
+        return self._find(session_key) or 1
 
     def horizon(self, user: bytes) -> int:
         """Return the stored horizon of a visitor, or of the database if ``user`` is empty."""
-        return self.next_number(horizon_name(user))
+        return self._find(_HORIZON + user)
+
+    def horizon_time(self, user: bytes) -> int:
+        """Return the horizon that release 1.4.0 has stored for a visitor or the database. It is in
+        milliseconds since 1970; 0 if there is none."""
+        return max(self._find(_HORIZON_TIME), self._find(_HORIZON_TIME + user))
 
     @property
-    def newest_key(self) -> bytes:
-        """The key of the chunk that was written last, or else of the first one to be written."""
-        return _key(max(self._chunks, default=0))
+    def chunk_count(self) -> int:
+        """The number of chunks."""
+        return len(self._chunks)
 
     @property
-    def key_after_removed(self) -> bytes | None:
-        """The key of the oldest chunk, if earlier chunks have been removed."""
-        oldest = min(self._chunks, default=0)
-        return _key(oldest) if oldest else None
+    def oldest_key(self) -> bytes:
+        """The key of the oldest chunk."""
+        return _key(min(self._chunks, default=0))
 
-    def changes_to_add(self, next_numbers: dict[bytes, int]) -> list[tuple[bytes, bytes | None]]:
-        """Return the keys and values that store new records. A value of None removes its key.
+    @property
+    def has_dropped_chunks(self) -> bool:
+        """Whether records have been removed."""
+        return bool(self._chunks) and 0 not in self._chunks
+
+    def chunk_with(
+        self, next_numbers: dict[bytes, int], horizons: dict[bytes, int]
+    ) -> tuple[bytes, bytes]:
+        """Return the key and the value of the chunk that stores new records.
 
         :param next_numbers: for each session's key, the lowest sequence number among its writes
-            that have not run; for each name of a horizon, its time.
+            that have not run.
+        :param horizons: the new horizons by visitor; the empty name stands for the database.
         """
+        added = {_hash(key): number for key, number in next_numbers.items()}
+        added |= {_hash(_HORIZON + user): index for user, index in horizons.items()}
         newest = max(self._chunks, default=0)
-        records = self._chunks.get(newest, {})
-        if len(records) >= CHUNK_RECORDS:
+        records = dict(self._chunks.get(newest, {}))
+        if len(records) >= CHUNK_RECORDS and not added.keys() <= records.keys():
             newest += 1
             records = {}
-        added = {_hash(key): number for key, number in next_numbers.items()}
-        added = {digest: max(number, records.get(digest, 0)) for digest, number in added.items()}
-        changes: list[tuple[bytes, bytes | None]] = [(_key(newest), json.encode(records | added))]
-        changes += [(_key(old), None) for old in sorted(self._chunks) if old < newest - FULL_CHUNKS]
-        return changes
+        for digest, number in added.items():
+            records[digest] = max(number, records.get(digest, 0))
+        return _key(newest), json.encode(records)
 
-
-def horizon_name(user: bytes) -> bytes:
-    """Return the name of a visitor's horizon, or of the database's if ``user`` is empty."""
-    return b"horizon " + user
+    def _find(self, name: bytes) -> int:
+        digest = _hash(name)
+        return max((chunk[digest] for chunk in self._chunks.values() if digest in chunk), default=0)
 
 
 def _hash(session_key: bytes) -> str:

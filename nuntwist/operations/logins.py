@@ -144,6 +144,7 @@ class Logins:
             rights = b"rules" if principal.is_visitor else session.identity.policy.text
             name = session.identity.idempotency_name(session.identity.name)
             saved = None if name is None else self.idempotency.find(database, name)
+            session.identity.note_login(self.journal.visible)
             return LoggedIn(
                 resumed=saved is not None,
                 time=int(self.access.clock.wall() * 1000.0),
@@ -152,6 +153,7 @@ class Logins:
                 rights="rwix *" if rights is None else rights.decode("utf-8", "replace"),
                 outbox=True,
                 late_retries=True,
+                retry_token=self.idempotency.retry_token(database, self.journal.visible),
                 roles=[role.decode() for role in principal.roles] if principal.is_visitor else None,
                 token=new_token,
             )

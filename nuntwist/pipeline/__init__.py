@@ -29,6 +29,8 @@ In reading order:
 - ``blocking``        calls that wait: for password hashing, the disk, a majority or the primary
 - ``long_responses``    sends the classic ``keys`` listing of a large database in slices
 - ``idempotency``     makes retried writes run once, and in order
+- ``saved_responses``   the responses of one session, as the idempotency table stores them
+- ``session_eviction``  forgets sessions of that table, and records what was forgotten
 - ``response_expiry``   drops the responses that were saved for retries, after an hour
 - ``revocation``      ends sessions and watches that are no longer allowed
 - ``arbitration``     sends conflicts to the clients that resolve them

@@ -44,6 +44,9 @@ only if the session's login and the method justify its size."""
 _NOT_SHORT: Final = Error(
     ErrorKind.TOO_LARGE, b"this request may have at most %d bytes" % MAX_SHORT_MESSAGE
 )
+_RETRY_WITHOUT_LOGIN: Final = Error(
+    ErrorKind.OUTCOME_UNKNOWN, b"this write may have been applied; log in to retry it"
+)
 _ADMIN = int(Needs.ADMIN)
 _DATABASE = int(Needs.DATABASE)
 _ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
@@ -120,6 +123,9 @@ class Dispatcher:
         refusal = journal.refusal if needs_log else journal.not_primary
         if journal.staleness is Staleness.STARTING and _needs_current_state(session, operation):
             outcome = NOT_CAUGHT_UP
+        elif outcome is not None and call.numbering is not None and call.numbering.again:
+            # The session has lost its login, but an earlier copy of the write had one.
+            outcome = _RETRY_WITHOUT_LOGIN
         elif outcome is None and operation.writes and refusal is not None:
             outcome = journal.log.forwarder.refusal(operation, refusal)
         elif outcome is None:

@@ -3,8 +3,7 @@
 A response can hold the result of a function, so it must not stay in snapshots and backups for ever.
 The primary drops responses with ordinary log entries, in slices.
 
-- The key that stores a client's responses is removed. The same batch records which of its sequence
-  numbers have run (:mod:`nuntwist.database.expired_sessions`).
+- A client's session is forgotten (:mod:`nuntwist.pipeline.session_eviction`).
 - The key that stores the responses to a node that forwards writes stays, because that node's next
   request would fail without it. Each of its results is replaced by the error ``outcome_unknown``.
 
@@ -22,28 +21,21 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, STAMP, LogEntry, stamp_at
+from nuntwist.base.log_entry import ADMIN_ID, SET, STAMP, LogEntry, stamp_at
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SESSION_PREFIX, StoredDatabase
-from nuntwist.database.expired_sessions import CHUNK_VERSION
-from nuntwist.pipeline.idempotency import (
-    KEEP_SECONDS,
-    RESTORED,
-    UNKNOWN,
-    IdempotencyTable,
-    SavedResponses,
-    decode_responses,
-    encode_results,
-)
+from nuntwist.pipeline.idempotency import UNKNOWN, IdempotencyTable
+from nuntwist.pipeline.saved_responses import SavedResponses, decode_responses, encode_results
+from nuntwist.pipeline.session_eviction import AT_ONCE
 from nuntwist.pipeline.state_machine import StateMachine
 
 CHECK_SECONDS: Final = 60.0
 """The time between two checks for expired responses."""
-AT_ONCE: Final = 50
-"""How many sessions are handled before other work may run."""
+KEEP_SECONDS: Final = 3_600.0
+"""The seconds after a session's last write for which its responses are kept for retries."""
 
 
 class ResponseExpiry(NodePart):
@@ -115,30 +107,17 @@ class ResponseExpiry(NodePart):
     def _drop(self, database: StoredDatabase, keys: Sequence[bytes]) -> None:
         """Drop the saved responses that are stored under the given keys, in one batch of log
         entries."""
-        changes: list[tuple[bytes, bytes | None]] = []
-        next_numbers: dict[bytes, int] = {}
+        of_clients = []
         for key in keys:
-            value = database.value(key) or b""
-            if key == RESTORED:
-                changes.append((key, None))
-            elif database.number == ADMIN_ID and key.removeprefix(SESSION_PREFIX).isdigit():
+            if database.number == ADMIN_ID and key.removeprefix(SESSION_PREFIX).isdigit():
+                value = database.value(key) or b""
                 if (emptied := _without_results(decode_responses(value))) != value:
-                    changes.append((key, emptied))
+                    self._state.change(database, SET, key, emptied)
             else:
-                next_numbers[key] = decode_responses(value).next_number
-                changes.append((key, None))
-        if next_numbers or RESTORED in keys:
-            # First record which sequence numbers the expired sessions have used, and only then
-            # remove their responses. Without that record, a late retry could run a second time.
-            records = next_numbers | self._table.horizons_to_store(database, keys)
-            for key, chunk in database.expired_sessions.changes_to_add(records):
-                if chunk is None:
-                    self._state.change(database, REMOVE, key)
-                else:
-                    self._state.change(database, SET, key, chunk, CHUNK_VERSION)
-        for key, new_value in changes:
-            self._state.change(database, REMOVE if new_value is None else SET, key, new_value)
-        self._counters.sessions_expired += len(next_numbers)
+                of_clients.append(key)
+        if of_clients:
+            self._table.eviction.forget(database, of_clients)
+        self._counters.sessions_expired += len(of_clients)
         self._scheduler.open_turn()
 
 

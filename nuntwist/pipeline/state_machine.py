@@ -104,7 +104,9 @@ class StateMachine:
             raise
         return entry
 
-    def set_coalesced(self, database: StoredDatabase, key: bytes, value: bytes) -> None:
+    def set_coalesced(
+        self, database: StoredDatabase, key: bytes, value: bytes, version: int = 0
+    ) -> None:
         """Set an internal key, and log only the last value that it gets in the current batch.
 
         That value gets the log index of the first one, so it can precede changes that it describes.
@@ -118,7 +120,8 @@ class StateMachine:
             entry = None
             if old is not None and old[KIND] == SET:
                 entry = self._journal.amend(old, value)
-            self._store(database, entry or self._journal.add(SET, database.number, key, value))
+            entry = entry or self._journal.add(SET, database.number, key, value, version)
+            self._store(database, entry)
         except Exception as error:
             self._journal.interrupted(error)
             raise

@@ -66,6 +66,8 @@ class Identity:
     :ivar principal: its identity in that database.
     :ivar name: its public name, a hash of the secret session name in its login; empty if none.
     :ivar owner: its name plus the address of its node; stored as the owner of its ephemeral keys.
+    :ivar login_index: the visible log index at its last JSON login; None without one. A write that
+        is first sent after that login can only run at a higher log index.
     :ivar tokens: its signed tokens, by database.
     :ivar job_run: the execution of a background job that uses this session; None for all other
         sessions.
@@ -83,6 +85,7 @@ class Identity:
     owner: bytes = b""
     tokens: dict[StoredDatabase, SignedToken] = field(default_factory=dict)
     job_run: JobRun | None = None
+    login_index: int | None = None
 
     @property
     def admin(self) -> bool:
@@ -94,6 +97,10 @@ class Identity:
         """The IP address whose ``growth`` limit (on the data that visitors may add) is charged for
         this session's writes; empty if no address is charged."""
         return self.address if self.principal.is_visitor else self._acts_for
+
+    def note_login(self, index: int | None) -> None:
+        """Record the log index at which the client has logged in."""
+        self.login_index = index
 
     def idempotency_name(self, name: bytes) -> bytes | None:
         """Return the name under which this session's responses are saved, so that a retried write

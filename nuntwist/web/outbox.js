@@ -314,8 +314,8 @@ export class Outbox {
         const stamp = Math.max(Math.min(old[1], latest ?? 0), this.#numberedStamp);
         const isChanged = change && (change.version ?? 0) >= (record?.version ?? 0);
         const { method, params, time } = { ...change, ...record };
-        const { session, once, sent } = { ...(isChanged ? change : record) };
-        const mark = sent && { session, once, sent };
+        const { session, once, sent, retryToken } = { ...(isChanged ? change : record) };
+        const mark = sent && { session, once, sent, retryToken };
         const call = /** @type {StoredCall} */ ({ method, params, time, stamp, ...mark });
         const stored = { ...this.#newStored(call), isTried: true, isCommitted: true };
         if (latest) insertRecord(store, stored.key, call);
@@ -478,7 +478,9 @@ export class Outbox {
   #recordOf({ call, state, version }) {
     const { method, params, time, once } = call;
     const { session = this.#connection.secret, sent = Date.now() } = call;
-    return { method, params, time, version, ...(state !== "unsent" && { session, once, sent }) };
+    const retryToken = call.sent ? call.retryToken : this.#connection.login?.retry_token;
+    const mark = state !== "unsent" && { session, once, sent, retryToken };
+    return { method, params, time, version, ...mark };
   }
 
   /** Save the current state of a write in the journal (the fallback store in `localStorage`);

@@ -39,6 +39,7 @@ import { abortReason, failure, NuntwistError } from "./errors.js";
  * @typedef {object} Attempts
  * @property {number} [once] The sequence number of a write. It never changes after it is assigned.
  * @property {number} [sent] When the request was first sent. Without it, no attempt can have run.
+ * @property {string} [retryToken] The token of the login that preceded `sent`.
  * @property {string} [session] The secret of the session to which `once` belongs, if another page
  *   has sent the write. */
 /** A write as the outbox stores it. @typedef {Call & Attempts} StoredCall */
@@ -400,14 +401,17 @@ export class Requests {
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
    * exactly once and in order.
    * @param {Request} request @param {number} once @param {number} answered */
-  #numberingOf({ sent, session, isBacklog }, once, answered) {
+  #numberingOf({ sent, retryToken, session, isBacklog }, once, answered) {
     // Send `backlog` only if the node supports it (version 1.0 does not) and the client is subject
     // to access rules, because only such clients have rate limits.
     const { outbox, rights } = this.#connection.login;
     const backlog = (isBacklog && outbox && rights === "rules") || undefined;
     const age = sent ? Math.round(Date.now() - sent) : 0;
     const isLate = age > REPEAT_MS && this.#connection.login.late_retries;
-    return { once, answered, again: !!sent, age_ms: isLate ? age : undefined, session, backlog };
+    // A node of version 1.4 issues no retry tokens, and refuses the parameter.
+    const retry_token = sent && this.#connection.login.retry_token && retryToken;
+    const age_ms = isLate ? age : undefined;
+    return { once, answered, again: !!sent, retry_token, age_ms, session, backlog };
   }
 
   /** Send a queued request, or else reject it; returns whether it was sent.
@@ -422,13 +426,15 @@ export class Requests {
       }
       const numbering = once && this.#numberingOf(request, once, answered);
       this.#connection.send({ id, method, params: { ...params, ...numbering } });
-    } catch (error) {
-      this.#fail(request, error);
+    } catch (/** @type {any} */ error) {
+      // Another node, with a higher limit of size, may have run an earlier attempt.
+      this.#fail(request, sent && once ? failure("outcome_unknown", error.message) : error);
       return false;
     }
     if (!needsNumber(request)) request.state = "sent";
     else if (!once) request.state = "early";
     else request.state = sent ? "resent" : "sent";
+    if (!sent) request.retryToken = this.#connection.login.retry_token;
     request.sent ||= Date.now();
     return true;
   }

@@ -47,8 +47,8 @@ from nuntwist.interfaces import IOplog, Received
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
-from nuntwist.pipeline.idempotency import SavedResponses
 from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.pipeline.saved_responses import SavedResponses
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Operation
 from nuntwist.sessions.session import Session

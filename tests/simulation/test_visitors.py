@@ -14,7 +14,7 @@ from nuntwist.database.database import RECOUNT_KEY
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.writes.plan import NODE
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.pipeline.idempotency import SavedResponses
+from nuntwist.pipeline.saved_responses import SavedResponses
 from nuntwist.sessions.guards import Guard
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.clients.visitors import Visitor

@@ -96,6 +96,7 @@ class Body(Struct, gc=False):
     rights: str = ""
     outbox: bool = False
     late_retries: bool = False
+    retry_token: str = ""
     time: int = 0
     message_limit: int = 0
     event: str = ""

@@ -31,7 +31,8 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, Details, Error, ErrorKind, NuntwistError
 from nuntwist.pipeline.dispatch import Dispatcher, error_of
-from nuntwist.pipeline.idempotency import IdempotencyTable, SavedResponses, encode_results
+from nuntwist.pipeline.idempotency import IdempotencyTable
+from nuntwist.pipeline.saved_responses import SavedResponses, encode_results
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
@@ -210,6 +211,7 @@ class Executor:
         )
         session.identity.set_address(identity.address)
         session.identity.act_for(identity.address)
+        session.identity.note_login(identity.login_index)
         now = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
         # The session gets no database if that was dropped, or if the client's signed token expired
         # while the call was waiting.

@@ -37,6 +37,7 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     :ivar owner: the id under which the session owns its ephemeral keys.
     :ivar address: the IP address of the visitor (end user) who writes, or on whose behalf a job
         writes. The ``growth`` limit of the access rules is counted per address.
+    :ivar login_index: the log index at the client's login; None from a node of release 1.4.0.
     """
 
     database: int | None
@@ -44,6 +45,7 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     name: bytes = b""
     owner: bytes = b""
     address: str = ""
+    login_index: int | None = None
 
 
 _Argument: TypeAlias = bytes | int | Write | Transaction | None
@@ -59,7 +61,7 @@ class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
     name: str = ""
     words: tuple[bytes | int, ...] = ()
     as_admin: bool = False
-    late_numbering: Numbering | None = None
+    late_numbering: Numbering | None = None  # Release 1.4.0 sends a late retry in this field.
 
 
 _decode_call = msgpack.Decoder(_SentCall).decode
@@ -69,11 +71,6 @@ def encode_call(call: Call, operation: Operation) -> bytes:
     """Encode a call for the primary."""
     audited = (call.name, call.words, call.as_admin) if is_audited(call, operation) else ()
     sent = _SentCall(call.operation, call.arguments, call.numbering, call.error, *audited)
-    if call.numbering is not None and call.numbering.age_ms:
-        # A primary of version 1.3.0 could run a late retry twice. It ignores `late_numbering`, and
-        # responds to the sequence number 0 with `outcome_unknown`.
-        sent.late_numbering = call.numbering
-        sent.numbering = Numbering(once=0, session=call.numbering.session)
     return msgpack.encode(sent)
 
 
@@ -179,4 +176,5 @@ def identity_of(session: Session) -> ClientIdentity:
         name=identity.name,
         owner=identity.owner,
         address=identity.charged_address,
+        login_index=identity.login_index,
     )

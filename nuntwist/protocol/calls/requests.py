@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from hashlib import sha256
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
-from msgspec import Raw, Struct
+from msgspec import Meta, Raw, Struct
 
 from nuntwist.database.queries.query import Query
 from nuntwist.database.versions import ANY_VERSION
@@ -80,6 +80,9 @@ class Published(Struct, array_like=True, omit_defaults=True):
     user: str = ""
 
 
+RetryToken = Annotated[str, Meta(pattern=r"^([0-9]{1,19}-[0-9a-f]{1,16})?\Z")]
+
+
 class Numbering(Struct, array_like=True, gc=False):
     """The sequence number of a write within its session, which makes retries idempotent.
 
@@ -90,7 +93,8 @@ class Numbering(Struct, array_like=True, gc=False):
     :ivar session: the public name of the session that the numbers belong to; None for the session
         of the connection.
     :ivar age_ms: for a *late retry*, one after more than half an hour, the milliseconds since the
-        write was first sent; otherwise 0.
+        write was first sent; otherwise 0. Only the records of release 1.4.0 need it.
+    :ivar retry_token: for a retry, the token of the login that preceded the first attempt.
     """
 
     once: int
@@ -99,6 +103,7 @@ class Numbering(Struct, array_like=True, gc=False):
     backlog: bool = False
     session: bytes | None = None
     age_ms: int = 0
+    retry_token: RetryToken = ""
 
 
 def session_name(secret: bytes) -> bytes:

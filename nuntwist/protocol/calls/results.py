@@ -125,6 +125,8 @@ class LoggedIn(Struct, omit_defaults=True):
         and ``session``, which version 1.0.0 refuses.
     :ivar late_retries: always true. It tells the client that a write may have the parameter
         ``age_ms``, which version 1.3.0 refuses.
+    :ivar retry_token: what the client sends with each retry of a write that it first sends after
+        this login.
     :ivar roles: the roles of a visitor; None for others.
     :ivar token: the token for an anonymous visitor's future logins; None for others.
     """
@@ -136,6 +138,7 @@ class LoggedIn(Struct, omit_defaults=True):
     rights: str
     outbox: bool
     late_retries: bool
+    retry_token: str
     roles: list[str] | None = None
     token: str | None = None
 

@@ -22,6 +22,7 @@ from nuntwist.protocol.calls.requests import (
     Credentials,
     Numbering,
     Question,
+    RetryToken,
     SessionFilter,
     Transaction,
     Visitor,
@@ -45,6 +46,7 @@ class Numbered(Struct):
     answered: Count | None = None
     again: bool = False
     age_ms: Count = 0
+    retry_token: RetryToken = ""
     backlog: bool = False
     session: str | None = None
 
@@ -99,6 +101,7 @@ class WriteParams(Change):
     answered: Count | None = None
     again: bool = False
     age_ms: Count = 0
+    retry_token: RetryToken = ""
     backlog: bool = False
     session: str | None = None
 
@@ -118,8 +121,8 @@ def numbering_of(
     :param changes: what the write changes.
     :raise CommandError: if the parameters contradict each other.
     """
-    if params.age_ms and not (params.once and params.again):
-        raise wrong_parameters("`age_ms` needs `once` and `again`")
+    if (params.age_ms or params.retry_token) and not (params.once and params.again):
+        raise wrong_parameters("`age_ms` and `retry_token` need `once` and `again`")
     if not params.once:
         if params.backlog or params.session is not None:
             raise wrong_parameters("`backlog` and `session` need `once`")
@@ -128,7 +131,13 @@ def numbering_of(
     if name is not None and any(change.ephemeral or change.renew for change in changes):
         raise wrong_parameters("a write with `session` cannot have `ephemeral` or `renew`")
     return Numbering(
-        params.once, params.answered or 0, params.again, params.backlog, name, params.age_ms
+        params.once,
+        params.answered or 0,
+        params.again,
+        params.backlog,
+        name,
+        params.age_ms,
+        params.retry_token,
     )
 
 
@@ -570,7 +579,7 @@ def plugin_method(name: str, plain: str, numbered: str, help: str) -> Method:
 METHODS: Final = {
     "login": Method(
         LoginParams, login, "database [token] [user] [session]",
-        "resumed time user rights message_limit outbox late_retries [roles] [token]",
+        "resumed time user rights message_limit outbox late_retries retry_token [roles] [token]",
         "Selects a database, or renews the token.",
     ),
     "get": Method(

@@ -58,6 +58,7 @@ from nuntwist.database.database import (
     JOBS_HELD_KEY,
     LIFETIME_PREFIX,
     RESOLVED,
+    RESTORED,
     RULES_KEY,
     SERVER_PREFIXES,
     SHARDS,
@@ -68,7 +69,6 @@ from nuntwist.database.files import FILE_PREFIX
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
-from nuntwist.pipeline.idempotency import RESTORED
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS
 from nuntwist.storage.backups.credentials import LeftOut, copy_credentials, is_credential

@@ -48,6 +48,10 @@ export type Attempts = {
      */
     sent?: number;
     /**
+     * The token of the login that preceded `sent`.
+     */
+    retryToken?: string;
+    /**
      * The secret of the session to which `once` belongs, if another page
      * has sent the write.
      */

@@ -38,7 +38,7 @@ def test_a_login_says_whether_writes_of_its_session_are_known(node: MemoryNode) 
 def test_a_first_write_of_a_dropped_session_is_not_repeated(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(idempotency, "MAX_SESSIONS", 2)
+    monkeypatch.setattr("nuntwist.pipeline.session_eviction.MAX_SESSIONS", 2)
     for name in "abc":
         node.page("board", session=name).call("increment", key="n", once=1)
     repeated = {"key": "n", "once": 1, "again": True}

@@ -1,27 +1,25 @@
-"""A write that is retried after hours is applied if it has not run, and never runs twice."""
+"""A write runs at most once, and never after a refusal, however late a copy of it arrives."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import pytest
-from msgspec import msgpack
 
-from nuntwist.cluster.forwarding.requests import decode_call, encode_call
+from nuntwist.base.limits import Limits
 from nuntwist.database import expired_sessions
-from nuntwist.pipeline import idempotency, response_expiry
-from nuntwist.protocol.calls.requests import Numbering, Write
-from nuntwist.protocol.jsonrpc.methods import write_call
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.database.database import RESTORED
+from nuntwist.pipeline import idempotency, session_eviction
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.json_node import node as node
-from tests.support.memory_nodes.restarts import killed, snapshot, start
 from tests.support.memory_nodes.rules import Site
 
 UNKNOWN = "outcome_unknown"
-before_and_after_expiry = pytest.mark.parametrize("minutes", [45, 120])
+RULES = '[keys.n]\nread = "anyone"\nwrite = "anyone"'
+WEEK = 7 * 24 * 60
+before_and_after_expiry = pytest.mark.parametrize("minutes", [0, 45, WEEK])
 
 
 def wait(node: MemoryNode, minutes: int) -> None:
@@ -34,55 +32,108 @@ def write(node: MemoryNode, sessions: str) -> None:
         node.page("board", session=name).call("increment", key="n", once=1)
 
 
-def retry(page: PageConnection, minutes: int, once: int = 1) -> Any:
+def write_as(site: Site, user: str, sessions: int) -> None:
+    for number in range(sessions):
+        page = site.visitor(user, session=str(number))
+        assert "version" in page.call("increment", key="n", once=1)
+        page.close()
+
+
+def retry_token(node: MemoryNode, database: str = "board", token: str = "tok") -> str:
+    return str(node.page().call("login", database=database, token=token)["retry_token"])
+
+
+def retry(page: PageConnection, token: str, once: int = 1) -> Any:
     """Retry an increment; return the new value, or the kind of the error."""
-    result = page.call("increment", key="n", once=once, again=True, age_ms=minutes * 60_000)
+    result = page.call("increment", key="n", once=once, again=True, retry_token=token)
     return result.get("value") or kind(result)
 
 
 @before_and_after_expiry
 def test_only_a_write_that_never_arrived_is_applied(node: MemoryNode, minutes: int) -> None:
+    token = retry_token(node)
     write(node, "a")
     wait(node, minutes)
     page = node.page("board", session="a")
-    assert retry(page, minutes) == (1 if minutes < 60 else UNKNOWN)
-    assert retry(page, minutes, once=2) == 2
-    assert retry(node.page("board", session="new"), minutes) == 3
-    assert kind(page.call("increment", key="n", once=3, age_ms=1)) == "invalid"
+    assert retry(page, token) == (1 if minutes < 60 else UNKNOWN)
+    assert retry(page, token, once=2) == 2
+    assert retry(node.page("board", session="new"), token) == 3
+
+
+def test_a_misplaced_or_malformed_retry_token_is_refused(node: MemoryNode) -> None:
+    page = node.page("board", session="a")
+    assert kind(page.call("increment", key="n", once=1, retry_token="1-1")) == "invalid"
+    assert retry(page, "\n", once=2) == "invalid"
+
+
+def test_a_retry_without_a_login_is_not_reported_as_refused(node: MemoryNode) -> None:
+    assert retry(node.page(), "") == UNKNOWN
 
 
 @before_and_after_expiry
-def test_an_eviction_affects_only_earlier_writes(
+def test_an_eviction_affects_only_the_writes_that_have_run(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch, minutes: int
 ) -> None:
-    monkeypatch.setattr(idempotency, "MAX_SESSIONS", 2)
+    monkeypatch.setattr(session_eviction, "MAX_SESSIONS", 2)
+    token = retry_token(node)
     write(node, "abc")
     wait(node, minutes)
-    assert retry(node.page("board", session="a"), minutes) == UNKNOWN
-    assert retry(node.page("board", session="later"), minutes - 10) == 4
+    assert retry(node.page("board", session="a"), token) == UNKNOWN
+    assert retry(node.page("board", session="lost"), token) == 4
 
 
 @before_and_after_expiry
-def test_the_evictions_of_a_visitor_affect_no_other_user(minutes: int) -> None:
-    site = Site('[keys.n]\nread = "anyone"\nwrite = "anyone"')
-    count = idempotency.OF_VISITOR + 1
-    for number in range(count):
-        page = site.visitor("ann", session=str(number))
-        page.call("increment", key="n", once=1)
-        page.close()
+def test_the_evictions_of_a_visitor_affect_no_other_user(
+    monkeypatch: pytest.MonkeyPatch, minutes: int
+) -> None:
+    monkeypatch.setattr(session_eviction, "OF_VISITOR", 2)
+    monkeypatch.setattr(expired_sessions, "CHUNK_RECORDS", 4)
+    monkeypatch.setattr(expired_sessions, "FULL_CHUNKS", 1)
+    site = Site(RULES)
+    token = retry_token(site.node, "d", "t")
+    write_as(site, "ann", 30)
+    later_token = retry_token(site.node, "d", "t")
     wait(site.node, minutes)
-    assert retry(site.visitor("ann", session="0"), minutes) == UNKNOWN
-    assert retry(site.visitor("bob", session="0"), minutes) == count + 1
+    assert retry(site.visitor("ann", session="0"), token) == UNKNOWN
+    assert retry(site.visitor("bob", session="0"), token) == 31
+    assert retry(site.visitor("ann", session="lost"), later_token) == 32
+    # This key makes a primary of release 1.4.0 distrust the earlier retries.
+    assert site.node.node.catalogue.by_name[b"d"].value(RESTORED) == b"0"
+
+
+def test_a_first_attempt_from_before_a_horizon_needs_a_new_login(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(session_eviction, "OF_VISITOR", 2)
+    site = Site(RULES)
+    idle = site.visitor("ann", session="idle")
+    write_as(site, "ann", 3)
+    late = idle.call("increment", key="n", once=1, session="0")
+    assert late["data"] == {"kind": "unavailable", "retry": True}
+    assert site.visitor("ann", session="idle").call("increment", key="n", once=1)["value"] == 4
 
 
 @before_and_after_expiry
 def test_a_restore_affects_only_earlier_writes(node: MemoryNode, minutes: int) -> None:
+    token = retry_token(node)
     write(node, "a")
     archive = backup(node, "board")
     assert restore(node.admin("drop-db board"), archive)[-1] == "ok "
+    later_token = retry_token(node)
     wait(node, minutes)
-    assert retry(node.page("board", session="a"), minutes) == UNKNOWN
-    assert retry(node.page("board", session="later"), minutes - 10) == 2
+    assert retry(node.page("board", session="a"), token) == UNKNOWN
+    assert retry(node.page("board", session="later"), later_token) == 2
+
+
+def test_the_log_index_of_another_server_is_not_trusted(node: MemoryNode) -> None:
+    write(node, "abcde")
+    token = retry_token(node)
+    write(node, "f")
+    other = MemoryNode()
+    wait(other, 1)
+    restore(other.admin(), backup(node, "board"))
+    write(other, "ghijklmnop")
+    assert retry(other.page("board", session="f"), token) == UNKNOWN
 
 
 def test_a_write_whose_record_was_removed_does_not_run_again(
@@ -90,44 +141,69 @@ def test_a_write_whose_record_was_removed_does_not_run_again(
 ) -> None:
     monkeypatch.setattr(expired_sessions, "CHUNK_RECORDS", 1)
     monkeypatch.setattr(expired_sessions, "FULL_CHUNKS", 1)
+    tokens = {}
     for name in "abc":
+        tokens[name] = retry_token(node)
         write(node, name)
         wait(node, 120)
-    assert retry(node.page("board", session="a"), 360) == UNKNOWN
-    assert retry(node.page("board", session="later"), 100) == 4
+    assert retry(node.page("board", session="a"), tokens["a"]) == UNKNOWN
+    assert retry(node.page("board", session="a"), "") == UNKNOWN
+    assert retry(node.page("board", session="later"), tokens["c"]) == 4
+    assert retry(node.page("board", session="b"), tokens["b"], once=2) == 5
 
 
-@pytest.mark.parametrize("is_upgrade", [False, True])
-def test_a_new_primary_trusts_the_records_unless_version_1_3_wrote_them(
-    monkeypatch: pytest.MonkeyPatch, is_upgrade: bool
+@before_and_after_expiry
+def test_a_table_that_release_1_4_has_filled_may_lack_sessions(
+    monkeypatch: pytest.MonkeyPatch, minutes: int
 ) -> None:
-    files = MemoryFiles()
-    first = start(files)
-    first.admin("create-db board tok")
-    write(first, "a")
-    with monkeypatch.context() as patch:
-        if is_upgrade:
-            patch.setattr(response_expiry, "CHUNK_VERSION", 0)
-        wait(first, 120)
-    snapshot(first)
-    second = start(killed(files))
-    wait(second, 120)
-    second.node.response_expiry.become_primary()
-    assert retry(second.page("board", session="b"), 120) == (UNKNOWN if is_upgrade else 2)
-    write(second, "c")
-    wait(second, 120)
-    assert retry(second.page("board", session="d"), 240) == (UNKNOWN if is_upgrade else 4)
+    site = Site(RULES)
+    token = retry_token(site.node, "d", "t")
+    write_as(site, "bob", 16)
+    monkeypatch.setattr(idempotency, "SESSION_VERSION", 0)
+    write_as(site, "ann", 16)
+    wait(site.node, minutes)
+    assert retry(site.visitor("ann", session="evicted"), token) == UNKNOWN
+    assert retry(site.visitor("bob", session="lost"), token) == 33
 
 
-def test_a_primary_that_ignores_the_age_refuses_a_forwarded_late_retry(node: MemoryNode) -> None:
-    dispatcher = node.node.pipeline.dispatcher
-    numbering = Numbering(once=1, again=True, age_ms=2_000_000)
-    call = write_call(Write("json", "increment", b"n"), numbering)
-    encoded = encode_call(call, dispatcher.operations["write"])
-    complete = decode_call(encoded)
-    assert complete is not None
-    assert complete.numbering == numbering
-    without_last_field = decode_call(msgpack.encode(msgpack.decode(encoded)[:-1]))
-    assert without_last_field is not None
-    session = node.page("board", session="a").protocol.session
-    assert dispatcher.outcome(session, without_last_field) == idempotency.UNKNOWN
+@pytest.mark.parametrize("attempts", [[True], [False, True]])
+def test_the_refusal_of_a_retry_survives_a_failover(attempts: list[bool]) -> None:
+    site = Site(RULES)
+    page = site.visitor("ann", session="s")
+    update = {"key": "n", "value": 9, "if_exists": True, "once": 1}
+    for again in attempts:
+        refusal = kind(page.call("set", **update, again=again))
+    write_as(site, "bob", 1)
+    site.node.node.response_expiry.become_primary()
+    assert kind(page.call("set", **update)) == refusal
+
+
+def test_beyond_a_rate_a_refused_retry_is_postponed_and_not_logged() -> None:
+    site = Site(RULES)
+    page = site.visitor("ann", session="s")
+    forbidden = {"key": "other", "value": 1, "again": True}
+    kinds = [kind(page.call("set", **forbidden, once=once)) for once in range(1, 65)]
+    refused = kinds.count("forbidden")
+    assert 10 < refused < 60
+    assert set(kinds[refused:]) == {"rate_limited"}
+    index = site.node.node.journal.index
+    postponed = page.call("set", **forbidden, once=refused + 1)["data"]
+    assert postponed["retry"]
+    assert site.node.node.journal.index == index
+    site.node.clock.advance(postponed["retry_after_ms"] / 1000)
+    assert kind(page.call("set", **forbidden, once=refused + 1)) == "forbidden"
+
+
+def test_sessions_use_only_a_share_of_the_memory() -> None:
+    limit = 1 << 20
+    node = MemoryNode(limits=Limits(memory=limit))
+    node.admin("create-db board tok", "create-db idle tok")
+    token = retry_token(node)
+    for number in range(2_000):
+        page = node.page("board" if number > 150 else "idle", session=str(number))
+        page.call("increment", key="n", once=1)
+        page.close()
+    assert node.node.catalogue.memory.used < 0.14 * limit
+    assert "version" in node.page("board").call("set", key="large", value="x" * (limit // 2))
+    assert retry(node.page("board", session="151"), token) == UNKNOWN
+    assert retry(node.page("board", session="1990"), token) == 1_840

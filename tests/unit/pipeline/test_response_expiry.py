@@ -110,10 +110,10 @@ def test_the_records_of_expired_sessions_are_limited(
 ) -> None:
     monkeypatch.setattr(expired_sessions, "CHUNK_RECORDS", 2)
     monkeypatch.setattr(expired_sessions, "FULL_CHUNKS", 1)
-    for name in "bcde":  # The first chunk also holds the horizon of the database.
+    for name in "abcde":
         increment(node, name, 1)
         wait(node)
-    assert sorted(saved(node)) == [b"$$session_expired_1", b"$$session_expired_2"]
+    assert sorted(saved(node))[:-1] == [b"$$session_expired_1", b"$$session_expired_2"]
     assert [kind(increment(node, name, 1)) for name in "cde"] == ["outcome_unknown"] * 3
 
 

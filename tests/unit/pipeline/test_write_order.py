@@ -87,7 +87,7 @@ def test_a_write_that_a_backup_contains_is_not_repeated_after_a_restore(mode: st
     assert other.ask(f"restore-commit {restore}").startswith("restored")
     page = target.page("d", session="s")
     assert page.call("increment", key="n", once=1, again=True)["data"]["kind"] == "outcome_unknown"
-    assert page.call("increment", key="n", once=2, answered=0)["value"] == 2
+    assert page.call("increment", key="n", once=2, answered=1)["value"] == 2
     assert page.call("increment", key="n", once=1, again=True)["data"]["kind"] == "outcome_unknown"
 
 

@@ -211,7 +211,7 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
 def test_the_least_recently_used_session_is_evicted_at_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(idempotency, "MAX_SESSIONS", 3)
+    monkeypatch.setattr("nuntwist.pipeline.session_eviction.MAX_SESSIONS", 3)
     primary = Primary(MemoryFiles())
     primary.run(1, b"create-db d t")
     others = [primary.open() for _ in range(2)]
@@ -316,7 +316,8 @@ def test_a_response_from_another_epoch_node_or_request_is_ignored(three: MemoryS
 
 
 def test_the_eviction_order_of_sessions_survives_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency, "MAX_SESSIONS", 20)
+    monkeypatch.setattr("nuntwist.pipeline.session_eviction.MAX_SESSIONS", 20)
+    monkeypatch.setattr("nuntwist.pipeline.session_eviction.AT_ONCE", 1)
     files = MemoryFiles()
     first = Primary(files)
     opened = [first.open() for _ in range(20)]

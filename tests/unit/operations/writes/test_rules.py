@@ -305,12 +305,15 @@ def test_a_refused_write_is_not_logged_and_keeps_its_place_in_the_order(site: Si
     assert kind(page.call("set", **vote, once=1, again=True)) == "forbidden"
 
 
-def test_a_user_keeps_sixteen_saved_sessions_and_no_write_runs_twice() -> None:
+def test_a_user_keeps_its_latest_sessions_and_no_write_runs_twice(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("nuntwist.pipeline.session_eviction.OF_VISITOR", 4)
     site = Site('[keys.n]\nread = "anyone"\nwrite = "anyone"', MemoryNode(limits=Limits()))
     site.visitor("bob", session="0").call("increment", key="n", once=1)
     for number in range(20):
         site.visitor("ann", session=str(number)).call("increment", key="n", once=1)
-    assert len(site.node.node.catalogue.by_name[b"d"].sessions) == 17
+    assert len(site.node.node.catalogue.by_name[b"d"].sessions) == 5
     again = {"key": "n", "once": 1, "again": True}
     assert kind(site.visitor("ann", session="0").call("increment", **again)) == "outcome_unknown"
     assert site.visitor("ann", session="19").call("increment", **again)["value"] == 21

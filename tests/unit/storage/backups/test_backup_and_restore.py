@@ -8,8 +8,7 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
-from nuntwist.database.database import MEMBERS_KEY
-from nuntwist.pipeline.idempotency import RESTORED
+from nuntwist.database.database import MEMBERS_KEY, RESTORED
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
 from nuntwist.storage.backups.transfers import AT_ONCE, IDLE_SECONDS
 from nuntwist.storage.files import MemoryFiles

@@ -1,0 +1,193 @@
+"""Forgets sessions of the idempotency table, and records what was forgotten.
+
+A session is forgotten because of its age (:mod:`nuntwist.pipeline.response_expiry`), the number of
+sessions, or their memory. All three go through :meth:`SessionEviction.forget`, which stores one of
+two records in the same batch (:mod:`nuntwist.database.expired_sessions`):
+
+- Usually it stores the lowest sequence number of the session that has not run.
+- If the session's visitor has many sessions, it raises the *horizon* of that visitor instead: the
+  log index up to which writes may have run without leaving a record. A horizon is a single record,
+  so one visitor cannot displace the records of others.
+
+When the oldest records are dropped, the horizon of the whole database rises.
+
+A write cannot have run before the login of the connection that first carried it. So if that login
+is not before a horizon, the table knows whether the write has run. No clock is involved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from itertools import islice
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import INDEX, REMOVE, VALUE, VERSION
+from nuntwist.base.metrics import Counters
+from nuntwist.base.recent import Recent
+from nuntwist.database import expired_sessions
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.database import RESTORED, StoredDatabase, user_of_session
+from nuntwist.pipeline.saved_responses import SAVED_RESULT, SavedResponses, decode_responses
+from nuntwist.pipeline.state_machine import StateMachine
+
+MAX_SESSIONS: Final = 100_000
+"""The maximum number of sessions whose responses a database saves."""
+OF_VISITOR: Final = 1_000
+"""The maximum number of sessions of one visitor whose responses a database saves."""
+FEW_SESSIONS: Final = 16
+"""While a visitor has at most this many sessions, each forgotten one gets its own record."""
+AT_ONCE: Final = 50
+"""The maximum number of sessions that are forgotten in one step."""
+RESPONSES_SHARE: Final = 0.1
+"""The share of the memory limit that the saved responses of all databases may use."""
+SMALL_SHARE: Final = 0.025
+"""The share of the memory limit for the records of forgotten sessions, and for the responses of one
+visitor. All responses shrink to it when only the memory for trusted clients is left."""
+SESSION_VERSION: Final = 1
+"""The version of a session's key. Release 1.4.0 writes the version 0."""
+_FULL_TABLE_OF_1_4: Final = 100_000
+_FULL_VISITOR_OF_1_4: Final = 16
+
+
+class SessionEviction:
+    """Keeps the idempotency tables within their limits. Only the primary calls it.
+
+    :param unlogged: the responses that only this node has, by database id and session key.
+    """
+
+    _logger = Logger()
+
+    def __init__(
+        self,
+        state: StateMachine,
+        catalogue: Catalogue,
+        counters: Counters,
+        unlogged: Recent[tuple[int, bytes], SavedResponses],
+    ) -> None:
+        self._state = state
+        self._catalogue = catalogue
+        self._counters = counters
+        self._unlogged = unlogged
+        self._has_warned = False
+
+    def make_room(self, database: StoredDatabase, key: bytes) -> None:
+        """Evict the least recently used sessions if storing the session ``key`` has exceeded a
+        limit."""
+        of_visitor = database.visitor_sessions.get(user_of_session(key), ())
+        if of_visitor and len(of_visitor) > self._visitor_limit():
+            self._evict_oldest(database, of_visitor)
+        if len(database.sessions) > MAX_SESSIONS:
+            self._evict_oldest(database, database.sessions)
+        if self._lacks_memory():
+            databases = self._catalogue.by_id.values()
+            largest = max(databases, key=lambda candidate: candidate.usage.responses)
+            if largest is not database or len(database.sessions) > 1:
+                self._evict_oldest(largest, largest.sessions)
+                self._warn_of_memory()
+
+    def forget(self, database: StoredDatabase, keys: Sequence[bytes]) -> None:
+        """Remove sessions from the table, and record in the same batch what they have run.
+
+        :param keys: the keys of the sessions, least recently used first.
+        :raise CommandError: if writes are refused.
+        """
+        next_numbers: dict[bytes, int] = {}
+        horizons: dict[bytes, int] = {}
+        for user in dict.fromkeys((b"", *map(user_of_session, keys))):
+            if unrecorded := _evicted_by_1_4(database, user):
+                horizons[user] = unrecorded
+        few_sessions = min(FEW_SESSIONS, self._visitor_limit())
+        for key in keys:
+            user = user_of_session(key)
+            if len(database.visitor_sessions.get(user, ())) > few_sessions:
+                horizons[user] = database.index_of(key)
+            else:
+                next_numbers[key] = decode_responses(database.value(key) or b"").next_number
+        chunk_key, chunk = database.expired_sessions.chunk_with(next_numbers, horizons)
+        self._state.set_coalesced(database, chunk_key, chunk, expired_sessions.CHUNK_VERSION)
+        for key in keys:
+            self._state.change(database, REMOVE, key)
+            self._unlogged.pop((database.number, key), None)
+        if horizons:
+            self._mark_for_1_4(database)
+        self._limit_records(database)
+
+    def _visitor_limit(self) -> int:
+        """Return how many sessions of one visitor are saved."""
+        limit = self._catalogue.memory.limit
+        fitting = int(limit * SMALL_SHARE) // SAVED_RESULT if limit else OF_VISITOR
+        return min(OF_VISITOR, max(fitting, 1))
+
+    def _lacks_memory(self) -> bool:
+        memory = self._catalogue.memory
+        share = RESPONSES_SHARE if memory.room > memory.reserved else SMALL_SHARE
+        return 0 < memory.limit * share < memory.responses
+
+    def _evict_oldest(self, database: StoredDatabase, keys: Collection[bytes]) -> None:
+        # Each step logs a whole chunk of records, so it evicts several sessions.
+        count = min(AT_ONCE, 1 + len(keys) // 8)
+        self.forget(database, list(islice(keys, count)))
+        self._counters.sessions_forgotten_early += count
+
+    def _warn_of_memory(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            self._logger.warn(
+                "the responses that are saved for retries are dropped early to save memory, so a"
+                " late retry can fail as outcome_unknown; raise NUN_MAX_MEMORY to keep them longer"
+            )
+
+    def _limit_records(self, database: StoredDatabase) -> None:
+        if database.expired_sessions.chunk_count > expired_sessions.FULL_CHUNKS + 1:
+            self._drop_oldest_chunk(database)
+        databases = self._catalogue.by_id.values()
+        size = sum(candidate.expired_sessions.size for candidate in databases)
+        if 0 < self._catalogue.memory.limit * SMALL_SHARE < size:
+            largest = max(databases, key=lambda candidate: candidate.expired_sessions.size)
+            # The log index of the oldest chunk is a horizon, so that chunk must no longer change.
+            if largest.expired_sessions.chunk_count > 2:
+                self._drop_oldest_chunk(largest)
+
+    def _drop_oldest_chunk(self, database: StoredDatabase) -> None:
+        self._state.change(database, REMOVE, database.expired_sessions.oldest_key)
+        self._mark_for_1_4(database)
+
+    def _mark_for_1_4(self, database: StoredDatabase) -> None:
+        """Keep a later primary of release 1.4.0, which reads no horizons, from running a retry
+        twice. That release distrusts all retries from before the last write of ``RESTORED``."""
+        self._state.set_coalesced(database, RESTORED, b"%d" % restore_index(database))
+
+
+def horizon(database: StoredDatabase, key: bytes) -> int:
+    """Return the log index up to which writes of a session that is not in the table may have run
+    without leaving a record; 0 if none can have."""
+    records = database.expired_sessions
+    horizons = [0]
+    for user in {b"", user_of_session(key)}:
+        horizons.append(records.horizon(user))
+        horizons.append(_evicted_by_1_4(database, user))
+    # Records are dropped oldest first, so a session that has one has lost no later record.
+    if records.has_dropped_chunks and records.next_number(key) == 1:
+        horizons.append(database.index_of(records.oldest_key))
+    return max(horizons)
+
+
+def restore_index(database: StoredDatabase) -> int:
+    """Return the log index of the last restore into a database; 0 if there was none."""
+    marker = database.find(RESTORED)
+    if marker is None or (value := marker[VALUE]) is None:
+        return 0
+    return int(value) if value else marker[INDEX]
+
+
+def _evicted_by_1_4(database: StoredDatabase, user: bytes) -> int:
+    """Return the horizon of a visitor, or of the database, for a table that a primary of release
+    1.4.0 has filled. That release evicts sessions without a record."""
+    keys = database.visitor_sessions.get(user, ()) if user else database.sessions
+    if len(keys) < (_FULL_VISITOR_OF_1_4 if user else _FULL_TABLE_OF_1_4):
+        return 0
+    oldest = list(filter(None, map(database.find, islice(keys, _FULL_VISITOR_OF_1_4))))
+    is_from_1_4 = any(entry[VERSION] != SESSION_VERSION for entry in oldest)
+    return oldest[0][INDEX] if is_from_1_4 else 0
