@@ -18,5 +18,6 @@ Read ``run`` first, which has the steps of a run. Then read:
 - ``clients``: writers, watchers, arbiters, browsers, query readers, and an operator;
 - the checks: ``invariants``, ``acknowledged_writes``, ``conflict_checks``, ``states``,
   ``engine_checks``;
+- ``late_copies``: runs in which a write arrives long after its retry;
 - ``sites``: runs of linked databases, which use the same nodes and network.
 """

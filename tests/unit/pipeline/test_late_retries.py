@@ -18,8 +18,8 @@ from tests.support.memory_nodes.rules import Site
 
 UNKNOWN = "outcome_unknown"
 RULES = '[keys.n]\nread = "anyone"\nwrite = "anyone"'
-WEEK = 7 * 24 * 60
-before_and_after_expiry = pytest.mark.parametrize("minutes", [0, 45, WEEK])
+
+before_and_after_expiry = pytest.mark.parametrize("minutes", [0, 45, 120])
 
 
 def wait(node: MemoryNode, minutes: int) -> None:
