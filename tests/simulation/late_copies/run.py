@@ -52,7 +52,10 @@ TINY_LIMITS: Final[dict[str, tuple[object, tuple[object, ...]]]] = {
     "MAX_SESSIONS": (session_eviction, (2, 4, 8)),
     "OF_VISITOR": (session_eviction, (1, 2, 3)),
     "FEW_SESSIONS": (session_eviction, (1, 16)),
-    "USER_REFUSALS": (idempotency, (Rate(4 << 10, 1, "4KiB/second"), Rate(64, 1, "64/second"))),
+    "USER_REFUSALS": (
+        idempotency,
+        (Rate(4 << 10, 1, "4KiB/second"), Rate(64 << 10, 1, "64KiB/second")),
+    ),
     "UNLOGGED": (idempotency, (1, 2, 50)),
     "CHUNK_RECORDS": (expired_sessions, (1, 2, 4)),
     "FULL_CHUNKS": (expired_sessions, (1, 2, 50)),
