@@ -215,18 +215,24 @@ def test_a_write_that_never_arrived_is_applied_after_more_than_half_an_hour(
     assert tab.reload(script) == [[], 1]
 
 
-def test_a_write_older_than_the_nodes_records_has_an_unknown_outcome_only_if_it_was_sent(
+def test_a_stored_write_is_retried_with_the_token_of_its_first_login(
     profile: Profile,
 ) -> None:
     tab = profile.tab(
         """await start("up"); network = "lossy"; db.set("free/@/sent", 1);
         await change("down"); db.set("free/@/unsent", 1); await stored(2);"""
     )
-    script = """const { now } = Date; Date.now = () => now() + 86400000;
+    script = """const { now } = Date; Date.now = () => now() + 7 * 86400000;
+        const { send } = WebSocket.prototype; const retried = [];
+        WebSocket.prototype.send = function (text) {
+          const { params } = JSON.parse(text);
+          if (params?.retry_token) retried.push(params.key);
+          send.call(this, text);
+        };
         await start("up"); await drained();
-        return [errors, [...(await db.query("free/@/*")).entries.keys()]];"""
+        return [errors, retried, [...(await db.query("free/@/*")).entries.keys()]];"""
     key = f"free/{profile.name}/"
-    assert tab.reload(script) == [[["outcome_unknown", "set", key + "sent"]], [key + "unsent"]]
+    assert tab.reload(script) == [[], [key + "sent"], [key + "sent", key + "unsent"]]
 
 
 def test_only_the_writes_of_a_closed_tab_are_adopted_and_only_by_one_tab(profile: Profile) -> None:
