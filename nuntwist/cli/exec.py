@@ -117,11 +117,12 @@ def run_commands(node: RemoteNode, commands: str) -> int:
     return run_and_print(node, *split_sessions(commands, node.password))
 
 
-def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
+def run_and_print(node: RemoteNode, as_admin: str, *as_users: str, strict: bool = False) -> int:
     """Send commands, and print the joined responses on one line.
 
     :param as_admin: the commands to run as the admin.
     :param as_users: the commands of further sessions; each is sent as a request without login.
+    :param strict: whether a refused command is a failure, as with the option ``--strict``.
     :return: the exit status.
     """
     bodies = (f"{node.login}; {as_admin}", *as_users)
@@ -130,7 +131,7 @@ def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
     say(f"Response {quoted(response)}")
     if begins_with(response, INVALID_AUTH):
         return complain(f"{node.host} does not accept this user and password.")
-    strict = click.get_current_context().find_root().params["strict"]
+    strict |= click.get_current_context().find_root().params["strict"]
     return int(strict and any(map(is_error, parts_of(response))))
 
 
@@ -224,7 +225,8 @@ def signing_keys(
     keys = "none" if file is None else _keys_in(file)
     command = f"set-signing-keys {'close' if close else 'keep'} {keys}"
     # use-db accepts the admin's password in place of any database's token.
-    return run_and_print(node, f"use-db {db_name} {node.password}; {command}; get-signing-keys")
+    commands = f"use-db {db_name} {node.password}; {command}; get-signing-keys"
+    return run_and_print(node, commands, strict=True)
 
 
 def _keys_in(path: str) -> str:

@@ -10,4 +10,5 @@ retried like any other write.
 - ``fatal_calls``    refuses the retry of a call that has ended the process
 - ``generated_keys`` the keys of ``context.add``
 - ``staged_writes``  the writes of a context that are not applied yet
+- ``node_fields``    the owner, the creation time and the file after several writes of one key
 """

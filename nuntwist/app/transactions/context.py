@@ -26,7 +26,7 @@ from nuntwist.errors import CommandError, Error, ErrorKind, UsageError
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conditions import NOT_MET
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, Write
+from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Write
 from nuntwist.sessions.session import Session
 
 REPEAT_MS: Final = 100
@@ -52,6 +52,7 @@ class SetOptions(Conditions, total=False):
     """The options of ``Context.set`` that can be passed only as keyword arguments."""
 
     ephemeral: bool | None
+    owner: str
 
 
 class WriteOptions(SetOptions, total=False):
@@ -105,6 +106,8 @@ class Context(ReadContext):
 
         :param ttl_ms: after how many milliseconds the key is removed.
         :param keep_ttl: whether the key keeps its current lifetime; otherwise it becomes permanent.
+        :param others: the conditions, ``ephemeral``, and ``owner``: the id of the user who is to
+            own the key, if its template has that setting.
         """
         name = key_of(key)
         options: Any = others
@@ -123,12 +126,16 @@ class Context(ReadContext):
         *,
         ttl_ms: int | None = None,
         ephemeral: bool | None = None,
+        owner: str | None = None,
     ) -> str:
         """Store a value under a new key that begins with ``prefix``, and return the key. The keys
         sort by time, also among those of the clients' ``add``. The options are those of ``set``."""
         check_value("prefix", str, prefix)
         key = GENERATOR.next(prefix, self.now)
-        self.set(key, value, ttl_ms, ephemeral=ephemeral)
+        options: SetOptions = {"ephemeral": ephemeral}
+        if owner is not None:
+            options["owner"] = owner
+        self.set(key, value, ttl_ms, **options)
         return key
 
     def merge(self, key: str, members: object, **options: Unpack[WriteOptions]) -> None:
@@ -295,7 +302,7 @@ class Context(ReadContext):
     def _set(self, key: bytes, text: bytes, options: WriteOptions, keep_ttl: bool) -> None:
         if keep_ttl and self._policy.allows(Action.READ, key):
             keep_ttl = self._exists(key)
-        write = Write(
+        write = StagedSet(
             source="json",
             kind="set",
             key=key,
@@ -303,15 +310,16 @@ class Context(ReadContext):
             ttl_ms=options.get("ttl_ms"),
             ephemeral=bool(options.get("ephemeral")),
             keep_ttl=keep_ttl,
+            owner=options.get("owner"),
         )
         self._stage(write)
 
     def _stage(self, write: Write) -> None:
         earlier = self._staged.writes.get(write.key)
+        self._staged.add(write)
         self._written_bytes += len(write.value or b"")
         if earlier is not None:
             self._written_bytes -= len(earlier.value or b"")
-        self._staged.add(write)
         if len(self._staged.writes) > MAX_WRITES:
             self._exceed(f"write {MAX_WRITES:,} keys")
         if self._written_bytes > self._reads.limits.line and not self._is_command:

@@ -8,6 +8,7 @@ from msgspec import structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import Attempt, VisitorPolicy, rule_error
+from nuntwist.app.transactions.node_fields import carry_node_fields
 from nuntwist.base.log_entry import VALUE
 from nuntwist.database.json_values import key_of, to_json
 from nuntwist.errors import DENIED, CommandError, Error, UsageError
@@ -16,7 +17,7 @@ from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.requests import StagedSet, Write
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
 
@@ -66,10 +67,16 @@ class StagedWrites:
 
     def add(self, write: Write) -> None:
         """Add a write, replacing an earlier write of its key. With ``keep_ttl``, the key keeps the
-        lifetime of that earlier write."""
+        lifetime of that earlier write.
+
+        :raise CommandError: if the write would change the key's owner in a way that is not allowed.
+        """
         if not self._may_write:
             raise TypeError("a command with the right r cannot write")
-        if write.keep_ttl and (earlier := self.writes.get(write.key)) is not None:
+        earlier = self.writes.get(write.key)
+        if isinstance(write, StagedSet):
+            carry_node_fields(self.author, selected(self._session), write, earlier)
+        if write.keep_ttl and earlier is not None:
             write.keep_ttl = earlier.keep_ttl
             write.ephemeral |= earlier.ephemeral
             if write.ttl_ms is None:

@@ -54,16 +54,20 @@ def attachment_of(
     held: bytes | None,
     value: bytes,
     now: float,
+    recreates: bool,
 ) -> Attachment:
     """Return the file that a key has after a write.
 
     :param held: the key's stored text; None if it has none.
     :param value: the text that the write would store.
     :param now: wall time in seconds since 1970.
+    :param recreates: whether the same call has removed the key first.
     :raise CommandError: if the value has an invalid receipt, or names a file of another key.
     """
     current = _file_field(held)
     given = _file_field(value)
+    if given is None and recreates:
+        return Attachment()
     if given is None or given == current:
         return Attachment(current)
     if isinstance(given, dict) and "receipt" in given:

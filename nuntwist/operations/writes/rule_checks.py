@@ -26,7 +26,7 @@ from nuntwist.database.files import FILE_FIELD
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.writes.plan import Author, Plan
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.requests import StagedSet, Write
 
 _READ: Final = Action.READ
 
@@ -108,7 +108,7 @@ def apply_rule(
     author: Author,
     database: StoredDatabase,
     rule: KeyRule | None,
-    key: bytes,
+    write: Write,
     old: LogEntry | None,
     value: bytes | None,
     now: float,
@@ -123,6 +123,7 @@ def apply_rule(
     """
     if rule is None or value is None:
         return value
+    key = write.key
     # A plugin's trusted command may write on behalf of an end user, but has unrestricted rights
     # instead of a VisitorPolicy. The limits for end users do not apply to its values.
     is_limited = isinstance(author.policy, VisitorPolicy)
@@ -134,6 +135,8 @@ def apply_rule(
     if rule.node_fields:
         if not author.sets_node_fields:
             value = without_paths(value, rule.node_fields)
+            if rule.owner is not None and isinstance(write, StagedSet):
+                value = with_paths(value, {rule.owner: write.owner})
         value = value_checks.with_fields(
             rule, database, key, value, old, user, now, is_back_end=not is_limited
         )

@@ -69,7 +69,7 @@ from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, Write
+from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Write
 from nuntwist.protocol.calls.results import Written
 
 FEW_WRITES: Final = 100
@@ -263,14 +263,18 @@ class Writer:
         rule = plan.key_rules.get(key)
         now = 0.0 if rule is None else self.clock.wall()
         if write.source != "node":
+            recreates = isinstance(write, StagedSet) and write.recreates
+            kept = None if recreates else old
             file = None
             if rule is not None and rule.file is not None and value is not None:
-                file, used = attachment_of(database, rule, key, held, value, now)
+                file, used = attachment_of(database, rule, key, held, value, now, recreates)
                 plan.files += (used,) if used else ()
-            checked = rule_checks.apply_rule(author, database, rule, key, old, value, now, file)
+            checked = rule_checks.apply_rule(author, database, rule, write, kept, value, now, file)
             value = self.validators.run(author.principal, database, write, held, checked)
             if value is not checked:
-                value = rule_checks.apply_rule(author, database, rule, key, old, value, now, file)
+                value = rule_checks.apply_rule(
+                    author, database, rule, write, kept, value, now, file
+                )
             self.check_size(value)
         # The write conflicts, so an arbiter client must resolve it. The validators have run above,
         # before the conflict is opened, because at its resolution they would see the arbiter as the
@@ -279,7 +283,7 @@ class Writer:
             if plan.files:
                 return Error(ErrorKind.CONFLICT, b"a write with a receipt cannot go to an arbiter")
             if old is None:  # The conflict creates the key with an empty value.
-                rule_checks.apply_rule(author, database, rule, key, old=None, value=b"", now=now)
+                rule_checks.apply_rule(author, database, rule, write, old=None, value=b"", now=now)
                 self.validators.run(author.principal, database, write, None, b"")
             return self._open_conflict(author, database, write, old, value or b"")
         lifetime = self._lifetime(author, database, write, old)

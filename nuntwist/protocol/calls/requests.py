@@ -62,6 +62,18 @@ class JobWrite(Write, gc=False):
     """
 
 
+class StagedSet(Write, gc=False):
+    """A ``set`` that stands for all writes of one key in a function or a plugin's command. No
+    request of a client or a peer is decoded to this type.
+
+    :ivar recreates: whether the call has removed the key first, so that nothing of it is kept.
+    :ivar owner: the user for the field that the rules name with ``owner``; None for the usual one.
+    """
+
+    recreates: bool = False
+    owner: str | None = None
+
+
 class Transaction(Struct, array_like=True, tag=True):
     """Writes that are applied atomically."""
 

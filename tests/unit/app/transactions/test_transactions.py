@@ -155,6 +155,7 @@ def test_node_fields_cannot_be_forged_and_the_rates_of_keys_do_not_apply() -> No
     site = make_site(body)
     assert call(site.visitor("ann")) is None
     assert site.value("posts/1") == {"author": "signed:ann", "likes": 1}
+    site.back_end.call("remove", key="posts/1")
     assert call(site.node.page("d", "t")) is None
     assert site.value("posts/1") == {"author": "bob", "likes": 1}
 

@@ -1,0 +1,85 @@
+"""Decides the owner, the creation time and the file of a key that a call sets.
+
+Only the last write of each key reaches the ``Writer``. So that write must have the effect that all
+writes of the key would have if they were made one by one.
+"""
+
+from __future__ import annotations
+
+from nuntwist.access.rules.definitions import KeyRule
+from nuntwist.access.rules.field_paths import first_obstacle, with_paths
+from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.files import FILE_FIELD
+from nuntwist.database.json_values import parsed, plain_field
+from nuntwist.errors import CommandError, ErrorKind, UsageError
+from nuntwist.operations.writes.plan import Author
+from nuntwist.protocol.calls.requests import StagedSet, Write
+
+
+def carry_node_fields(
+    author: Author, database: StoredDatabase, write: StagedSet, earlier: Write | None
+) -> None:
+    """Complete ``write`` with what the key keeps from the call's earlier write of it.
+
+    :raise CommandError: if the value names another owner for an existing key.
+    :raise UsageError: if the write cannot set the owner, or cannot create the key anew.
+    """
+    rules = author.rules_in(database)
+    rule = None if rules is None else rules.of_key(write.key)
+    if write.owner is not None and (rule is None or rule.owner is None):
+        raise UsageError("the option `owner` needs a template with `owner`", write.key.decode())
+    if rule is None or not rule.node_fields:
+        return
+    stored = database.value(write.key)
+    if earlier is not None and stored is not None:
+        write.recreates = not isinstance(earlier, StagedSet) or earlier.recreates
+    is_limited = isinstance(author.policy, VisitorPolicy)
+    if is_limited and (write.recreates or write.owner is not None):
+        # The rules see only an update, which must not let a visitor take over the key.
+        reason = "only a trusted command can set an owner, or set a key that it has removed"
+        raise UsageError(reason, write.key.decode())
+    text = write.value or b""
+    if first_obstacle(parsed(text), rule.node_fields) is not None:
+        return  # The Writer refuses this value.
+    before = stored if earlier is None else earlier.value
+    fields = {} if earlier is None or before is None else _omitted_fields(rule, before, text)
+    if rule.owner is not None and not is_limited:
+        if write.owner is None:
+            write.owner = _owner(author, rule, before, text)
+        fields[rule.owner] = write.owner
+    if fields:
+        write.value = with_paths(text, fields)
+
+
+def _omitted_fields(rule: KeyRule, before: bytes, text: bytes) -> dict[str, object]:
+    """Return the creation time and the file of the value ``before``, if ``text`` lacks them."""
+    fields: dict[str, object] = {}
+    if rule.created is not None and plain_field(text, rule.created) is None:
+        fields[rule.created] = plain_field(before, rule.created)
+    if rule.file is not None and FILE_FIELD not in parsed(text):
+        value = parsed(before)
+        fields[FILE_FIELD] = value.get(FILE_FIELD) if isinstance(value, dict) else None
+    return {path: field for path, field in fields.items() if field is not None}
+
+
+def _owner(author: Author, rule: KeyRule, before: bytes | None, text: bytes) -> str | None:
+    """Return the owner after a write without the option ``owner``.
+
+    :param before: the key's value before the write; None for a new key.
+    """
+    assert rule.owner is not None
+    named = plain_field(text, rule.owner)
+    if before is None:
+        if author.sets_node_fields and isinstance(named, str):
+            return named
+        caller = author.principal.user if author.principal.is_visitor else None
+        return None if caller is None else caller.decode()
+    current = plain_field(before, rule.owner)
+    if named is not None and named != current:
+        reason = (
+            f"the field `{rule.owner}` names another owner; to change the owner, the function must"
+            " pass the option `owner`, as in context.merge(key, {}, owner=user)"
+        )
+        raise CommandError(rule_error(rule, "write", reason, ErrorKind.INVALID))
+    return current if isinstance(current, str) else None
