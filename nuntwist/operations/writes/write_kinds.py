@@ -70,9 +70,11 @@ def _set(held: bytes | None, write: Write) -> bytes:
 
 def _merge(held: bytes | None, write: Write) -> bytes:
     patch = given_text(write)
+    if not (write.value or b"").startswith(b"{"):
+        raise CommandError(b"`merge` takes an object; use `set` to replace the value")
     if held is None:
         raise CommandError(b"there is no such key", ErrorKind.NOT_FOUND)
-    return merge(to_json(held), patch) if (write.value or b"").startswith(b"{") else patch
+    return merge(to_json(held), patch)
 
 
 def _increment(held: bytes | None, write: Write) -> bytes:

@@ -57,7 +57,7 @@ def test_the_exact_form_does_not_open_a_watch_of_a_prefix() -> None:
 def test_a_lifetime_needs_the_right_to_remove(op: str, end: dict[str, Any]) -> None:
     node = limited("rwi players/*|x =players/ana")
     page = node.page("d", session="secret")
-    write = {"key": "players/anabel", "by" if op == "increment" else "value": 2, **end}
+    write = {"key": "players/anabel", **({"by": 2} if op == "increment" else {"value": {}}), **end}
     assert page.call(op, **write)["code"] == 403
     assert page.call("transaction", operations=[{"op": op, **write}])["code"] == 403
     assert "version" in page.call(op, **write | {"key": "players/ana"})

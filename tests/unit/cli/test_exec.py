@@ -465,6 +465,7 @@ def test_signing_keys_accepts_a_secret_pem_or_jwk_file(
     run: Run, node: MemoryNode, content: bytes, listed: str, key: Any, algorithm: str
 ) -> None:
     Path("keys").write_bytes(content)
+    assert run("signing-keys", "-d", "missing", "keys").status == 1
     done = run("signing-keys", "-d", "d", "keys")
     assert done.out == f'Response "valid auth\\n;empty;empty;signing-keys {listed}\\n"\n'
     token = jwt.encode({"db": "d", "sub": "a", "exp": EPOCH_2026 + 60}, key, algorithm)

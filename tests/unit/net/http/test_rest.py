@@ -140,7 +140,7 @@ def test_each_kind_of_write_is_a_route(api: Api) -> None:
 def test_a_field_that_a_write_does_not_use_is_refused(api: Api, kind: str, unused: str) -> None:
     api("PUT", "keys/k", "1")
     page = api.node.page("board", "tok")
-    write: dict[str, Any] = {"key": "k", "value": 2} if kind in ("set", "merge") else {"key": "k"}
+    write: dict[str, Any] = {"key": "k", "value": {}} if kind in ("set", "merge") else {"key": "k"}
     for name in unused.split():
         given = {**write, name: {"value": None, "by": 1, "ttl_ms": 5}.get(name, True)}
         calls = [("transaction", {"operations": [{"op": kind, **given}]}), (kind, given)]

@@ -122,7 +122,7 @@ def test_a_lifetime_needs_the_requirements_for_delete(lifetime: dict[str, Any]) 
     site.set({"a/1": "locked", "a/2": "free"})
     ann = site.visitor("ann", session="0123456789abcdef")
     assert refused(ann.call("set", key="a/1", value=1, **lifetime)) == ("forbidden", A, "delete")
-    assert not is_done(ann.call("merge", key="a/1", value=1, **lifetime))
+    assert not is_done(ann.call("merge", key="a/1", value={}, **lifetime))
     for key in ("a/2", "a/3"):
         assert is_done(ann.call("set", key=key, value=1, **lifetime))
     assert is_done(ann.call("set", key="a/1", value=1))
