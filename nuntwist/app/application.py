@@ -64,7 +64,7 @@ class App:
             and its result must depend on nothing else.
         :param shared: a pattern such as ``messages/{room}/*``, whose variables are ``Id``
             parameters. One run then serves all who may list that pattern.
-        :raise TypeError: if it is ``async`` or a generator, or its parameters are not suitable.
+        :raise TypeError: if it is ``async`` or a generator, or its type hints are not suitable.
         :raise ValueError: if its name is taken, or the pattern is invalid.
         """
 
@@ -82,7 +82,7 @@ class App:
 
         :param function: takes a ``Context``, and arguments with type hints. It must not wait, and
             must have no effects outside the context.
-        :raise TypeError: if it is ``async`` or a generator, or its parameters are not suitable.
+        :raise TypeError: if it is ``async`` or a generator, or its type hints are not suitable.
         :raise ValueError: if the application has a function of this name already.
         """
         _refuse_waiting("transaction", function)

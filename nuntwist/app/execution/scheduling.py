@@ -61,4 +61,4 @@ def _encode(job: JobReference, args: Mapping[str, object]) -> Raw:
 
 @lru_cache(256)
 def _signature_of(job: Callable[..., object]) -> Function:
-    return Function(job, by_name=True)
+    return Function(job, is_job=True)

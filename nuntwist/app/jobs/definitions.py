@@ -51,7 +51,7 @@ class Job(Function):
     """
 
     def __init__(self, function: Callable[..., Any], options: JobOptions) -> None:
-        super().__init__(function, by_name=True)
+        super().__init__(function, is_job=True)
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"the job {self.name} must not be a generator")
         self.is_async = inspect.iscoroutinefunction(function)

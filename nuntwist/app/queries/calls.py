@@ -16,7 +16,6 @@ from nuntwist.app.queries.context import QueryContext, Recording
 from nuntwist.app.queries.definitions import QueryFunction
 from nuntwist.app.transactions.calls import Functions, check_may_call
 from nuntwist.app.transactions.staged_writes import StagedWrites
-from nuntwist.client.values import encode
 from nuntwist.database.json_values import to_json, to_text
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import selected
@@ -175,7 +174,7 @@ class Queries:
     def _invoke(self, function: QueryFunction, context: QueryContext, arguments: bytes) -> bytes:
         # The arguments are decoded for each run, because the function may change them.
         returned = function.function(context, **function.decode(arguments))
-        text = bytes(encode(function.result_filter.apply(returned)))
+        text = bytes(function.result.encode(returned))
         if len(text) > (limit := self._reads.limits.line):
             reason = f"the result of {function.name} is too long: the limit is {limit} bytes"
             raise CommandError(reason.encode(), ErrorKind.TOO_LARGE)

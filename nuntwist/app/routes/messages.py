@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, get_type_hints
 
 from msgspec import MsgspecError, json
 
-from nuntwist.app.signatures.results import ResultFilter
+from nuntwist.app.signatures.results import ResultType
 from nuntwist.client.values import MISSING, encode
 from nuntwist.operations.plugin_types import Refused
 
@@ -166,11 +166,11 @@ class Response:
     :param body: a text is sent as ``text/plain`` in UTF-8, and bytes as
         ``application/octet-stream``, unless ``headers`` has a ``Content-Type``.
     :param json: a value to send as ``application/json``, in place of ``body``.
-    :param type: the type of ``json``; the fields that it lacks are not sent.
+    :param type: the type to which ``json`` is converted; the fields that it lacks are not sent.
     :param headers: a mapping, or pairs if a name occurs several times.
     :raise ValueError: if the status, a header or the body cannot be sent.
-    :raise TypeError: if ``json`` has an object that cannot be filtered by ``type``, or if
-        ``type`` has a quoted name.
+    :raise TypeError: if ``json`` does not fit ``type``, or if ``type`` is unsupported or has a
+        quoted name.
     """
 
     def __init__(
@@ -187,7 +187,7 @@ class Response:
         if type is not None:
             if json is MISSING:
                 raise ValueError("`type` of a response needs `json`")
-            json = _filter_of(type).apply(json)
+            json = _result_type(type).encode(json)
         content_type, encoded = _content_of(body, json)
         if encoded and status in WITHOUT_BODY:
             raise ValueError(f"a response with the status {status} has no body")
@@ -220,14 +220,14 @@ class Response:
 
 
 @lru_cache(256)
-def _filter_of(hint: Any) -> ResultFilter:
+def _result_type(hint: Any) -> ResultType:
     holder = type("Holder", (), {"__annotations__": {"hint": hint}})
     try:
-        hint = get_type_hints(holder, {}, {})["hint"]
+        hint = get_type_hints(holder, {}, {}, include_extras=True)["hint"]
     except NameError as error:
         reason = f"`type` of a response cannot resolve {error.name!r}: write it without quotes"
         raise TypeError(reason) from None
-    return ResultFilter(hint, f"a response of {hint}")
+    return ResultType(hint, f"a response of {hint}")
 
 
 def _content_of(body: object, value: object) -> tuple[str, bytes]:

@@ -4,6 +4,5 @@
 - ``argument_limits``  bounds the size of a visitor's arguments
 - ``arguments``        checks arguments by their type hints
 - ``function``         a declared function; read this first
-- ``results``          drops the fields that the type of a result lacks
-- ``json_types``       reduces a type hint to the JSON that it describes
+- ``results``          converts a result to its declared type
 """

@@ -6,7 +6,6 @@ left as JSON text in that struct, and Pydantic decodes it afterwards.
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -21,7 +20,6 @@ from msgspec import (
     Meta,
     MsgspecError,
     Raw,
-    Struct,
     defstruct,
     field,
     json,
@@ -34,6 +32,7 @@ from nuntwist.app.signatures.argument_errors import locate
 from nuntwist.app.signatures.argument_limits import ArgumentMeter, LimitExceeded
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
+from nuntwist.client.values.defaults import field_names, fill_defaults, loses_defaults
 from nuntwist.client.values.hints import Survey, is_declaration
 from nuntwist.client.values.models import Adapter, SharedMeta, is_field, is_pydantic_type
 from nuntwist.client.values.unset import encode_arguments
@@ -73,6 +72,7 @@ class Arguments:
         self._defaults: dict[str, Callable[[], Any]] = {}
         self._nested: dict[type, Adapter] = {}
         self._with_pydantic: set[str] = set()
+        self._losing_defaults: list[str] = []
         parameters = list(inspect.signature(function).parameters.values())
         if not parameters or parameters[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
             raise TypeError(f"{self._name} needs a first parameter: `context`, or `db` for a job")
@@ -91,6 +91,8 @@ class Arguments:
             if is_limited:
                 ArgumentMeter(self._nested).check(text, self._type_info, self.adapters)
             arguments = structs.asdict(self._decoder.decode(text))
+            for name in self._losing_defaults:
+                fill_defaults(arguments[name])
             for name in self.adapters:
                 arguments[name] = self._validate(name, arguments[name])
         except LimitExceeded as error:
@@ -195,6 +197,8 @@ class Arguments:
             survey = _checked_survey(hint, default)
             if survey.has_pydantic:
                 self._with_pydantic.add(name)
+            if loses_defaults(survey):
+                self._losing_defaults.append(name)
             hint, make_default = _without_fields(hint)
             if survey.uses_pydantic:
                 self.adapters[name] = Adapter(hint, not survey.converts, self._by_name)
@@ -281,8 +285,9 @@ def _classes(value: Any) -> list[type]:
         return _classes(list(value.values()))
     if isinstance(value, list | tuple):
         return [kind for item in value for kind in _classes(item)]
-    fields = [getattr(value, name, None) for name in _field_names(type(value))]
-    return [type(value), *_classes(fields)] if fields else []
+    kind: Any = type(value)
+    fields = [getattr(value, name, None) for name in field_names(kind)]
+    return [kind, *_classes(fields)] if fields else []
 
 
 def _is_restored(given: Any, decoded: Any) -> bool:
@@ -292,17 +297,18 @@ def _is_restored(given: Any, decoded: Any) -> bool:
         return all(map(_is_restored, given, decoded))
     if isinstance(given, dict) and isinstance(decoded, dict):
         return all(_is_restored(item, decoded.get(key)) for key, item in given.items())
-    kind = type(decoded)
+    kind: Any = type(decoded)
     if not isinstance(given, kind):
         return True
     compare = _is_same if hasattr(kind, "__pydantic_validator__") else _is_restored
-    return all(compare(getattr(given, name), getattr(decoded, name)) for name in _field_names(kind))
+    return all(compare(getattr(given, name), getattr(decoded, name)) for name in field_names(kind))
 
 
 def _is_same(given: Any, decoded: Any) -> bool:
     if not _is_restored(given, decoded):
         return False
-    if _field_names(type(decoded)) or given == decoded:
+    kind: Any = type(decoded)
+    if field_names(kind) or given == decoded:
         return True
     # A round trip through JSON turns a tuple into a list and a date into a string, if the field has
     # the type `Any`.
@@ -310,11 +316,3 @@ def _is_same(given: Any, decoded: Any) -> bool:
         return encode(given) == encode(decoded)
     except NotJSON:
         return False
-
-
-def _field_names(kind: Any) -> list[str]:
-    if dataclasses.is_dataclass(kind):
-        return [declared.name for declared in dataclasses.fields(kind)]
-    if issubclass(kind, Struct):
-        return list(kind.__struct_fields__)
-    return list(getattr(kind, "model_fields", ()))

@@ -7,27 +7,28 @@ from typing import Any, get_type_hints
 
 from nuntwist.access.rules.definitions import FUNCTION_NAME
 from nuntwist.app.signatures.arguments import Arguments
-from nuntwist.app.signatures.results import ResultFilter
+from nuntwist.app.signatures.results import ResultType
 
 
 class Function:
     """A function that an application has declared as a transaction or a job.
 
-    :param by_name: whether the fields of Pydantic models are accepted by name as well as by alias.
+    :param is_job: if so, the result is ignored, and the fields of Pydantic models are accepted by
+        name as well as by alias.
     :ivar arguments: the parameters after the first.
-    :ivar returns: the type hint of the result; ``Any`` if there is none.
-    :raise TypeError: if the name or the parameters are not suitable.
+    :ivar result: the type of the result; ``Any`` if there is no hint.
+    :raise TypeError: if the name, the parameters or the return type are not suitable.
     """
 
-    def __init__(self, function: Callable[..., Any], by_name: bool = False) -> None:
+    def __init__(self, function: Callable[..., Any], is_job: bool = False) -> None:
         self.function = function
         self.name = function.__name__
         if not FUNCTION_NAME.fullmatch(self.name):
             raise TypeError(f"{self.name} needs a name of up to 64 ASCII letters, digits and _")
         hints = get_type_hints(function, include_extras=True)
-        self.arguments = Arguments(function, hints, by_name)
-        self.returns: Any = hints.get("return", Any)
-        self.result_filter = ResultFilter(self.returns, f"the result of {self.name}")
+        self.arguments = Arguments(function, hints, is_job)
+        returns = Any if is_job else hints.get("return", Any)
+        self.result = ResultType(returns, f"the result of {self.name}")
 
     def decode(self, text: bytes) -> dict[str, Any]:
         """Validate a JSON object of arguments, and return them by name.

@@ -1,297 +1,158 @@
-"""Drops the fields of a result that its declared type lacks.
+"""Converts a result to its declared type, with the library that would check it as an argument.
 
-A result is filtered, not validated: no validator runs, and no value is converted. A value of the
-wrong type is logged and sent, unless it has an object for which the type declares no fields.
+The result is encoded, decoded as that type, and encoded again. This drops undeclared fields, also
+those of a subclass, and adds defaults. Pydantic needs that detour only for objects of other
+classes, because it serializes by the declared type.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from copy import copy
-from functools import lru_cache
-from types import NoneType
-from typing import Any, Final
+import sys
+from contextlib import suppress
+from types import GenericAlias
+from typing import Any, Final, Never, NoReturn, get_args, get_origin
 
-from msgspec import UNSET, Raw, Struct, json, structs
-from twisted.logger import Logger
+from msgspec import MsgspecError, Raw, json
 
-from nuntwist.app.signatures import json_types as declared
-from nuntwist.app.signatures.json_types import (
-    ANYTHING,
-    Array,
-    Map,
-    Record,
-    Scalar,
-    ShapeBuilder,
-    Shapes,
-)
-from nuntwist.client.values import decode_exactly, dump_model, plain_scalar
-from nuntwist.client.values.models import is_model
+from nuntwist.client.database import Entries
+from nuntwist.client.values import convert_other, decode_other, dump_model, dump_with, encode
+from nuntwist.client.values.defaults import fill_defaults, loses_defaults, records_in
+from nuntwist.client.values.hints import Survey
+from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
 from nuntwist.client.values.table_models import load_fields
 
-_ARRAYS: Final = (list, tuple, set, frozenset)
-_PLAIN: Final = frozenset([str, int, float, bool, NoneType])
-_json_names: Final = lru_cache(256)(declared.json_names)
-_is_record: Final[Any] = lru_cache(256)(declared.is_record)
-_logger = Logger("nuntwist.app")
+_PLACEHOLDER: Final = "<nuntwist: not a JSON value>"
+_ADVICE: Final = (
+    "Declare a type that a parameter could have, or Any. For a union of classes, use structs with"
+    " `tag=True` or Pydantic models"
+)
 
 
-class ResultFilter:
-    """Filters values by one type hint. Only the first mismatch is logged, without its value.
+class ResultType:
+    """Encodes values as one type.
 
-    :param subject: what is filtered, for messages; such as ``the result of pay``.
+    :param subject: what is encoded, for messages; such as ``the result of pay``.
+    :ivar hint: the type as which values are sent.
+    :raise TypeError: if neither msgspec nor Pydantic can convert a value to the type.
     """
 
     def __init__(self, hint: Any, subject: str) -> None:
-        self._hint = hint
+        self.hint = _sent_type(hint)
         self._subject = subject
-        self._shapes: Shapes = []
-        self._has_records = False
-        self._has_logged = False
+        self._adapter: Adapter | None = None
+        try:
+            survey = Survey(self.hint)
+            survey.check()
+            if survey.uses_pydantic:
+                self._adapter = Adapter(self.hint, by_name=True)
+            else:
+                json.Decoder(self.hint)
+                # A decoder accepts any class, and would fail only when the function is called.
+                json.schema(self.hint, schema_hook=_check_class)
+        except NameError as error:
+            raise TypeError(f"{subject} cannot be checked: {error}; define it earlier") from None
+        except TypeError as error:
+            raise TypeError(f"{subject} cannot be checked: {error}. {_ADVICE}") from None
+        self._loses_defaults = loses_defaults(survey)
+        self._allows_extra = survey.allows_extra
 
-    def apply(self, value: object) -> object:
-        """Return a value for ``encode`` that has only the declared fields.
+    def encode(self, value: object) -> Raw:
+        """Return the JSON text of a value, with exactly the fields that the type declares.
 
-        :raise TypeError: if the value has an object that cannot be filtered.
+        :raise TypeError: if the value does not fit the type; the message names the path.
+        :raise NotJSON: if it cannot be represented in JSON.
         """
-        if not self._shapes:
-            # The hint may refer to classes that are defined after the function, so read it late.
-            builder = ShapeBuilder()
-            shapes = builder.build(self._hint, {})
-            self._has_records = builder.has_records
-            self._shapes = shapes
-        return self._filter(self._shapes, value, "$")
+        if self.hint is Any:
+            return encode(value)
+        detour = _Detour()
+        try:
+            if self._adapter is None:
+                converted = self._convert_with_msgspec(value, detour)
+            else:
+                converted = self._convert_with_pydantic(self._adapter, value, detour)
+        except (MsgspecError, ValueError) as error:
+            reason = f"{error} ({detour.error})" if detour.error else str(error)
+            raise TypeError(f"{self._subject} does not fit its declared type: {reason}") from None
+        text = encode(converted)
+        if detour.error and _PLACEHOLDER.encode() in bytes(text):
+            raise TypeError(f"{self._subject} is not a JSON value: {detour.error}")
+        return text
 
-    def _filter(self, shapes: Shapes, value: Any, path: str) -> Any:
-        kind = type(value)
-        if shapes == [ANYTHING] or value is UNSET:
-            return value
-        if kind in _PLAIN and any(type(shape) is Scalar and shape.kind is kind for shape in shapes):
-            return value
-        if kind is Raw and bytes(value).lstrip()[:1] in (b"{", b"["):
-            return self._filter(shapes, decode_exactly(value), path)
-        records = {shape.kind: shape for shape in shapes if isinstance(shape, Record)}
-        for base in kind.__mro__:
-            if base in records:
-                return self._instance(records[base], value, path)
-        if _is_root(kind):
-            return self._filter(shapes, value.root, path)
-        shapes = _without_roots(shapes)
-        if ANYTHING in shapes:
-            return value
-        if isinstance(value, _ARRAYS):
-            return self._array(shapes, value, path)
-        if _is_object(value):
-            return self._object(shapes, value, path)
-        if not _fits_scalar(shapes, value):
-            return self._mismatch(value, path)
-        return value
+    def _convert_with_msgspec(self, value: object, detour: _Detour) -> object:
+        text = encode(value, detour.dump)
+        converted = json.decode(text, type=self.hint, dec_hook=detour.load)
+        return fill_defaults(converted) if self._loses_defaults else converted
 
-    def _array(self, shapes: Shapes, value: Any, path: str) -> Any:
-        arrays = [array for shape in shapes if (array := _as_array(shape))]
-        fitting = [
-            array for array in arrays if not array.is_fixed or len(array.items) == len(value)
-        ]
-        if not arrays:
-            return self._mismatch(value, path)
-        if not fitting:
-            self._log(f"`{path}` has the wrong length")
-        path += "[*]"
-        return [
-            self._filter(_shapes_at(fitting or arrays, position), item, path)
-            for position, item in enumerate(value)
-        ]
-
-    def _object(self, shapes: Shapes, value: Any, path: str) -> Any:
-        """Filter a dict, or an instance of a class that is not declared."""
-        records = [shape for shape in shapes if isinstance(shape, Record)]
-        values = [part for shape in shapes if isinstance(shape, Map) for part in shape.values]
-        if values and (isinstance(value, Mapping) or not records):
-            if values == [ANYTHING]:
-                return value
-            items = _fields_of(value).items()
-            return {key: self._filter(values, item, f"{path}.*") for key, item in items}
-        if not records:
-            return self._mismatch(value, path)
-        if len(records) > 1:
-            records.sort(key=lambda record: _distance(record, value))
-        return self._record(records[0], value, path)
-
-    def _instance(self, record: Record, value: Any, path: str) -> Any:
-        """Filter an instance of the declared class, or of a subclass."""
-        if is_model(record.kind):
-            value = _narrowed(record.kind, value)
-            try:
-                # Pydantic filters nested values itself, except for those about which it warns.
-                return dump_model(value, warnings="error")
-            except (ValueError, TypeError):
-                if _is_root(record.kind):
-                    return self._filter(record.fields["root"], value.root, path)
-        elif isinstance(value, Struct) and type(value) is record.kind:
-            # A copy is encoded with the options of the struct, such as ``omit_defaults``.
-            value = copy(value)
-            for name, shapes in record.fields.items():
-                item = getattr(value, name)
-                filtered = self._filter(shapes, item, f"{path}.{name}")
-                if not isinstance(item, _ARRAYS) or item:
-                    structs.force_setattr(value, name, filtered)
-            return value
-        return self._record(record, value, path)
-
-    def _record(self, record: Record, value: Any, path: str) -> Any:
-        given = _declared_fields(record, value)
-        if missing := record.required - given.keys():
-            self._log(f"`{path}` lacks the field `{min(missing)}`")
-        result = dict(record.tag)
-        for name, item in given.items():
-            result[record.names[name]] = self._filter(record.fields[name], item, f"{path}.{name}")
-        if getattr(record.kind, "model_config", {}).get("extra") == "allow":
-            extras = value if isinstance(value, Mapping) else getattr(value, "model_extra", None)
-            fields = record.kind.model_fields
-            known = {*result, *fields, *(field.alias for field in fields.values())}
-            result |= {key: item for key, item in (extras or {}).items() if key not in known}
-        return list(result.values()) if _as_array(record) else result
-
-    def _mismatch(self, value: object, path: str) -> object:
-        reason = f"`{path}` has the type {type(value).__name__}"
-        if self._has_records and _has_object(value):
-            raise TypeError(f"{self._subject} cannot be filtered by its declared type: {reason}")
-        self._log(reason)
-        return value
-
-    def _log(self, reason: str) -> None:
-        if not self._has_logged:
-            self._has_logged = True
-            _logger.warn(
-                "{subject} does not fit its declared type: {reason}; correct the value or the type",
-                subject=self._subject,
-                reason=reason,
-            )
+    def _convert_with_pydantic(self, adapter: Adapter, value: object, detour: _Detour) -> object:
+        if "sqlmodel" in sys.modules:
+            for record in records_in(value):
+                load_fields(record)
+        with suppress(ValueError, TypeError):
+            # The detour applies the serializers of an undeclared class, so it is preferred to
+            # reading attributes, unless the fields of that class would become extra fields.
+            converted = adapter.convert(value, from_attributes=self._allows_extra)
+            # Pydantic only warns if a field was assigned another type, and does not filter it.
+            return dump_with(adapter.dump, converted, warnings="error")
+        decoded = adapter.decode(encode(value, detour.dump))
+        return dump_with(adapter.dump, decoded, warnings="error")
 
 
-def _is_object(value: object) -> bool:
-    return isinstance(value, Mapping) or bool(_is_record(type(value)))
+class _Detour:
+    """The hooks for the way of one result through JSON.
 
+    A part that cannot be encoded, such as a secret, becomes a placeholder. It is an error only if
+    the declared type keeps that part.
 
-def _has_object(value: object) -> bool:
-    if isinstance(value, Raw):
-        value = json.decode(value)
-    return any(map(_has_object, value)) if isinstance(value, _ARRAYS) else _is_object(value)
-
-
-def _is_root(kind: type) -> bool:
-    return getattr(kind, "__pydantic_root_model__", False)
-
-
-def _without_roots(shapes: Shapes) -> Shapes:
-    """Replace each ``RootModel`` with the type that it wraps."""
-    result: Shapes = []
-    for shape in shapes:
-        if isinstance(shape, Record) and _is_root(shape.kind):
-            result += _without_roots(shape.fields["root"])
-        else:
-            result.append(shape)
-    return result
-
-
-def _as_array(shape: object) -> Array | None:
-    if (
-        isinstance(shape, Record)
-        and issubclass(shape.kind, Struct)
-        and shape.kind.__struct_config__.array_like
-    ):
-        tags: list[Shapes] = [[Scalar(object, (tag,))] for tag in shape.tag.values()]
-        return Array([*tags, *shape.fields.values()], is_fixed=True)
-    return shape if isinstance(shape, Array) else None
-
-
-def _shapes_at(arrays: list[Array], position: int) -> Shapes:
-    shapes: Shapes = []
-    for array in arrays:
-        if not array.is_fixed:
-            shapes += array.items[0]
-        elif position < len(array.items):
-            shapes += array.items[position]
-    return shapes
-
-
-def _fits_scalar(shapes: Shapes, value: object) -> bool:
-    value = plain_scalar(json.decode(value) if isinstance(value, Raw) else value)
-    for shape in shapes:
-        if not isinstance(shape, Scalar):
-            fits = isinstance(shape, Array) and hasattr(value, "tolist")
-        elif shape.literals:
-            fits = any(value in (item, getattr(item, "value", item)) for item in shape.literals)
-        elif shape.kind in _PLAIN:
-            fits = isinstance(value, (int, float) if shape.kind is float else shape.kind)
-        else:
-            # A date or an enum may be in its JSON form already, as in a value that was read.
-            fits = isinstance(value, (shape.kind, str, int, float))
-        if fits:
-            return True
-    return False
-
-
-def _narrowed(kind: Any, model: Any) -> Any:
-    """Return a model as an instance of one of its base classes, without running validators."""
-    if type(model) is kind:
-        return model
-    load_fields(model)
-    narrowed = copy(model)
-    object.__setattr__(narrowed, "__class__", kind)
-    for name in vars(model).keys() - kind.model_fields.keys():
-        del vars(narrowed)[name]
-    return narrowed
-
-
-def _fields_of(value: Any, only: set[str] | None = None) -> Mapping[Any, Any]:
-    """Return the fields of an object by their JSON names.
-
-    :param only: the fields that are needed of a model, whose other fields may not be encodable.
+    :ivar error: the reason for the latest placeholder; empty if there is none.
     """
-    if isinstance(value, Mapping):
-        return value
-    kind: Any = type(value)
-    if is_model(kind):
-        dumped: dict[str, Any] = dump_model(value, include=only, warnings=False)
-        return dumped
-    fields = {sent: getattr(value, name, UNSET) for name, sent in _json_names(kind).items()}
-    if isinstance(value, Struct) and (tag_field := kind.__struct_config__.tag_field):
-        fields[tag_field] = kind.__struct_config__.tag
-    return {name: item for name, item in fields.items() if item is not UNSET}
+
+    def __init__(self) -> None:
+        self.error = ""
+        self._models: dict[tuple[type, bytes], object] = {}
+
+    def dump(self, value: Any) -> object:
+        is_pydantic = is_model(type(value))
+        try:
+            if not is_pydantic:
+                return convert_other(value)
+            text = encode(dump_model(value, warnings="error"))
+        except (TypeError, ValueError) as error:
+            return self._dump_fields(value) if is_pydantic else self._placeholder(error)
+        self._models[type(value), bytes(text)] = value
+        return text
+
+    def load(self, kind: type, value: object) -> object:
+        # Reuse a model of the declared class, so that its serializers are not applied twice.
+        model = self._models.get((kind, json.encode(value)))
+        return decode_other(kind, value) if model is None else model
+
+    def _dump_fields(self, model: Any) -> object:
+        if model.__pydantic_root_model__:
+            return model.root
+        fields = dict(model.model_extra or {})
+        for name in type(model).model_fields:
+            try:
+                fields |= dump_model(model, include={name}, warnings=False)
+            except (TypeError, ValueError):
+                # The encoder comes back to the parts of this field, of which some may be needed.
+                fields |= model.model_dump(include={name}, by_alias=True, warnings=False)
+        return fields
+
+    def _placeholder(self, error: Exception) -> str:
+        self.error = str(error)
+        return _PLACEHOLDER
 
 
-def _declared_fields(record: Record, value: Any) -> dict[str, Any]:
-    """Return the fields of an object that a record declares, by the names of its attributes."""
-    kind: Any = type(value)
-    own_names = {} if isinstance(value, Mapping) else _json_names(kind)
-    needed = {*record.names, *record.names.values()}
-    needed |= {name for name, sent in own_names.items() if sent in needed}
-    fields = _fields_of(value, needed)
-    found = {}
-    for name, sent in record.names.items():
-        for key in (own_names.get(name, sent), sent, name):
-            if key in fields:
-                found[name] = fields[key]
-                break
-    return found
+def _sent_type(hint: Any) -> Any:
+    if (get_origin(hint) or hint) is Entries:
+        (item,) = get_args(hint) or (Any,)
+        return GenericAlias(dict, (str, item))
+    return Any if hint in (object, NoReturn, Never) else hint
 
 
-def _distance(record: Record, value: Any) -> tuple[int, ...]:
-    """Rank a member of a union for an object: first by its tag, then by the fields that do not
-    fit, and then by the fields that do."""
-    given = _declared_fields(record, value)
-    wrong_tags = sum(_fields_of(value).get(name) != tag for name, tag in record.tag.items())
-    misfits = len(record.required - given.keys())
-    for name, item in given.items():
-        shapes = _without_roots(record.fields[name])
-        if _is_object(item):
-            fits = any(isinstance(shape, Record | Map) for shape in shapes)
-        elif isinstance(item, _ARRAYS):
-            fits = any(map(_as_array, shapes))
-        else:
-            fits = _fits_scalar(shapes, item)
-        if not fits and ANYTHING not in shapes:
-            misfits += 1
-            wrong_tags += all(isinstance(shape, Scalar) and shape.literals for shape in shapes)
-    return wrong_tags, misfits, -len(given)
+def _check_class(kind: Any) -> dict[str, Any]:
+    if is_pydantic_type(kind):
+        Adapter(kind)
+    elif kind is not object and not {str, int, float} & set(getattr(kind, "__mro__", ())):
+        raise TypeError(f"msgspec does not support {kind.__name__}")
+    return {"title": kind.__name__}

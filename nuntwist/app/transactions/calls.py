@@ -21,7 +21,6 @@ from nuntwist.app.transactions.fatal_calls import FatalCalls
 from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import FunctionTotals
-from nuntwist.client.values import encode
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, Error, ErrorKind, UsageError, shorten, wrong_parameters
 from nuntwist.operations.common import selected
@@ -236,5 +235,6 @@ def _invoke(function: Function, context: Context, arguments: bytes) -> bytes | N
     Decoding and encoding are done here, so that they get the same time limit and error handling:
     they can run the application's code too, such as a ``__post_init__``."""
     decoded = function.arguments.decode(arguments, is_limited=context.principal.is_visitor)
-    returned = function.result_filter.apply(function.function(context, **decoded))
-    return None if returned is None else to_text(bytes(encode(returned)))
+    returned = function.function(context, **decoded)
+    text = bytes(function.result.encode(returned))
+    return None if text == b"null" else to_text(text)

@@ -40,11 +40,12 @@ def result_schema(hint: Any) -> dict[str, Any]:
         return _embedded(_dumped_schema(kind), f"class-{id(kind)}")
 
     survey = Survey(hint)
+    if survey.uses_pydantic:
+        return _dumped_schema(hint)
     try:
         schema = json.schema(hint, schema_hook=describe)
     except TypeError:
-        # msgspec can encode results that it cannot describe, such as a union of two dataclasses.
-        return _dumped_schema(hint) if survey.uses_pydantic else {}
+        return {}
     for definition in schema.get("$defs", {}).values():
         _require_sent_fields(definition, survey)
     return schema
@@ -85,7 +86,7 @@ def _sent_fields(kind: type, hints: dict[str, Any]) -> set[str]:
 
 
 def _dumped_schema(hint: Any) -> dict[str, Any]:
-    """Return the schema of what ``nuntwist.client.values.encode`` writes for a Pydantic type."""
+    """Return the schema of what Pydantic writes for a type."""
     try:
         adapter = Adapter(hint)
     except TypeError:
@@ -104,7 +105,4 @@ def _dumped_schema(hint: Any) -> dict[str, Any]:
         def dataclass_args_schema(self, schema: Any) -> Any:
             return super().dataclass_args_schema({**schema, "computed_fields": []})
 
-    # Do not use aliases for a top-level dataclass: msgspec encodes it, not Pydantic, and msgspec
-    # ignores Pydantic's aliases.
-    by_alias = not dataclasses.is_dataclass(hint)
-    return adapter.schema(mode="serialization", by_alias=by_alias, schema_generator=Generator)
+    return adapter.schema(mode="serialization", by_alias=True, schema_generator=Generator)

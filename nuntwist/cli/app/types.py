@@ -83,7 +83,7 @@ def _signatures(functions: Mapping[str, Function]) -> dict[str, dict[str, str]]:
     return {
         name: {
             "args": type_of(arguments_schema(function.arguments)),
-            "returns": type_of(result_schema(function.returns)),
+            "returns": type_of(result_schema(function.result.hint)),
         }
         for name, function in functions.items()
     }

@@ -1,7 +1,8 @@
 """The messages of a node as structs, and the encoding of values.
 
-Three modules help to decode a value into the type that an application asks for:
+Four modules help to decode a value into the type that an application asks for:
 
+- ``defaults``  gives decoded dataclasses their defaults
 - ``hints``   finds the constraints in a type hint, and the library that enforces them
 - ``models``  lets Pydantic validate and describe its own types
 - ``table_models``  validates the classes of SQLModel that would skip their validation
@@ -23,6 +24,7 @@ from typing import Any, Final
 from msgspec import MsgspecError, Raw, Struct, convert, field, json, to_builtins
 
 from nuntwist.client.errors import Invalid, NotJSON, WrongType
+from nuntwist.client.values.defaults import SCALARS, fill_defaults, loses_defaults
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
 from nuntwist.client.values.table_models import load_fields
@@ -129,17 +131,20 @@ class Envelope(Struct, gc=False):
 parse: Final = json.Decoder(Envelope).decode
 
 
-def encode(value: object) -> Raw:
+def encode(value: object, hook: Callable[[Any], object] | None = None) -> Raw:
     """Encode a value as JSON. Dataclasses, structs and msgspec's other types are supported, as well
     as Pydantic models, NumPy's numbers and subclasses of the built-in types.
 
+    :param hook: replaces :func:`convert_other`.
     :raise Invalid: if the value cannot be represented in JSON.
     """
     try:
-        text = _encode(value)
+        text = _encode(value) if hook is None else json.encode(value, enc_hook=hook)
         # msgspec writes NaN and the infinities as null, and times in a form that does not sort.
         if b"null" in text or _ZONED_TIME.search(text):
-            plain = to_builtins(value, builtin_types=[Raw, datetime], enc_hook=convert_other)
+            plain = to_builtins(
+                value, builtin_types=[Raw, datetime], enc_hook=hook or convert_other
+            )
             text = _encode(_normalised(plain))
         # msgspec copies a ``Raw`` unchecked, so its text could damage the request around it.
         _check_syntax(text)
@@ -201,7 +206,14 @@ def dump_model(model: Any, by_alias: bool = True, **options: Any) -> Any:
     :param options: those of ``model_dump``.
     """
     load_fields(model)
-    dump = partial(model.model_dump, by_alias=by_alias, round_trip=True, **options)
+    return dump_with(type(model).model_dump, model, by_alias, **options)
+
+
+def dump_with(
+    serializer: Callable[..., Any], value: object, by_alias: bool = True, **options: Any
+) -> Any:
+    """Do as :func:`dump_model` does, with any serializer that has the options of ``model_dump``."""
+    dump = partial(serializer, value, by_alias=by_alias, round_trip=True, **options)
     return _restored(dump(mode="json"), dump(warnings=False))
 
 
@@ -212,6 +224,8 @@ def _restored(dumped: Any, original: Any) -> Any:
 
     :param original: the same model, dumped as Python objects.
     """
+    if type(original) in SCALARS:
+        return dumped
     if isinstance(dumped, dict) and isinstance(original, dict) and len(dumped) == len(original):
         return dict(zip(dumped, map(_restored, dumped.values(), original.values()), strict=True))
     if isinstance(dumped, list) and isinstance(original, list | tuple | set | frozenset | deque):
@@ -227,7 +241,10 @@ def _restored(dumped: Any, original: Any) -> Any:
 
 def _normalised(value: object) -> object:
     if isinstance(value, dict):
-        return {name: _normalised(item) for name, item in value.items()}
+        return {
+            name: item if type(item) in SCALARS else _normalised(item)
+            for name, item in value.items()
+        }
     if isinstance(value, list | tuple):
         return list(map(_normalised, value))
     if isinstance(value, float) and not math.isfinite(value):
@@ -242,7 +259,7 @@ _encode: Final = json.Encoder(enc_hook=convert_other).encode
 _check_syntax: Final = json.Decoder(Raw).decode
 
 
-def _decode_other(kind: Any, value: object) -> object:
+def decode_other(kind: Any, value: object) -> object:
     """Decode a type that msgspec does not know. msgspec then checks the type of the result."""
     if is_pydantic_type(kind):
         return decoder(kind)(json.encode(value))
@@ -275,7 +292,14 @@ def _decoder(kind: Any) -> Callable[[Any], Any]:
         return Adapter(kind, is_strict=not survey.converts, by_name=True).decode
     if isinstance(kind, str | int | float):
         raise TypeError(f"{kind!r} is a value")
-    return json.Decoder(Any if kind is None else kind, dec_hook=_decode_other).decode
+    decode_text = json.Decoder(Any if kind is None else kind, dec_hook=decode_other).decode
+    if not loses_defaults(survey):
+        return decode_text
+
+    def decode_with_defaults(text: Any) -> Any:
+        return fill_defaults(decode_text(text))
+
+    return decode_with_defaults
 
 
 def decode(key: str, value: Raw, kind: Any) -> Any:

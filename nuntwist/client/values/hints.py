@@ -101,6 +101,7 @@ class Survey:
     :ivar has_pydantic: whether any part of the hint comes from Pydantic.
     :ivar converts: whether the hint has a ``BeforeValidator`` or ``WrapValidator`` outside any
         model. Such a validator may convert the input before its type is checked.
+    :ivar allows_extra: whether a model in the hint keeps undeclared fields.
     :ivar unknown: the metadata that may or may not be a constraint.
     :ivar fields: the hints of the fields of each class in the hint, except for models.
     """
@@ -108,6 +109,7 @@ class Survey:
     def __init__(self, hint: Any) -> None:
         self.has_pydantic = False
         self.converts = False
+        self.allows_extra = False
         self.unknown: list[str] = []
         self.fields: dict[type, dict[str, Any]] = {}
         self._for_pydantic: list[str] = []
@@ -187,6 +189,7 @@ class Survey:
             return
         # This resolves references to classes that were defined after the model.
         model.model_rebuild(raise_errors=False)
+        self.allows_extra |= model.model_config.get("extra") == "allow"
         was_in_model = self._in_model
         self._in_model = True
         self._visit_pydantic_fields(model, model.model_fields)

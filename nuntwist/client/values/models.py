@@ -121,6 +121,26 @@ class Adapter:
         finally:
             DECODING.reset(token)
 
+    def convert(self, value: object, from_attributes: bool) -> Any:
+        """Validate Python objects. An instance of a declared class is not validated again.
+
+        :param from_attributes: whether a model may be built from an object of another class.
+        :raise ValueError: if they do not fit. Unlike that of :meth:`decode`, it quotes the value.
+        """
+        token = DECODING.set(self._options)
+        try:
+            options = self._options | {"from_attributes": from_attributes or None}
+            return self._adapter.validate_python((value,), **options)[0]
+        finally:
+            DECODING.reset(token)
+
+    def dump(self, value: object, **options: Any) -> Any:
+        """Serialize a value by the declared type, and so without the fields of a subclass.
+
+        :param options: those of ``TypeAdapter.dump_python``.
+        """
+        return self._adapter.dump_python((value,), **options)[0]
+
     def schema(self, **options: Any) -> dict[str, Any]:
         """Return the JSON Schema of the type, or an empty one if Pydantic cannot describe it.
 

@@ -363,7 +363,7 @@ class Sparse(Struct, omit_defaults=True):
         (Order, "{ orderId: string; at: string; day: string }"),
         (Cat | Dog, '{ kind: "cat"; n: number } | { kind: "dog" }'),
         (plain(Dog | None, None), '{ n: { kind: "dog" } | null }'),
-        (checked(int, Field(0, alias="count")), "{ n: number }"),
+        (checked(int, Field(0, alias="count")), "{ count: number }"),
     ],
 )
 def test_a_field_that_is_always_sent_is_required(hint: Any, expected: str) -> None:

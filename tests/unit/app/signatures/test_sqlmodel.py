@@ -9,7 +9,7 @@ from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from nuntwist.app import App, Context, Id
 from nuntwist.app.signatures.function import Function
-from nuntwist.app.signatures.results import ResultFilter
+from nuntwist.app.signatures.results import ResultType
 from nuntwist.client import Invalid
 from nuntwist.client.values import decode, encode
 from tests.support.memory_nodes.plugins import node_with
@@ -73,11 +73,11 @@ def test_an_argument_has_no_relationships_and_can_be_saved_in_sql() -> None:
         expected = {"id": 1, "name": "ann", "born": "2000-01-02", "team_id": None}
         assert json.loads(bytes(encode(player))) == expected
         session.commit()
-        assert ResultFilter(Profile, "the result").apply(player) == {"name": "ann"}
+        assert bytes(ResultType(Profile, "the result").encode(player)) == b'{"name":"ann"}'
     engine.dispose()
 
 
 def test_a_model_with_a_cycle_of_relationships_is_passed_to_a_job() -> None:
     team = Team(players=[Player(name="ann")])
-    text = Function(enrol, by_name=True).arguments.encode({"player": team.players[0]})
+    text = Function(enrol, is_job=True).arguments.encode({"player": team.players[0]})
     assert json.loads(text) == {"player": {"name": "ann"}}

@@ -12,12 +12,12 @@ import attrs
 import pytest
 from msgspec import Raw, Struct, defstruct
 from pydantic import BaseModel, Field, Json, RootModel, SecretStr, create_model, field_serializer
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import capturedLogs
 from typing_extensions import TypeAliasType, TypedDict
 
 from nuntwist.app import App, Context, Response
 from nuntwist.app.signatures.arguments import Arguments
-from nuntwist.app.signatures.results import ResultFilter
+from nuntwist.client.database import Entries
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_arguments, encode_patch
@@ -192,6 +192,14 @@ class Masked(BaseModel):
         return number[-1]
 
 
+class Price(BaseModel):
+    cents: int
+
+    @field_serializer("cents")
+    def in_euros(self, cents: int) -> int:
+        return cents // 100
+
+
 NAME = {"name": "a"}
 ROW: Any = {"name": "a", "secret": "s"}
 STORED = [ROW, Stored(**ROW), Open(**ROW), StoredData(**ROW), StoredStruct(**ROW), encode(ROW)]
@@ -207,14 +215,21 @@ def filtered(hint: Any, value: object) -> Any:
 def test_undeclared_fields_are_dropped(hint: Any, value: Any) -> None:
     struct = defstruct("Outer", [("item", hint)])
     with capturedLogs() as events:
-        for single in (hint, hint | None, Annotated[hint, "doc"], Masked | hint):
+        for single in (hint, hint | None, Annotated[hint, "doc"]):
             assert filtered(single, value) == NAME
-        for array in (Sequence[hint], tuple[hint], list[int] | list[hint], Single[hint]):
+        for array in (Sequence[hint], tuple[hint], list[hint], Single[hint]):
             assert filtered(array, [value]) == [NAME]
         for outer in (dict[str, hint], Box[hint], struct):
             for holder in ({"item": value}, Box(value), struct(value)):
                 assert filtered(outer, holder) == {"item": NAME}
     assert not events
+
+
+@pytest.mark.parametrize("hint", [Public, PublicData, PublicDict])
+@pytest.mark.parametrize("value", STORED, ids=lambda value: type(value).__name__)
+def test_undeclared_fields_are_dropped_in_a_union(hint: Any, value: Any) -> None:
+    assert filtered(Masked | hint, value) == NAME
+    assert filtered(list[Masked] | list[hint], [value]) == [NAME]
 
 
 @pytest.mark.parametrize("hint", [Public, PublicData, PublicDict, Public | PublicData | int])
@@ -234,19 +249,21 @@ def test_a_field_that_pydantic_has_not_validated_is_filtered(hint: Any, value: A
         (Raw, ROW, ROW),
         (Open, ROW, ROW),
         (Open, Stored(**ROW), NAME),
-        (PublicData | StoredData, ROW, ROW),
-        (PublicData | dict[str, str], StoredData(**ROW), NAME),
+        (Public | dict[str, str], Stored(**ROW), NAME),
+        (Entries[PublicData], {"a": ROW}, {"a": NAME}),
+        (PublicData, NAME | {"lock": object()}, NAME),
+        (Box[PublicData], model(Stored)(item=ROW), {"item": NAME}),
+        (Price, Price(cents=500), {"cents": 5}),
+        (defstruct("A", [("item", Price)]), Box(Price(cents=500)), {"item": {"cents": 5}}),
         (Masked, Masked(card="12"), {"card": "2", "limit": 5}),
-        (Masked, {"card_number": "2", "pin": 1}, {"card": "2"}),
+        (Masked, {"card_number": "2", "pin": 1}, {"card": "2", "limit": 5}),
         (PublicDict, ROW | {"friend": ROW}, NAME | {"friend": NAME}),
         (PublicBox, {"item": ROW}, {"item": NAME}),
         (RootModel[list[Public]], [ROW], [NAME]),
-        (PublicRows, [ROW], [NAME]),
-        (PublicById, {"a": ROW}, {"a": NAME}),
-        (Nested, [[ROW]], [[NAME]]),
+        (TypeAliasType("Users", list[Public]), [ROW], [NAME]),
         (Page[Public], Page(item=[Open(**ROW)]), {"item": [NAME]}),
         (Page[Public], Page[Public](item=[Stored(**ROW)]), {"item": [NAME]}),
-        (defstruct("A", ["name"], tag=True, array_like=True), ROW, ["A", "a"]),
+        (defstruct("A", ["name"], tag=True, array_like=True), ["A", "a", "s"], ["A", "a"]),
         (
             defstruct("A", ["name", "secret"], tag=True) | defstruct("B", ["name"], tag=True),
             ROW | {"type": "B"},
@@ -259,22 +276,56 @@ def test_a_result_follows_the_options_of_its_type(hint: Any, value: Any, expecte
 
 
 @pytest.mark.parametrize(
-    ("hint", "value"), [(int, "a"), (Public, None), (Public, {}), (Public, {"name": 1}), (int, ROW)]
+    ("hint", "value", "reason"),
+    [
+        (int, "a", "Expected `int`"),
+        (None, ROW, "Expected `null`"),
+        (Public, None, "an object"),
+        (Public, [ROW], "an object"),
+        (list[Public], ROW, "array"),
+        (Public, {"name": ROW}, "`name`"),
+        (list[Public], [NAME, {}], "`1.name`"),
+        (list[PublicData], [PublicData(ROW)], "`$[0].name`"),
+        (Stored, Stored(**ROW), "secret"),
+        (StoredData, Stored(**ROW), "secret"),
+        (dict, {"lock": object()}, "object is not supported"),
+    ],
 )
-def test_another_mismatch_is_sent_and_logged_once(hint: Any, value: Any) -> None:
-    result_filter = ResultFilter(hint, "the result")
+def test_a_result_that_does_not_fit_fails_the_call(hint: Any, value: Any, reason: str) -> None:
+    app = App("d")
+
+    @app.transaction
+    def write(context: Context) -> hint:
+        context.set("k", 1)
+        return value
+
+    page = Site("", MemoryNode(plugins=[app])).back_end
     with capturedLogs() as events:
-        assert result_filter.apply(value) == result_filter.apply(value) == value
-    (event,) = events
-    assert "does not fit its declared type" in formatEvent(event)
+        assert "has failed" in page.call("call", name="write")["message"]
+    assert reason in str(events[0]["log_failure"].value)
+    assert page.call("get", key="k").get("value") is None
 
 
 @pytest.mark.parametrize(
-    ("hint", "value"), [(list[Public], ROW), (Public, [ROW]), (Public, {"name": ROW})]
+    "hint",
+    [
+        PublicData | StoredData,
+        PublicData | dict[str, str],
+        Masked | PublicStruct,
+        list[int] | list[PublicData],
+        PublicRows,
+        PublicById,
+        Nested,
+    ],
 )
-def test_an_object_that_cannot_be_filtered_is_not_sent(hint: Any, value: Any) -> None:
-    with pytest.raises(TypeError, match="cannot be filtered"):
-        filtered(hint, value)
+def test_an_unsupported_return_type_is_refused_at_load(hint: Any) -> None:
+    def function(context: Any) -> hint:
+        pass
+
+    with pytest.raises(TypeError, match=r"result of function cannot be checked.*tag=True"):
+        App().transaction(function)
+    # The result of a job is not sent anywhere.
+    App().job(function)
 
 
 # -- the limits of arguments -----------------------------------------------------------------------

@@ -1,0 +1,72 @@
+"""Gives decoded dataclasses their defaults.
+
+When msgspec decodes a dataclass, it leaves a default on the class. Its encoder reads only the
+instance, so the field would be missing when the value is stored.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from functools import lru_cache
+from types import NoneType
+from typing import Any, Final, TypeVar
+
+from nuntwist.client.values.hints import Survey
+
+SCALARS: Final = frozenset([str, int, bool, NoneType])
+"""The types whose values have no parts, and are encoded as they are."""
+_ARRAYS: Final = (list, tuple, set, frozenset)
+_Value = TypeVar("_Value")
+
+
+def loses_defaults(survey: Survey) -> bool:
+    """Whether the values of a hint need :func:`fill_defaults` after they are decoded."""
+    return not survey.uses_pydantic and any(map(_class_defaults, survey.fields))
+
+
+def fill_defaults(value: _Value) -> _Value:
+    """Copy the defaults of each dataclass within a value to its instance, and return the value."""
+    for record in records_in(value):
+        kind: Any = type(record)
+        for name in _class_defaults(kind):
+            vars(record).setdefault(name, getattr(record, name))
+    return value
+
+
+def records_in(value: object) -> Iterator[Any]:
+    """Yield the dataclasses, structs, attrs instances and Pydantic models within a value."""
+    pending = [value]
+    # A ``__post_init__`` may have linked a child to its parent.
+    visited: dict[int, object] = {}
+    while pending:
+        item = pending.pop()
+        kind: Any = type(item)
+        if kind in SCALARS or id(item) in visited:
+            continue
+        visited[id(item)] = item
+        if names := field_names(kind):
+            yield item
+            pending += [getattr(item, name, None) for name in names]
+        elif isinstance(item, dict):
+            pending += item.values()
+        elif isinstance(item, _ARRAYS):
+            pending += item
+
+
+@lru_cache(256)
+def field_names(kind: Any) -> tuple[str, ...]:
+    """Return the fields of a dataclass, struct, attrs class or model; none for another class."""
+    if dataclasses.is_dataclass(kind):
+        return tuple(field.name for field in dataclasses.fields(kind))
+    if hasattr(kind, "__attrs_attrs__"):
+        return tuple(field.name for field in kind.__attrs_attrs__)
+    return tuple(getattr(kind, "__struct_fields__", ()) or getattr(kind, "model_fields", ()))
+
+
+@lru_cache(256)
+def _class_defaults(kind: Any) -> tuple[str, ...]:
+    if not (kind.__dictoffset__ and dataclasses.is_dataclass(kind)):
+        return ()
+    fields = dataclasses.fields(kind)
+    return tuple(field.name for field in fields if field.default is not dataclasses.MISSING)
