@@ -284,9 +284,24 @@ def writable_key_of(text: str) -> bytes:
 def pattern_of(text: str) -> bytes:
     """Encode a pattern, which is either a key or a prefix followed by ``*``.
 
-    :raise CommandError: if the text is neither.
+    :raise CommandError: if the text is neither, or has ``*`` as an inner segment.
     """
+    if text.startswith("*/") or "/*/" in text:
+        raise CommandError(
+            b"a pattern can have * only at its end: name each segment before it,"
+            b" as in rooms/1/messages/*"
+        )
     return b"*" if text == "*" else key_of(text.removesuffix("*")) + b"*" * text.endswith("*")
+
+
+def query_pattern_of(text: str) -> bytes:
+    """Encode the pattern of a query or of a removal, which are not meant for single keys.
+
+    :raise CommandError: like :func:`pattern_of`, and for a prefix that lacks its ``*``.
+    """
+    if text.endswith("/"):
+        raise CommandError(b"a pattern must not end in /: add * for the keys below it")
+    return pattern_of(text)
 
 
 def version_of(entry: LogEntry) -> bytes:

@@ -33,6 +33,9 @@ const sortKey = (value) => {
   return value === false ? "\x02" : value === true ? "\x03" : value ? "\x06" : "\x01";
 };
 
+/** The JSON type of a value; a missing value counts as null. @param {any} value */
+const jsonTypeOf = (value) => (value == null ? "null" : typeof value);
+
 /** The field at a path such as "a.b"; the path "." is the whole value.
  * @param {any} value @param {string} path */
 export const fieldAt = (value, path) =>
@@ -53,7 +56,10 @@ export const placeOf = (query, key, value) => {
     if (!Array.isArray(found) || !found.map(sortKey).includes(sortKey([wanted].flat()[0]))) return;
   }
   const encode = order_by ? sortKey : bytesOf;
-  const sorted = encode(order_by ? fieldAt(value, order_by) : key);
+  const field = order_by ? fieldAt(value, order_by) : key;
+  const bounds = [from, to].filter((bound) => bound !== undefined);
+  if (bounds.length === 1 && jsonTypeOf(bounds[0]) !== jsonTypeOf(field)) return;
+  const sorted = encode(field);
   const place = order_by ? sorted + bytesOf(key) : sorted;
   if (from !== undefined && sorted < encode(/** @type {any} */ (from))) return;
   if (to !== undefined && sorted > encode(/** @type {any} */ (to))) return;

@@ -90,6 +90,13 @@ def sort_key(value: object) -> bytes:
     return _NULL if value is None else _OTHER
 
 
+def range_of_type(bound: bytes) -> tuple[bytes, bytes]:
+    """Return the range of all sort keys that have the same JSON type as the sort key ``bound``."""
+    if bound[:1] in (_FALSE, _TRUE):
+        return _FALSE, _NUMBER
+    return bound[:1], bytes([bound[0] + 1])
+
+
 def sort_key_of_fields(value: object, paths: tuple[tuple[str, ...], ...]) -> bytes:
     """Return the concatenated sort keys of the fields at ``paths`` in a JSON value. An empty path
     stands for the whole value, and a missing field sorts as null."""

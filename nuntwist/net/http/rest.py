@@ -214,6 +214,9 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
         raise Problem.of(
             ErrorKind.INVALID, f"this resource takes {b', '.join(verbs).decode()}", 405
         )
+    if rest.endswith("*") and request.method in _ROUTES["keys"]:
+        reason = "the path names a pattern: use keys?pattern=, or keys?key= for a key of that name"
+        raise Problem.of(ErrorKind.INVALID, reason)
     if key is not None:
         return database, _of_key(request, key)
     if route == "keys":

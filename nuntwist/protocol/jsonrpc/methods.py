@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json, structs
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.database.json_values import encode_entry, fields_of, key_of, pattern_of
+from nuntwist.database.json_values import encode_entry, fields_of, key_of, query_pattern_of
 from nuntwist.database.queries.query import Query
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
@@ -418,7 +418,7 @@ def get(params: GetParams) -> Call:
 
 def remove_matching(pattern: str, numbering: Numbering | None = None) -> Call:
     """Build the call that removes the keys that match a pattern."""
-    arguments = (pattern_of(pattern),)
+    arguments = (query_pattern_of(pattern),)
     return Call("remove_matching", arguments, "json-write", _removed, numbering=numbering)
 
 
@@ -466,7 +466,7 @@ def _check_values(params: CheckValuesParams) -> Call:
 def _check_access(params: QuestionParams) -> Call:
     user = params.user and params.user.encode()
     roles = tuple(map(str.encode, params.roles))
-    key = pattern_of(params.key)
+    key = query_pattern_of(params.key) if params.action == "list" else key_of(params.key)
     value = bytes(params.value) or None
     query = query_with(params.key, value) if value and params.action == "list" else None
     question = Question(

@@ -10,9 +10,9 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Raw, Struct, ValidationError, field, json, structs
 
-from nuntwist.database.json_values import is_json, pattern_of
+from nuntwist.database.json_values import is_json, query_pattern_of
 from nuntwist.database.queries.array_index import check_paths, is_array
-from nuntwist.database.queries.field_index import MAX_STRING, sort_key
+from nuntwist.database.queries.field_index import MAX_STRING, range_of_type, sort_key
 from nuntwist.database.queries.query import MAX_IN_WINDOW, MAX_WHERE, Query
 from nuntwist.database.ranges import END, NEXT
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
@@ -89,12 +89,16 @@ def _parse(params: QueryParams) -> Query:
     last = ("equal", params.equal) if params.equal else ("to", params.to)
     low = _bound(*first, path) if first[1] else b""
     high = _bound(*last, path) + (NEXT if path is None else END) if last[1] else END
+    if path is not None and params.from_ and not params.to:
+        _, high = range_of_type(low)
+    if path is not None and params.to and not params.from_:
+        low, _ = range_of_type(high)
     after = _item_of(params.after, path, where, wanted)
     if params.count and (low, high, after) == (b"", END, b""):
         path = None  # Sorting cannot change the count, so no index is built for it.
     return Query(
         name=_name(params),
-        pattern=pattern_of(params.pattern),
+        pattern=query_pattern_of(params.pattern),
         limit=params.limit or MAX_IN_WINDOW,
         reverse=params.reverse,
         field=path,

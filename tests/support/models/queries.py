@@ -11,6 +11,9 @@ from typing import Any
 
 from nuntwist.testing import PageConnection
 
+TYPES = ("null", "boolean", "boolean", "number", "string", "other")
+"""The JSON type of each rank."""
+
 
 def rank(value: Any) -> tuple[int, Any]:
     """Return the sort key of a JSON value."""
@@ -52,6 +55,9 @@ def expected(data: Mapping[str, Any], query: Mapping[str, Any]) -> Any:
     for name, holds in (("from", tuple.__ge__), ("to", tuple.__le__), ("equal", tuple.__eq__)):
         if name in query:
             keys = [key for key in keys if holds(place(key), rank(query[name]))]
+    if len(bounds := query.keys() & {"from", "to"}) == 1:
+        wanted_type = TYPES[rank(query[bounds.pop()])[0]]
+        keys = [key for key in keys if TYPES[place(key)[0]] == wanted_type]
     if query.get("count"):
         return len(keys)
     keys.sort(key=lambda key: (place(key), key), reverse=query.get("reverse", False))

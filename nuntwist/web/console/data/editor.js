@@ -165,9 +165,9 @@ export class Editor {
     };
     this.#box.element.inert = true;
     this.#showNotice(h("p", { class: "muted" }, "Loading…"));
-    // The text protocol allows a key that ends in *, which a plain watch would take for a pattern.
-    const stop = key.endsWith("*")
-      ? this.#context.db.watch(`${key}*`, { equal: key, limit: 1 }, reread, fail)
+    // A plain watch could take a key that contains * for a pattern.
+    const stop = key.includes("*")
+      ? this.#context.db.watch(`${key.split("*")[0]}*`, { equal: key, limit: 1 }, reread, fail)
       : this.#context.db.watch(key, reread, fail);
     signal.addEventListener("abort", stop);
   }
