@@ -317,6 +317,7 @@ def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]
     is_flag=True,
     help="With --force or --merge: also the token, users, permissions and signing keys",
 )
+@click.option("--with-rules", is_flag=True, help="With --force or --merge: also the rules")
 @folder_option
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
 @click.option("--check", is_flag=True, help="Only verify the file and list its contents")
@@ -332,6 +333,7 @@ def restore(
     missing: bool,
     ranges: Ranges | None,
     with_credentials: bool,
+    with_rules: bool,
     folder: str | None,
     allow_missing_files: bool,
     check: bool,
@@ -341,18 +343,30 @@ def restore(
 
     FILE may be - for standard input, or s3://BUCKET/KEY. The whole file is verified before anything
     is sent. The restore is atomic, except with --merge, which applies entries as they arrive.
-    An existing database keeps its token, users, permissions and signing keys. --check does not
-    contact a node.
+    An existing database keeps its rules, token, users, permissions and signing keys. --check does
+    not contact a node.
     """
     mode = chosen_mode(force, merge)
     if check:
-        options = ("force", "merge", "new_name", "missing", "ranges", "with_credentials")
+        options = (
+            "force",
+            "merge",
+            "new_name",
+            "missing",
+            "ranges",
+            "with_credentials",
+            "with_rules",
+        )
         refuse_unused("with --check", *options, "allow_missing_files", *OF_A_NODE)
     elif new_name is not None:
         _check_copy(names, new_name)
     else:
         mode = _restore_mode(
-            mode, missing=missing, has_pattern=ranges is not None, with_credentials=with_credentials
+            mode,
+            missing=missing,
+            has_pattern=ranges is not None,
+            with_credentials=with_credentials,
+            with_rules=with_rules,
         )
     original = names[0] if new_name else None
     files = FileRestore(BackupFolder.of(file, folder), original, allow_missing_files)
@@ -396,14 +410,16 @@ def _check_files(references: References, names: list[str], folder: BackupFolder 
 
 
 def _check_copy(names: list[str], new_name: str) -> None:
-    refuse_unused("with --as", "merge", "missing", "with_credentials")
+    refuse_unused("with --as", "merge", "missing", "with_credentials", "with_rules")
     if len(names) != 1 or not is_name(names[0].encode()):
         raise click.UsageError("--as needs one --db, other than $admin")
     if not is_name(new_name.encode()) or new_name == names[0]:
         raise click.UsageError("--as needs a valid database name, other than that of --db")
 
 
-def _restore_mode(mode: str, *, missing: bool, has_pattern: bool, with_credentials: bool) -> str:
+def _restore_mode(
+    mode: str, *, missing: bool, has_pattern: bool, with_credentials: bool, with_rules: bool
+) -> str:
     """Refine the result of :func:`chosen_mode` by the options that only ``restore`` has.
 
     :raise UsageError: if an option would have no effect.
@@ -412,16 +428,18 @@ def _restore_mode(mode: str, *, missing: bool, has_pattern: bool, with_credentia
         refuse_unused("without --merge", "missing")
         refuse_unused("without --merge or --as", "ranges")
     if mode == "new":
-        refuse_unused("without --force or --merge", "with_credentials")
+        refuse_unused("without --force or --merge", "with_credentials", "with_rules")
         return mode
     if missing or has_pattern:
-        refuse_unused("with --missing or --pattern", "with_credentials")
-        # No pattern can match the key of a credential, so these modes leave the existing
-        # credentials unchanged without needing a ``-data`` variant.
+        refuse_unused("with --missing or --pattern", "with_credentials", "with_rules")
+        # No pattern can match the key of a credential or of the rules, so these modes need no
+        # variant that keeps them.
         return "missing" if missing else mode
-    if with_credentials:
-        return "merge-all" if mode == "merge" else mode
-    return f"{mode}-data"
+    if not with_credentials:
+        mode += "-data"
+    elif mode == "merge":
+        mode = "merge-all"
+    return mode if with_rules else f"{mode}-keep-rules"
 
 
 def _send_selection(
@@ -556,8 +574,9 @@ def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> str:
     if found := _RESTORE.match(response):
         return found[1]
     if begins_with(response, UNKNOWN_RESTORE_MODE):
-        hint = ", or add --with-credentials to replace them" if mode == "force-data" else ""
-        what = "keep the current credentials" if mode.endswith("-data") else "use these options"
+        keeps_rules = mode.endswith("-keep-rules")
+        hint = ", or add --with-rules to replace them" if keeps_rules else ""
+        what = "keep the current rules" if keeps_rules else "use these options"
         raise CliError(
             f"{node.host} runs an older release, which cannot {what} in a restore. Nothing was"
             f" changed. Upgrade the node{hint}."
@@ -581,6 +600,10 @@ def _print_left_out(report: str) -> None:
         if unlisted := left_out.credentials - len(left_out.listed):
             say(f"  and {unlisted:,} more")
         say("--with-credentials restores them too.")
+    for name in sorted(left_out.rules):
+        say(f"kept the current rules of {shown(name)}, which differ from those of the backup")
+    if left_out.rules:
+        say("--with-rules restores the rules of the backup.")
     for name, count in sorted(left_out.held_jobs.items()):
         say(f"held {counted(count, 'job')} of {shown(name)}, which may have run since the backup")
     if left_out.held_jobs:

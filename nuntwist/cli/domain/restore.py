@@ -55,7 +55,7 @@ def restore_server(
         # A trial finds damage before anything is replaced.
         with tempfile.TemporaryDirectory() as trial:
             _unpack_accounts(accounts, Path(trial))
-    options = ["--force", "--with-credentials"]
+    options = ["--force", "--with-credentials", "--with-rules"]
     if allow_missing_files:
         options.append("--allow-missing-files")
     else:

@@ -50,6 +50,7 @@ class LeftOut(Struct):
     :ivar ended: the number of keys that it skipped because they are ephemeral or have expired.
     :ivar held_jobs: the number of jobs that it has stored but not scheduled, by database. Release
         1.2.0 does not send this field, and its command line ignores it.
+    :ivar rules: the databases that have kept their rules, which differ from those of the archive.
     """
 
     credentials: int = 0
@@ -57,6 +58,7 @@ class LeftOut(Struct):
     existing: int = 0
     ended: int = 0
     held_jobs: dict[str, int] = field(default_factory=dict)
+    rules: set[str] = field(default_factory=set)
 
     def add_credential(self, current: StoredDatabase, key: bytes, archived: bytes | None) -> None:
         """Report that a credential in the archive was not restored, unless it equals the one in the

@@ -30,6 +30,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.access.rule_compatibility import refuse_unreadable
+from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.tokens.user_ids import proof_key_to_save
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, memory_growth
 from nuntwist.base.log_entry import (
@@ -57,6 +58,7 @@ from nuntwist.database.database import (
     JOB_PREFIX,
     JOBS_HELD_KEY,
     LIFETIME_PREFIX,
+    RECOUNT_KEY,
     RESOLVED,
     RESTORED,
     RULES_KEY,
@@ -101,10 +103,12 @@ class Mode(NamedTuple):
     """How a restore treats an existing database.
 
     :ivar action: NEW refuses it, FORCE replaces it, MERGE adds to it.
+    :ivar keeps_rules: whether its access rules stay, if it has any.
     """
 
     action: bytes
     keeps: Keeps
+    keeps_rules: bool = False
 
 
 MODES = {
@@ -115,6 +119,10 @@ MODES = {
     b"merge-all": Mode(MERGE, Keeps.NOTHING),
     b"merge-data": Mode(MERGE, Keeps.CREDENTIALS),
     b"missing": Mode(MERGE, Keeps.ALL_KEYS),
+    b"force-keep-rules": Mode(FORCE, Keeps.NOTHING, keeps_rules=True),
+    b"force-data-keep-rules": Mode(FORCE, Keeps.CREDENTIALS, keeps_rules=True),
+    b"merge-all-keep-rules": Mode(MERGE, Keeps.NOTHING, keeps_rules=True),
+    b"merge-data-keep-rules": Mode(MERGE, Keeps.CREDENTIALS, keeps_rules=True),
 }
 """The modes of ``restore-begin``. A node refuses a mode that it does not know, so an older release
 cannot ignore an option of a newer CLI."""
@@ -182,6 +190,7 @@ class Restore:
         self._take_if_due = take_if_due
         self._mode = MODES[mode].action
         self._keeps = MODES[mode].keeps
+        self._keeps_rules = MODES[mode].keeps_rules
         self.left_out = LeftOut()
         self.objects: dict[tuple[bytes, str], int] = {}
         # For the mode "missing": the archived TTLs and owners of the keys of the current database,
@@ -395,6 +404,10 @@ class Restore:
         if self._keeps is Keeps.CREDENTIALS and is_credential(key):
             self.left_out.add_credential(database, key, entry[VALUE])
             return
+        if key == RULES_KEY and self._keeps_rules and database.rules is not None:
+            if entry[VALUE] != database.value(RULES_KEY):
+                self.left_out.rules.add(database.name.decode())
+            return
         if key == ANONYMOUS_KEY or (key == TOKEN_KEY and self._keeps is Keeps.TOKEN):
             return
         if key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
@@ -519,6 +532,18 @@ class Restore:
                     self._state, current=current, staged=staged, left_out=left_out
                 )
 
+    def _keep_rules(self, current: StoredDatabase, staged: StoredDatabase) -> None:
+        rules = rules_of(current)
+        stored = current.value(RULES_KEY)
+        if rules is None or stored == staged.value(RULES_KEY):
+            return
+        self.left_out.rules.add(current.name.decode())
+        self._state.change(staged, SET, RULES_KEY, stored)
+        if rules.counting:
+            # The restored values have the counts of other rules. With this key in the same batch,
+            # the next primary recounts them if this node fails right after the commit.
+            self._state.change(staged, SET, RECOUNT_KEY, b"")
+
     def _set_lifetimes(self) -> Iterator[None]:
         for count, (database, entry) in enumerate(self._lifetimes, 1):
             self._set_lifetime(database, entry[KEY].removeprefix(LIFETIME_PREFIX), entry[VALUE])
@@ -553,6 +578,8 @@ class Restore:
                 self._check_free(name)
         for name, database in self._staged.items():
             there = catalogue.by_name.get(name)
+            if there is not None and self._keeps_rules:
+                self._keep_rules(current=there, staged=database)
             if there is not None and there.has_had_visitors and not database.has_had_visitors:
                 # The backup predates the access rules, so this restore removes them. Set the marker
                 # that keeps tokens issued to end users under the rules from being accepted as the

@@ -45,6 +45,10 @@ def values(site: Site, name: str = "d") -> dict[str, Any]:
     return {entry["key"]: entry["value"] for entry in response["entries"]}
 
 
+def rules_text(site: Site) -> Any:
+    return site.node.page("d", PASSWORD, user=USER).call("get_rules").get("text")
+
+
 def accepted(site: Site, logins: list[dict[str, str]], name: str = "d") -> list[bool]:
     return ["rights" in site.node.page().call("login", database=name, **login) for login in logins]
 
@@ -204,6 +208,9 @@ def test_a_restore_is_refused_if_an_older_node_would_ignore_an_option(
         ("--merge --pattern $$user_*", "does not begin with $"),
         ("--with-credentials", "without --force or --merge"),
         ("--merge --missing --with-credentials", "with --missing or --pattern"),
+        ("--with-rules", "without --force or --merge"),
+        ("--db d --as copy --with-rules", "cannot be used with --as"),
+        ("--merge --missing --with-rules", "with --missing or --pattern"),
         ("--check --pattern a*", "--pattern cannot be used with --check"),
     ],
 )
@@ -222,3 +229,32 @@ def test_a_pattern_that_selects_nothing_is_refused(run: Run, site: Site, options
     is_refused(run(*command, "order/*"), "matches no key")
     is_refused(run(*command, "orders/*", "--pattern", "\udcff"), "not valid UTF-8")
     assert values(site, "e") == {"order/1": 1}
+
+
+@pytest.mark.parametrize("archived", [None, '[keys."questions/{id}"]\nwrite = "anyone"'])
+@pytest.mark.parametrize("options", [[], ["--with-credentials"]])
+@pytest.mark.parametrize("mode", ["--force", "--merge"])
+def test_a_restore_keeps_the_current_rules_and_computes_their_counts(
+    run: Run, site: Site, mode: str, options: list[str], archived: str | None
+) -> None:
+    site.admin.call("set_rules", text=archived)
+    site.set({"questions/1": {"text": "Why?"}, "votes/1/ann": True})
+    run(*BACKUP)
+    site.admin.call("set_rules", text=QA)
+    would_change = archived is not None or mode == "--force"
+    output = run(*RESTORE, mode, *options).out
+    assert ("kept the current rules of d," in output) == would_change
+    site.node.settle()
+    assert rules_text(site) == QA
+    assert values(site)["questions/1"]["votes"] == 1
+    assert "kept" not in run(*RESTORE, mode, *options, "--with-rules").out
+    assert rules_text(site) == (archived if would_change else QA)
+
+
+@pytest.mark.parametrize("mode", ["--force", "--merge"])
+def test_a_database_without_rules_gets_those_of_the_backup(run: Run, site: Site, mode: str) -> None:
+    archived = rules_text(site)
+    run(*BACKUP)
+    site.admin.call("set_rules", text=None)
+    assert "kept" not in run(*RESTORE, mode).out
+    assert rules_text(site) == archived

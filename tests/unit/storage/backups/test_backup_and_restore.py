@@ -341,7 +341,8 @@ def test_an_archive_with_an_invalid_database_or_entry_is_refused(
 def test_invalid_restore_commands_are_refused(node: MemoryNode) -> None:
     admin = node.admin()
     assert admin.ask("restore-begin over") == (
-        "error restore-begin takes new, force, force-data, merge, merge-all, merge-data, missing:"
+        "error restore-begin takes new, force, force-data, merge, merge-all, merge-data, missing,"
+        " force-keep-rules, force-data-keep-rules, merge-all-keep-rules, merge-data-keep-rules:"
         " over \n"
     )
     assert admin.ask("restore-begin new") == "restore 1\nok \n"
