@@ -62,19 +62,19 @@ class QueryContext(ReadContext):
                 raise UsageError(f"a query cannot call {name}(): use @app.transaction")
             raise AttributeError(f"'QueryContext' object has no attribute {name!r}")
 
-    def require(self, action: RequiredAction, key: str) -> None:
+    def require(self, action: RequiredAction, key: str, *, conditions_only: bool = False) -> None:
         """Refuse the query unless the caller could perform an action on a key directly. The query
         runs again when a key changes that the rules have looked up for this decision."""
         self._caller("require")
         self._record_key(key_of(key))
         policy = self._session.identity.policy
         if not isinstance(policy, VisitorPolicy):
-            super().require(action, key)
+            super().require(action, key, conditions_only=conditions_only)
             return
         looked_up: dict[Lookup, bool] = {}
         policy.looked_up = looked_up
         try:
-            super().require(action, key)
+            super().require(action, key, conditions_only=conditions_only)
         finally:
             policy.looked_up = None
             for lookup in looked_up:

@@ -11,6 +11,7 @@ from msgspec import Raw, json
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Action, Principal
+from nuntwist.access.rules.parser import rules_of
 from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.client.calls.arguments import check_fields
@@ -129,20 +130,36 @@ class ReadContext:
         selection, _ = self._scan(pattern, params | {"count": True}, limit=0)
         return selection.count()
 
-    def require(self, action: RequiredAction, key: str) -> None:
+    def require(self, action: RequiredAction, key: str, *, conditions_only: bool = False) -> None:
         """Refuse the call unless the calling client could perform an action on a key directly.
 
         The check uses the caller's permission list or the conditions in the access rules, and sees
-        the data as it was before the call. The expressions in the rules' ``require`` are not
-        evaluated.
+        the data as it was before the call. It cannot evaluate the expressions in the rules'
+        ``require``, because they depend on a write.
 
         :param action: ``create`` also requires that the key is missing, and ``update`` that it
             exists. ``set`` is whichever of the two applies.
-        :raise ValueError: if the action is unknown.
+        :param conditions_only: confirms that the function itself checks what those expressions
+            demand. A plugin's command does not need it.
+        :raise ValueError: if the action is unknown, or if a function omits ``conditions_only``
+            although the key's template has a requirement for the action.
         """
         if not self._is_command:
             self._charge_read(keys=1)
+            if not conditions_only:
+                self._refuse_requirements(action, key)
         self._staged.require(action, key)
+
+    def _refuse_requirements(self, action: RequiredAction, key: str) -> None:
+        # The outcome depends neither on the caller nor on the data, so any test finds the mistake.
+        rules = rules_of(self._database)
+        rule = None if rules is None else rules.of_key(key_of(key))
+        actions = ("create", "update") if action == "set" else (action,)
+        if rule is not None and not rule.requirements.keys().isdisjoint(actions):
+            raise UsageError(
+                f'context.require cannot evaluate the requirements of "{rule.template.text}" for'
+                f" {action}: check them in the function, and pass conditions_only=True"
+            )
 
     def _caller(self, member: str) -> Principal:
         """Return the caller, for the use of a public ``member`` of the context."""

@@ -350,7 +350,8 @@ def test_a_schema_error_names_fields_only_to_a_reader_of_the_key(role: str, is_s
         context.set("seats/7/ann", 1)
         context.set("bids", {name: bid + 1 for name, bid in context.get("bids").items()})
 
-    rules = RULES + '[keys.bids]\nread = "role boss"\nschema.additionalProperties.maximum = 5'
+    rules = RULES + '[keys.bids]\nread = "role boss"\nschema.type = "object"\n'
+    rules += 'schema.additionalProperties = { type = "number", maximum = 5 }'
     site = Site(rules, MemoryNode(plugins=[make_app(body)]))
     site.set({"bids": {"secret_bidder": 5}})
     response = site.visitor("ann", role).call("call", name="run")
@@ -372,3 +373,24 @@ def test_a_rest_response_does_not_say_whether_the_function_wrote() -> None:
         responses.append((lines, body))
     assert site.value("secret") == 1
     assert responses[0] == responses[1]
+
+
+@pytest.mark.parametrize("action", ["create", "update", "set"])
+def test_require_fails_for_every_caller_if_it_would_skip_a_requirement(action: str) -> None:
+    site = make_site(lambda context: context.require(action, "posts/1"))
+    for caller in (site.visitor("ann", "boss"), site.back_end):
+        with capturedLogs():
+            assert "conditions_only=True" in caller.call("call", name="run", args={})["message"]
+
+
+@pytest.mark.parametrize(("action", "conditions_only"), [("create", True), ("delete", False)])
+def test_require_checks_the_conditions_if_asked_to_or_if_the_action_has_no_requirement(
+    action: str, conditions_only: bool
+) -> None:
+    def body(context: Any) -> str:
+        context.require(action, "posts/1", conditions_only=conditions_only)
+        return "allowed"
+
+    site = make_site(body)
+    assert call(site.visitor("ann", "boss")) == "allowed"
+    assert call(site.visitor("bob")) == "forbidden"
