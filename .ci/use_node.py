@@ -31,7 +31,9 @@ RULES = """
 [keys."cards/{id}"]
 list = "anyone"
 write = "anyone"
-schema = { required = ["votes"], properties.text.pattern = "^[a-z]+$" }
+schema.type = "object"
+schema.required = ["votes"]
+schema.properties.text = { type = "string", pattern = "^[a-z]+$" }
 """
 AUTHORITY = Authority(Path("authority"))
 

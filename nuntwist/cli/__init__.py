@@ -19,7 +19,8 @@ used, because importing the server code is slow. Read this module first, then th
 - ``oplog/`` reads and repairs the operation log in a data directory.
 
 ``classic_client`` sends classic commands to a node over HTTP, and ``output`` does all printing.
-``usage`` refuses the options that would have no effect.
+``usage`` refuses the options that would have no effect, and ``rule_lines`` finds the line of a
+mistake in a rules file.
 
 Every failure raises an exception, which ``main`` turns into one sentence on standard error and exit
 status 1. Standard output receives only the result.

@@ -36,6 +36,7 @@ from nuntwist.cli.python_client import (
     sentence,
     yes_option,
 )
+from nuntwist.cli.rule_lines import error_with_line, line_of
 from nuntwist.client.values import MISSING
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import CommandError, counted
@@ -142,7 +143,12 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
     with client_errors():
         calls = admin(node, node.urls)
         is_first = calls.get_rules(name) is None
-        calls.set_rules(name, text)
+        try:
+            calls.set_rules(name, text)
+        except client.Invalid as error:
+            if line_of(text, str(error)) is None:
+                raise
+            raise error_with_line(file, text, str(error)) from None
         say(f"Set the rules of {printable(name)}.")
         warn_of_rules(text)
         if is_first:

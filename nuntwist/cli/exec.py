@@ -86,15 +86,12 @@ def create_db(
 def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> str:
     """Validate a rules file, create the database and set its rules; return the response."""
     # Import late: the other subcommands here need neither the client nor the rules parser.
-    from nuntwist.access.rules import parser
     from nuntwist.cli.admin import read_rules, warn_of_rules
-    from nuntwist.cli.python_client import admin, client_errors, sentence
+    from nuntwist.cli.python_client import admin, client_errors
+    from nuntwist.cli.rule_lines import check_rules
 
     text = read_rules(file)
-    try:
-        parser.parse(text)
-    except CommandError as error:
-        raise CliError(sentence(error)) from None
+    check_rules(file, text)
     response = node.expect(command, _CREATED).string
     try:
         with client_errors():

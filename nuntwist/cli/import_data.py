@@ -46,6 +46,7 @@ from nuntwist.cli.classic_client import Refused, RemoteNode, batches, first_line
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, shown
 from nuntwist.cli.python_client import admin, client_errors
+from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cli.usage import refuse_unused, require_tls
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import (
@@ -270,11 +271,15 @@ class _Firebase:
             # Refuse --rules, because a merge is not atomic: a failure could leave new rules with
             # old data.
             refuse_unused("to merge into an existing database", "rules")
-        text = None if self.rules is None else read_rules(self.rules)
-        if text is None and exists:
+        text = None
+        if exists:
             with client_errors():
                 text = admin(node, node.urls).get_rules(name)
-        rules = None if text is None else parser.parse(text, is_stored=self.rules is None)
+        if self.rules is not None:
+            current = text
+            text = read_rules(self.rules)
+            check_rules(self.rules, text, allow_loopholes=text == current)
+        rules = None if text is None else parser.parse(text, is_stored=True)
         templates = self.templates or [rule.template for rule in (rules.keys if rules else ())]
         if not templates:
             self._propose_templates()

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import KeyRule, Rules
-from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
@@ -124,8 +124,8 @@ class FileOperations:
         value_checks.Meter().add(rule, value, "write")
         buckets = self.writer.buckets
         writes = [(rule, len(value))]
-        buckets.spend_writes(database.number, rules, author.principal, writes, dry_run=True)
-        if not rules.granting_roles.isdisjoint(author.principal.roles):
+        buckets.spend_writes(database, rules, author.principal, writes, dry_run=True)
+        if VisitorPolicy(database, author.principal).is_superuser():
             return
         # Tickets have their own bucket, or each upload would count as two writes.
         bucket = database.number, author.principal.user, "ticket", rule.template.text

@@ -111,6 +111,8 @@ class KeyRule:
     :ivar where: the combinations of fields by which visitors may filter a query, each sorted.
     :ivar requirements: the ``require`` entries, by action. A write must satisfy all of them.
     :ivar file: the limits of a key's file; None if the keys have no files.
+    :ivar loopholes: a message for each setting that allows more than it seems to, with the
+        correction. New rules must have none.
     :ivar node_fields: the dotted paths of all fields that the node writes.
     :ivar array_filters: the combinations in ``where`` that include an array.
     """
@@ -129,6 +131,7 @@ class KeyRule:
     ephemeral: bool = False
     requirements: Mapping[str, Sequence[Requirement]] = field(default_factory=dict)
     file: FileRule | None = None
+    loopholes: list[str] = field(default_factory=list)
     node_fields: tuple[str, ...] = field(init=False)
     array_filters: list[tuple[tuple[str, ...], ...]] = field(init=False)
 
@@ -220,10 +223,9 @@ class Rules:
     :ivar has_requirements: whether any template has a ``require`` entry.
     :ivar has_files: whether any template has the setting ``file``.
     :ivar has_node_fields: whether any template has server-written fields, such as the owner.
+    :ivar loopholes: the ``loopholes`` of all key rules.
     :ivar counting: the key rules whose values have a field that counts other keys.
     :ivar roles: the roles that occur in any condition or requirement.
-    :ivar granting_roles: the roles that grant a right to keys. Only these roles exempt a user from
-        ``rate``, because a ban or a requirement may name a role to restrict its users.
     :ivar match: takes a key, and returns a true value if it matches a template.
     """
 
@@ -255,6 +257,7 @@ class Rules:
         self.functions = functions or {}
         self.has_node_fields = any(rule.node_fields for rule in keys)
         self.has_requirements = any(rule.requirements for rule in keys)
+        self.loopholes = [loophole for rule in keys for loophole in rule.loopholes]
         self.counting = [rule for rule in keys if rule.counts]
         conditions = [
             condition
@@ -265,7 +268,6 @@ class Rules:
         self.superusers = superusers
         self.banned = banned
         self.granting = (*conditions, *superusers)
-        self.granting_roles = _roles_of(self.granting)
         for function in self.functions.values():
             self.granting += function.conditions["call"]
         self.roles = _roles_of(self.granting) | _roles_of(banned)

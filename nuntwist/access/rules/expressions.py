@@ -115,6 +115,7 @@ class Expression:
     :ivar roles: the user roles that the expression tests.
     :ivar claims: the JWT claims that the expression reads.
     :ivar lookups: the arguments of its calls of ``get``, ``after`` and ``count``.
+    :ivar reads_old: whether it uses the name ``old``.
     """
 
     def __init__(self, text: str, places: Mapping[str, int]) -> None:
@@ -128,6 +129,7 @@ class Expression:
         self.roles = _named_roles(tree)
         self.claims = frozenset(compiler.claims)
         self.lookups = compiler.lookups
+        self.reads_old = "old" in compiler.names
 
     def holds(self, scope: Scope) -> bool:
         """Evaluate the expression.
@@ -344,6 +346,7 @@ class _Compiler:
     def __init__(self, places: Mapping[str, int]) -> None:
         self._places = places
         self.nodes = 0
+        self.names: set[str] = set()
         self.claims: set[str] = set()
         self.lookups: list[ast.expr] = []
 
@@ -361,6 +364,7 @@ class _Compiler:
             case ast.Constant(value):
                 return _literal(value)
             case ast.Name(name):
+                self.names.add(name)
                 return self._name(name)
             case ast.Attribute(whole, name) | ast.Subscript(whole, ast.Constant(str(name))):
                 if isinstance(whole, ast.Name) and whole.id == "claims":

@@ -29,7 +29,8 @@ _COMPUTED: Final = "{...}"
 
 
 def warnings_of(rules: Rules) -> list[str]:
-    """Return a warning for each key or pattern that the rules look up, and no template matches."""
+    """Return a warning for each key or pattern that the rules look up and no template matches, and
+    for each loophole, which only the rules stored by an earlier release can have."""
     templates = [rule.template for rule in rules.keys]
     places: dict[str, str] = {}
     for place, key in _lookups(rules):
@@ -42,6 +43,9 @@ def warnings_of(rules: Rules) -> list[str]:
     ]
     if next(unmatched, None) is not None:
         warnings.append("further look-ups match no template")
+    warnings += rules.loopholes[:MAX_WARNINGS]
+    if len(rules.loopholes) > MAX_WARNINGS:
+        warnings.append("further settings allow more than they seem to")
     return warnings
 
 

@@ -38,7 +38,7 @@ from nuntwist.access.rules.definitions import (
 from nuntwist.access.rules.expressions import Expression
 from nuntwist.access.rules.issuers import TENANT, checked_issuers, checked_tenants, checked_url
 from nuntwist.access.rules.lookups import MAX_STRING, FieldTest, as_state
-from nuntwist.access.rules.schema_keywords import ignored_part
+from nuntwist.access.rules.schema_keywords import find_mistakes
 from nuntwist.access.rules.schemas import Schema, compile_schema
 from nuntwist.access.rules.templates import ME, NO_VARIABLES, KeyForm, Template
 from nuntwist.database.database import RULES_KEY, StoredDatabase
@@ -64,6 +64,11 @@ _STYLESHEET: Final = re.compile(r"(/|https://)[\w.~-][!-~]*", re.ASCII)
 _MEDIA_RANGE: Final = re.compile(r"[\w.+-]+/(?:\*|[\w.+-]+)", re.ASCII)
 _NOT_IN_FIELDS: Final = re.compile(r'["\\\x00-\x1f]')
 _WRITES: Final = ("create", "update", "delete")
+_UNDECIDED_DELETE: Final = (
+    "this includes delete, so a visitor could evade the requirement that reads old by removing the"
+    " key and creating it again: replace write with create and update, and say in delete who may"
+    ' remove the key; or add a requirement with on = ["delete"]'
+)
 _Value = TypeVar("_Value")
 _logger = Logger()
 
@@ -102,6 +107,13 @@ def rules_of(database: StoredDatabase) -> Rules | None:
                 name=database.name.decode(),
                 why=rule.schema.ignored,
             )
+    if rules.loopholes:
+        _logger.warn(
+            "the rules of the database {name} allow more than they seem to: {loophole}. Correct"
+            " them, and set them again",
+            name=database.name.decode(),
+            loophole=rules.loopholes[0],
+        )
     database.rules = rules
     return rules
 
@@ -117,11 +129,14 @@ def stored_form(text: str) -> bytes:
     return json.dumps(text).encode()
 
 
-def parse(text: str, is_stored: bool = False) -> Rules:
+def parse(text: str, is_stored: bool = False, *, allow_loopholes: bool = False) -> Rules:
     """Parse the text of rules.
 
     :param is_stored: whether the text is already stored in a database. Stored rules may have a
         schema of unbounded cost or with ignored parts, because release 1.0.0 accepted those.
+        They may have loopholes too.
+    :param allow_loopholes: whether to accept :attr:`Rules.loopholes`, as release 1.4.0 did. This is
+        for an application's file, which may be unchanged since that release stored it.
     :raise CommandError: if the text is invalid.
     """
     if len(text.encode()) > MAX_FILE:
@@ -166,6 +181,8 @@ def parse(text: str, is_stored: bool = False) -> Rules:
             name for expression in rule.expressions for name in expression.claims.difference(claims)
         ):
             keys[rule.template.text].fail("require", f'[auth] claims does not list "{name}"')
+        if rule.loopholes and not (is_stored or allow_loopholes):
+            raise CommandError(rule.loopholes[0].encode())
     digest = sha256(text.encode()).hexdigest()[:16].encode()
     return Rules(
         digest,
@@ -195,8 +212,12 @@ class _Table:
     def fail(self, setting: str, why: object) -> NoReturn:
         """Raise CommandError for a setting of this table, or for the table if ``setting`` is
         empty."""
+        raise CommandError(self.message(setting, why).encode())
+
+    def message(self, setting: str, why: object) -> str:
+        """Return a message that begins with the names of this table and of a setting."""
         place = " ".join(filter(None, (self._place and f"[{self._place}]", setting)))
-        raise CommandError(f"{place}: {why}".encode())
+        return f"{place}: {why}"
 
     def get(self, setting: str, read: Callable[[Any], _Value]) -> _Value | None:
         """Convert a setting with ``read``, which may raise ValueError; None if it is absent."""
@@ -412,7 +433,18 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
         table.fail(
             "", "owner, created, updated and counts must name different fields, none within another"
         )
+    if rule.schema is not None:
+        rule.loopholes += [table.message("schema", why) for why in rule.schema.untyped]
+    if given["write"] and _is_evaded_by_removal(rule):
+        rule.loopholes.append(table.message("write", _UNDECIDED_DELETE))
     return rule
+
+
+def _is_evaded_by_removal(rule: KeyRule) -> bool:
+    """Whether requirements protect the stored value from an update, but none checks a removal."""
+    on_update = rule.requirements.get("update", ())
+    reads_old = any(requirement.expression.reads_old for requirement in on_update)
+    return reads_old and "delete" not in rule.requirements
 
 
 def _file_rule(table: _Table) -> FileRule:
@@ -609,7 +641,9 @@ def _schema(is_stored: bool, unseen: tuple[str, ...], value: object) -> Schema:
     schema = compile_schema(given)
     if schema.unbounded and not is_stored:
         raise ValueError(f"a value could take too long to check, because {schema.unbounded}")
-    ignored = "" if schema.unbounded else ignored_part(given, unseen)
+    if schema.unbounded:
+        return schema
+    ignored, untyped = find_mistakes(given, unseen)
     if ignored and not is_stored:
         raise ValueError(ignored)
-    return replace(schema, ignored=ignored)
+    return replace(schema, ignored=ignored, untyped=untyped)

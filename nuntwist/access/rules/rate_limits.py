@@ -17,6 +17,7 @@ from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.clock import IClock
 from nuntwist.base.recent import Recent
+from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
 
 REMEMBERED: Final = 200_000
@@ -111,7 +112,7 @@ class TokenBuckets:
 
     def spend_writes(
         self,
-        database: int,
+        database: StoredDatabase,
         rules: Rules,
         visitor: Principal,
         writes: Iterable[tuple[KeyRule | None, int]],
@@ -119,8 +120,8 @@ class TokenBuckets:
         dry_run: bool = False,
     ) -> None:
         """Charge a visitor's writes, or a published message, to the ``rate`` and ``upload`` limits.
+        Superusers are exempt from ``rate``.
 
-        :param database: the id of the database.
         :param writes: for each write, the rule of its key, and the bytes of its key and value.
         :param dry_run: if true, only check the limits.
         :raise CommandError: if a limit would be exceeded; nothing is charged in that case. The
@@ -134,11 +135,12 @@ class TokenBuckets:
                 size += length
         if not counts:
             return
-        names = {(database, visitor.user, rule.template.text): rule for rule in counts}
-        limited = names if rules.granting_roles.isdisjoint(visitor.roles) else {}
+        names = {(database.number, visitor.user, rule.template.text): rule for rule in counts}
+        is_exempt = rules.superusers and VisitorPolicy(database, visitor).is_superuser()
+        limited = {} if is_exempt else names
         costs: dict[Hashable, tuple[Rate, int]]
         costs = {name: (rule.rate, counts[rule]) for name, rule in limited.items()}
-        costs[database, visitor.user] = rules.upload, size
+        costs[database.number, visitor.user] = rules.upload, size
         excess = ((name, None) for name, (rate, amount) in costs.items() if amount > rate.amount)
         if (lack := next(excess, None) or self.spend(costs, dry_run)) is None:
             return

@@ -32,7 +32,10 @@ _BY_TYPE: Final = {
 _TYPE_OF: Final = {
     keyword: kind for kind, keywords in _BY_TYPE.items() for keyword in keywords.split()
 }
-_ANY_TYPE: Final = frozenset((*_BY_TYPE, "boolean", "null"))
+_UNSTATED: Final = "unstated"
+"""A marker that stays among the allowed types until ``type``, ``enum`` or ``const`` restricts them.
+It distinguishes a forgotten ``type`` from one that lists all types."""
+_ANY_TYPE: Final = frozenset((*_BY_TYPE, "boolean", "null", _UNSTATED))
 _HARMLESS: Final = (
     "title",
     "description",
@@ -93,15 +96,19 @@ _FORMATS: Final = (
 )
 
 
-def ignored_part(schema: dict[str, Any], unseen: Collection[str] = ()) -> str:
-    """Describe the first part of a schema that would have no effect; empty if there is none.
+def find_mistakes(schema: dict[str, Any], unseen: Collection[str]) -> tuple[str, tuple[str, ...]]:
+    """Describe the parts of a schema that check less than they seem to.
 
     :param schema: a valid schema whose cost is bounded.
     :param unseen: the dotted paths of the fields that are removed from a value before its check.
+    :return: the first part that has no effect (empty if there is none), and the subschemas before
+        that part which lack a ``type``.
     """
     if schema.keys() <= set(_HARMLESS) and any(map(schema.get, DEFINITIONS)):
-        return "at /, the definitions would be ignored: no $ref uses them"
-    return next(_Search(schema, unseen).through(schema, "", _ANY_TYPE, ()), "")
+        return "at /, the definitions would be ignored: no $ref uses them", ()
+    search = _Search(schema, unseen)
+    ignored = next(search.through(schema, "", _ANY_TYPE, ()), "")
+    return ignored, tuple(search.untyped.values())
 
 
 def _suggestion(word: str, known: Collection[str]) -> str:
@@ -111,9 +118,13 @@ def _suggestion(word: str, known: Collection[str]) -> str:
 
 
 class _Search:
-    """Searches one schema for parts that have no effect."""
+    """Searches one schema for parts that have no effect.
+
+    :ivar untyped: a message for each visited subschema that lacks a ``type``, by JSON Pointer.
+    """
 
     def __init__(self, root: dict[str, Any], unseen: Collection[str]) -> None:
+        self.untyped: dict[str, str] = {}
         self._root = root
         self._unseen = {tuple(path.split(".")) for path in unseen}
         self._draft = _DRAFTS[jsonschema_rs.validator_cls_for(root)]
@@ -133,6 +144,10 @@ class _Search:
             yield f"at {place or '/'}, {beside[0]} would be ignored beside $ref: use allOf"
             return
         types &= self._types(schema)
+        # The node itself demands an object if it adds fields to the value.
+        is_object = path == () and bool(self._unseen)
+        if _UNSTATED in types and not is_object:
+            self._record_untyped(schema, place or "/")
         for keyword in schema:
             if reason := self._fault(schema, keyword, types):
                 yield f"at {place or '/'}, {keyword} would be ignored: {reason}"
@@ -155,6 +170,15 @@ class _Search:
                 allowed = frozenset(["string"]) if keyword == "propertyNames" else _ANY_TYPE
                 yield from self.through(subschema, below, allowed, field)
 
+    def _record_untyped(self, schema: dict[str, Any], place: str) -> None:
+        keyword = next((keyword for keyword in schema if keyword in _TYPE_OF), None)
+        if keyword is not None:
+            kind = _TYPE_OF[keyword]
+            self.untyped[place] = (
+                f"at {place}, {keyword} checks only {kind}s, so null and all other types would"
+                f' pass: add type = "{kind}"'
+            )
+
     def _beside_reference(self, schema: dict[str, Any]) -> list[str]:
         """Return the keywords that are ignored because they are next to ``$ref``. JSON Schema
         ignores such keywords in draft 7 and earlier."""
@@ -169,6 +193,8 @@ class _Search:
         given = schema.get("type", _ANY_TYPE)
         names = [given] if isinstance(given, str) else given
         types = frozenset("number" if name == "integer" else name for name in names)
+        if "enum" in schema or "const" in schema:
+            types -= {_UNSTATED}
         target = self._target(schema) if "$ref" in schema else None
         for _, subschema in subschemas("allOf", [*schema.get("allOf", ()), target]):
             types &= self._types(subschema)

@@ -61,12 +61,14 @@ class Schema:
 
     :ivar unbounded: why the validation time has no upper bound; empty if it is bounded.
     :ivar ignored: describes a part of the schema that has no effect; empty if there is none.
+    :ivar untyped: describes each subschema with a keyword whose type nothing enforces.
     """
 
     _validator: Any
     _width: _Width
     unbounded: str = ""
     ignored: str = ""
+    untyped: tuple[str, ...] = ()
 
     def failure(self, value: Any) -> tuple[str, str] | None:
         """Check a value; return None if it is valid, and else a JSON Pointer and the reason."""

@@ -136,7 +136,17 @@ class VisitorPolicy(Policy):
 
         :raise CommandError: if the result needs the key index, which is still being built.
         """
-        for condition in self.rules.banned:
+        return self._first_met(self.rules.banned)
+
+    def is_superuser(self) -> bool:
+        """Whether the visitor meets a condition of the setting ``superusers``, and is not banned.
+
+        :raise CommandError: if the result needs the key index, which is still being built.
+        """
+        return self._first_met(self.rules.superusers) is not None and self.banning() is None
+
+    def _first_met(self, conditions: Sequence[Condition]) -> Condition | None:
+        for condition in conditions:
             for term in condition.terms:
                 if not self._holds(term, _NO_RULE, (), False):
                     break

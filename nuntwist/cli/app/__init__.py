@@ -3,7 +3,7 @@
 In reading order:
 
 - ``init`` copies one of the folders in ``templates/``; ``pack`` builds the npm package for it.
-- ``apply`` stores the rules in a node; ``rule_lines`` finds the line of a mistake in them.
+- ``apply`` stores the rules in a node.
 - ``functions`` loads the functions, with the variables of ``.env``.
 - ``release_check`` is ``apply --check``: it compares the stored values and jobs with the folder.
 - ``types`` writes ``schema.d.ts``; ``typescript`` translates JSON Schema for it, and

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -14,11 +15,10 @@ from nuntwist.access.rules import parser
 from nuntwist.cli.admin import read_rules, report_invalid_values, warn_of_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.release_check import check_release
-from nuntwist.cli.app.rule_lines import line_of
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import admin, client_errors
-from nuntwist.errors import CommandError
+from nuntwist.cli.rule_lines import check_rules
 from nuntwist.server.application import RULES_FILE
 
 folder_argument: Final = click.argument(
@@ -51,13 +51,15 @@ def apply(node: RemoteNode, folder: Path, name: str, check: bool) -> None:
         # rules.
         calls = admin(replace(node, timeout=node.step_timeout), node.urls)
         if check:
+            _refuse_new_loopholes(calls, name, text)
             check_release(calls, name, text, load_functions(folder))
         elif not store_rules(calls, name, text):
             say(f"The rules of {printable(name)} are up to date.")
 
 
 def checked_rules(folder: Path) -> str:
-    """Return the text of an application's rules.
+    """Return the text of an application's rules. They may have loopholes, because only the node
+    knows whether they are new.
 
     :raise CliError: if the rules are missing or invalid.
     """
@@ -65,13 +67,18 @@ def checked_rules(folder: Path) -> str:
     if not file.is_file():
         raise CliError(printable(f"There is no {file}; nun-db init creates an application."))
     text = read_rules(str(file))
-    try:
-        parser.parse(text)
-    except CommandError as error:
-        line = line_of(text, str(error))
-        place = file if line is None else f"{file}, line {line}"
-        raise CliError(printable(f"{place}: {str(error).rstrip('.')}.")) from None
+    check_rules(str(file), text, allow_loopholes=True)
     return text
+
+
+def _refuse_new_loopholes(calls: client.Admin, name: str, text: str) -> None:
+    """Raise CliError if rules have a loophole, unless the database has these rules already."""
+    if not parser.parse(text, allow_loopholes=True).loopholes:
+        return
+    with suppress(client.NotFound):
+        if calls.get_rules(name) == text:
+            return
+    check_rules(RULES_FILE, text)
 
 
 def store_rules(calls: client.Admin, name: str, text: str, prints_token: bool = True) -> bool:
@@ -79,8 +86,10 @@ def store_rules(calls: client.Admin, name: str, text: str, prints_token: bool = 
 
     :param prints_token: whether to print the token of a new database.
     :return: False if the database had these rules already.
+    :raise CliError: if the rules are new and have a loophole.
     :raise NuntwistError: the client's error, if the node refuses or cannot be reached.
     """
+    _refuse_new_loopholes(calls, name, text)
     warn_of_rules(text)
     try:
         if calls.get_rules(name) == text:

@@ -172,7 +172,7 @@ class _DevServer:
             self._run_python("-c", _CHECK_FUNCTIONS)
         else:
             self._run_python("-m", "nuntwist.cli", "types")
-            self._load_accounts(is_used=parser.parse(rules).accounts)
+            self._load_accounts(is_used=parser.parse(rules, allow_loopholes=True).accounts)
         is_current = not self._needs_restart and self._node.accounts_url == self._accounts_url
         if not is_current or not self._node.is_running:
             self._warn_of_ignored_settings()

@@ -154,7 +154,7 @@ class _Server:
         self._accounts = AccountsProcess(folder=folder, database=database, node_url=self._url)
         self._accounts_url: str | None = None
         self._accounts_environment: dict[str, str] = {}
-        if parser.parse(self._rules).accounts:
+        if parser.parse(self._rules, allow_loopholes=True).accounts:
             self._accounts_url = self._accounts.url
             self._accounts_environment = accounts_environment(self._environment)
         self._retry_delay = 0.0

@@ -66,7 +66,7 @@ def declarations(rules: str, app: App | None) -> str:
     :param app: the functions, if there are any.
     :raise CommandError: if the rules are invalid.
     """
-    parsed = parse(rules)
+    parsed = parse(rules, allow_loopholes=True)
     # Read the JSON Schemas from the TOML text, because the parsed rules keep only compiled schemas.
     tables = tomllib.loads(rules).get("keys", {})
     keys = {

@@ -122,7 +122,7 @@ def _caddyfile(text: str, address: str, has_accounts: bool, tls_internal: bool) 
 def _uses_accounts(text: str) -> bool:
     """Whether the given access rules use the accounts server: they have ``[auth.accounts]``, or
     list the server's URL as a token issuer."""
-    rules = parser.parse(text)
+    rules = parser.parse(text, allow_loopholes=True)
     return rules.accounts or any(
         provider.name == "account" and provider.issuers[0].endswith("/accounts")
         for provider in rules.providers

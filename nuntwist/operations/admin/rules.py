@@ -71,7 +71,7 @@ class RuleOperations(NodePart):
         database = selected(session)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
-        rules = parser.parse(text.decode())
+        rules = _parse_for(database, text.decode())
         if rules.has_files and database.links is not None:
             raise CommandError(LINKED_FILES)
         stored = parser.stored_form(text.decode())
@@ -156,7 +156,7 @@ class RuleOperations(NodePart):
         """
         database = selected(session)
         found = InvalidValues(0, {})
-        rules = _required(database) if text is None else parser.parse(text.decode())
+        rules = _required(database) if text is None else _parse_for(database, text.decode())
 
         def steps() -> Iterator[object]:
             checked = [
@@ -252,6 +252,13 @@ class RuleOperations(NodePart):
                         size = 0
                         yield None
             yield None
+
+
+def _parse_for(database: StoredDatabase, text: str) -> Rules:
+    """Parse rules for a database. Every deployment sends its rules again, so the checks that are
+    newer than the stored text apply only once that text changes."""
+    is_unchanged = parser.stored_form(text) == database.value(RULES_KEY)
+    return parser.parse(text, allow_loopholes=is_unchanged)
 
 
 def _required(database: StoredDatabase) -> Rules:

@@ -55,7 +55,7 @@ def keys_to_remove(
         buckets.spend_refused(database.number, rules, visitor, error.error, len(pattern))
         raise
     sizes = [(rule, 0 if place else len(pattern)) for place, rule in enumerate(reached)]
-    buckets.spend_writes(database.number, rules, visitor, sizes)
+    buckets.spend_writes(database, rules, visitor, sizes)
     ranges = intersection(ranges_of(reached), matched_by(pattern))
     scanned = database.key_index.scan(ranges, MAX_SCANNED)
     keys = list(filter(rules.match, scanned))

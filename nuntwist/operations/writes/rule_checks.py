@@ -159,7 +159,7 @@ def spend(
     assert plan.rules is not None
     keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
     sizes = [(plan.key_rules[key], len(key) + plan.sizes.get(key, 0)) for key in keys]
-    buckets.spend_writes(database.number, plan.rules, author.principal, sizes, dry_run=dry_run)
+    buckets.spend_writes(database, plan.rules, author.principal, sizes, dry_run=dry_run)
 
 
 def last_refusal(

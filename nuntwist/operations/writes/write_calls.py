@@ -224,7 +224,7 @@ class Writes:
             if rules is not None and is_visitor:
                 sizes = [(rule, len(key) + sent_size(sent))]
                 self.writer.buckets.spend_writes(
-                    database.number, rules, author.principal, sizes, "publish", dry_run
+                    database, rules, author.principal, sizes, "publish", dry_run
                 )
 
         if rule is not None and is_visitor:

@@ -17,7 +17,7 @@ list = "anyone"
 write = "anyone"
 order_by = ["at"]
 where = [["tags[]"]]
-schema = { required = ["tags"], properties.tags.type = "array" }
+schema = { type = "object", required = ["tags"], properties.tags.type = "array" }
 """
 RULES: Final = {
     "board": BOARD_RULES + _ARRAY_RULES,

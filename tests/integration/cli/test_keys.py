@@ -240,6 +240,8 @@ def test_rules_can_be_set_checked_and_removed(run: Run, db: Database) -> None:
     assert "  questions/1: " in first
     assert "set-token" not in run("rules", "set", "-d", "d", "-", piped=QA).out
     assert run("rules", "set", "-d", "d", "-", piped="[wrong]")[:2] == (1, "")
+    untyped = run("rules", "set", "-d", "d", "-", piped="[keys.a]\nschema.maximum = 1")
+    assert "line 2: [keys.a] schema" in untyped.err
     assert run("rules", "get", "-d", "d") == (0, QA, "")
     check = ("rules", "check", "-d", "d", "--as", "anon:1")
     allowed = 'Allowed by [keys."questions/{id}"] create = "anyone"\n'

@@ -21,7 +21,11 @@ AUTH = '[auth]\nanonymous = "600/hour"\n'
 NUMBERS = '[keys."notes/{id}"]\nlist = "anyone"\ncreate = "anyone"\nschema.type = "integer"\n'
 ONLINE = '[keys."online/{id}"]\nlist = "anyone"\nwrite = "anyone"\nephemeral = true\n'
 SHOUTS = '[keys."shouts/{id}"]\nlist = "anyone"\ncreate = "anyone"\nschema.type = "string"\n'
-OWN = '[keys."names/{user}"]\nread = "{user}"\nwrite = "{user}"\nschema.required = ["name"]\n'
+OWN = """[keys."names/{user}"]
+read = "{user}"
+write = "{user}"
+schema = { type = "object", required = ["name"] }
+"""
 CASES = {
     "no rules": (None, "Hello from JavaScript"),
     "shared keys": (AUTH + NUMBERS + ONLINE + SHOUTS, "Hello from JavaScript"),

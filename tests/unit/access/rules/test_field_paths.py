@@ -21,7 +21,9 @@ created = "meta.at"
 counts = { "meta.likes.all" = "likes/{id}/*" }
 max_bytes = 40
 schema.additionalProperties = false
-schema.properties.author = { additionalProperties = false, properties.name.type = "string" }
+schema.properties.author.type = "object"
+schema.properties.author.additionalProperties = false
+schema.properties.author.properties.name.type = "string"
 """
 
 

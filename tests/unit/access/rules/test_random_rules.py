@@ -41,7 +41,7 @@ def random_table(rng: random.Random, template: str) -> Table:
     if rng.random() < 0.5:
         table["owner"] = "by"
     if rng.random() < 0.5:
-        table["schema"] = {"properties": {"n": {"maximum": 8}}}
+        table["schema"] = {"type": "object", "properties": {"n": {"type": "number", "maximum": 8}}}
     if template[0] == "a" and rng.random() < 0.5:
         table["counts"] = {"total": rng.choice(("m/{x}/*", "b/{x}/*"))}
     for action in ("read", "list", "create", "update", "delete", "publish"):

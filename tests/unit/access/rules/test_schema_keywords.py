@@ -67,11 +67,11 @@ def test_a_keyword_that_would_be_ignored_is_refused(schema: str, why: str) -> No
     [
         'title = "a", default = { any = 1 }, "$comment" = "b", const = { other = 1 }',
         'type = ["string", "integer"], maxLength = 3, maximum = 3, format = "uuid"',
-        'properties.maxlength.type = "string", "$defs".unused."$ref" = "#/$defs/unused"',
+        'type = "object", properties.maxlength.type = "string", "$defs".a."$ref" = "#/$defs/a"',
         'anyOf = [{ type = "string", maxLength = 1 }, { type = "array", maxItems = 1 }]',
-        f"{DRAFT_7}, items = [{{}}], additionalItems = false",
-        'oneOf = [{ type = "string" }, { const = 1 }, true], maximum = 1',
-        'properties.required.type = "boolean", properties.secret = false',
+        f'{DRAFT_7}, type = "array", items = [{{}}], additionalItems = false',
+        'type = "number", oneOf = [{ type = "string" }, { const = 1 }, true], maximum = 1',
+        'type = "object", properties.required.type = "boolean", properties.secret = false',
     ],
 )
 def test_effective_and_descriptive_keywords_are_accepted(schema: str) -> None:
@@ -80,13 +80,14 @@ def test_effective_and_descriptive_keywords_are_accepted(schema: str) -> None:
 
 @pytest.mark.parametrize("draft", ["", f"{DRAFT_7},"])
 def test_dependencies_are_checked_in_every_draft(draft: str) -> None:
-    (rule,) = parse(rules(f'{draft} dependencies.a = ["b"]')).keys
+    (rule,) = parse(rules(f'{draft} type = "object", dependencies.a = ["b"]')).keys
     assert rule.schema is not None
     assert rule.schema.failure({"a": 1}) is not None
 
 
 def test_a_limit_on_a_field_that_the_node_writes_applies_only_to_messages() -> None:
-    text = rules("properties.a.properties.n.maximum = 9") + '\ncounts = { "a.n" = "b/*" }'
+    inner = '{ type = "object", properties.n = { type = "integer", maximum = 9 } }'
+    text = rules(f'type = "object", properties.a = {inner}') + '\ncounts = { "a.n" = "b/*" }'
     with pytest.raises(CommandError, match="/properties/a/properties/n would be ignored"):
         parse(text)
     parse(text + '\npublish = "anyone"')

@@ -146,7 +146,11 @@ def test_a_stored_unbounded_schema_denies_visitors_writes_to_its_template(
     ("items", "usual", "costly"),
     [
         (f"enum = {list(range(50))}", [1] * 2_000, [1e-308] * 100),
-        ("minimum = 0, maximum = 1", [0.1234567890123456] * 3_000, [1e-308] * 2_000),
+        (
+            'type = "number", minimum = 0, maximum = 1',
+            [0.1234567890123456] * 3_000,
+            [1e-308] * 2_000,
+        ),
         (
             "oneOf = [" + ",".join(f'{{const="{n}"}}' for n in range(99)) + "]",
             ["1"] * 999,
@@ -158,7 +162,9 @@ def test_a_stored_unbounded_schema_denies_visitors_writes_to_its_template(
 def test_a_value_that_takes_too_many_steps_is_refused(
     deployment: Deployment, items: str, usual: list[Any], costly: list[Any]
 ) -> None:
-    deployment.set_rules(f'[keys.a]\nwrite = "anyone"\nschema.items = {{ {items} }}')
+    deployment.set_rules(
+        f'[keys.a]\nwrite = "anyone"\nschema.type = "array"\nschema.items = {{ {items} }}'
+    )
     ann = deployment.page(token_of("ann"))
     assert "version" in deployment.call(ann, "set", key="a", value=usual)
     assert "too long to check" in deployment.call(ann, "set", key="a", value=costly)["message"]

@@ -109,7 +109,7 @@ def test_many_keys_without_a_template_are_not_scanned_by_the_request(
     deployment: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pattern_removal, "MAX_SCANNED", 10)
-    deployment.set_rules(RULES)
+    deployment.set_rules(RULES.replace("2/hour", "3/hour"))
     fill(deployment, [*(f"{ROOM}/1/secret{n}" for n in range(3_000)), f"{ROOM}/2"])
     ann, call = deployment.page(token_of("ann", "moderator")), deployment.call
     assert call(ann, "remove", pattern=f"{ROOM}/*")["data"] == {

@@ -21,7 +21,8 @@ from tests.support.memory_nodes.rules import Site, refused
 from tests.support.memory_nodes.signed_tokens import signed
 from tests.support.memory_sets.memory_set import MemorySet
 
-OPEN = 'read = "anyone"\nwrite = "anyone"\npublish = "anyone"\n'
+WRITABLE = 'create = "anyone"\nupdate = "anyone"\ndelete = "anyone"\n'
+OPEN = WRITABLE + 'read = "anyone"\npublish = "anyone"\n'
 A, HIDDEN = "a/{id}", "hidden/{id}"
 
 
@@ -32,7 +33,7 @@ def site_with(text: str, on: str = "", more: str = "", node: MemoryNode | None =
     require = f'require = [{{ if = {json.dumps(text)}, message = "No."{actions} }}]\n{more}\n'
     rules = f'[keys."{A}"]\n{OPEN}{require}[keys."b/{{id}}"]\n{OPEN}'
     rules = '[auth]\nclaims = ["name", "org"]\nsuperusers = "role admin"\n' + rules
-    return Site(rules + f'[keys."{HIDDEN}"]\nwrite = "anyone"\n{require}', node)
+    return Site(rules + f'[keys."{HIDDEN}"]\n{WRITABLE}{require}', node)
 
 
 def is_done(response: Any) -> bool:
@@ -349,9 +350,9 @@ def test_rules_check_tries_the_requirements_for_a_pattern() -> None:
 
 
 @pytest.mark.parametrize(
-    ("role", "is_limited"), [("trial", True), ("muted", True), ("admin", False), ("editor", False)]
+    ("role", "is_limited"), [("trial", True), ("muted", True), ("admin", False), ("editor", True)]
 )
-def test_only_a_role_that_grants_a_right_lifts_the_rate(role: str, is_limited: bool) -> None:
+def test_only_a_superuser_is_exempt_from_the_rate(role: str, is_limited: bool) -> None:
     site = Site(f"""
         auth = {{ superusers = "role admin", banned = "role muted and exists bans/{{me}}" }}
         [keys."{A}"]
@@ -363,3 +364,13 @@ def test_only_a_role_that_grants_a_right_lifts_the_rate(role: str, is_limited: b
     assert is_done(ann.call("set", key="a/1", value=1))
     response = ann.call("set", key="a/2", value=1)
     assert refused(response)[0] == "rate_limited" if is_limited else is_done(response)
+
+
+def test_a_superuser_by_key_is_exempt_from_the_rate_while_the_key_exists() -> None:
+    site = Site('auth.superusers = "exists boss/{me}"\n[keys.a]\nwrite = "anyone"\nrate = "1/hour"')
+    site.set({"boss/signed:ann": True})
+    ann = site.visitor("ann")
+    assert all(is_done(ann.call("set", key="a", value=value)) for value in range(3))
+    site.back_end.call("remove", key="boss/signed:ann")
+    assert is_done(ann.call("set", key="a", value=1))
+    assert refused(ann.call("set", key="a", value=2))[0] == "rate_limited"

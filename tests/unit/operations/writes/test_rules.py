@@ -92,7 +92,8 @@ def test_the_schema_applies_to_visitors_back_ends_and_the_admin(
 
 def test_the_schema_checks_increment_results_and_published_values() -> None:
     site = Site(
-        '[keys.n]\nread = "anyone"\nwrite = "anyone"\npublish = "anyone"\nschema.maximum = 2'
+        '[keys.n]\nread = "anyone"\nwrite = "anyone"\npublish = "anyone"\n'
+        'schema = { type = "number", maximum = 2 }'
     )
     page = site.visitor("ann")
     assert page.call("increment", key="n", by=2)["value"] == 2
@@ -277,7 +278,7 @@ def test_the_rate_counts_each_operation_of_a_user_in_all_its_sessions(site: Site
     assert "version" in ask(site.visitor("bob"), 5)
     assert ask(site.visitor("bob"), 1)["data"]["retry_after_ms"] == 12_000
     assert "version" in site.visitor("bob").call("set", key="votes/1/signed:bob", value=True)
-    assert "version" in ask(site.visitor("mod", "moderator"), 100)
+    assert kind(ask(site.visitor("mod", "moderator"), 6)) == "too_large"
     assert kind(ask(site.visitor("bob", "made-up"), 1)) == "rate_limited"
     site.node.clock.advance(12)
     assert "version" in ask(site.visitor("bob"), 1)
@@ -383,7 +384,9 @@ def test_earlier_refusals_add_little_to_the_log_entry_of_the_next_write(site: Si
 def test_a_schema_compares_very_large_integers_as_doubles() -> None:
     # Without the conversion to doubles, the schema library would compare each pair of such numbers
     # exactly, which takes seconds per value.
-    page = Site('[keys.a]\nwrite = "anyone"\nschema.uniqueItems = true').visitor("ann")
+    page = Site(
+        '[keys.a]\nwrite = "anyone"\nschema = { type = "array", uniqueItems = true }'
+    ).visitor("ann")
     for number in (10**30, 9 * 10**18):
         assert refused(page.call("set", key="a", value=[number, number + 1]))[0] == "invalid"
     assert "version" in page.call("set", key="a", value=[10**30, 10**31, 2**53, 2**53 - 1])
@@ -409,7 +412,9 @@ def test_the_owner_of_a_value_is_found_without_decoding_the_rest() -> None:
 
 @pytest.mark.parametrize("text", ['{"n":"junk","n":1}', '{"in":[{"n":1,"\\u006e":1}]}'])
 def test_a_duplicate_field_cannot_hide_a_value_from_the_schema(text: str) -> None:
-    site = Site('[keys.a]\nwrite = "anyone"\nschema.properties.n.type = "integer"')
+    site = Site(
+        '[keys.a]\nwrite = "anyone"\nschema = { type = "object", properties.n.type = "integer" }'
+    )
     request = f'{{"id":1,"method":"set","params":{{"key":"a","value":{text}}}}}'
     assert "a field twice" in site.visitor("ann").ask(request)[0]
     assert site.value("a") is None

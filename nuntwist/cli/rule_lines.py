@@ -9,10 +9,34 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from nuntwist.access.rules import parser
+from nuntwist.cli.output import CliError, printable
+from nuntwist.errors import CommandError
+
 _PLACE: Final = re.compile(r'(?:\[((?:[^]"]|"[^"]*")+)\] ?)?([\w-]*): ')
 """Matches the start of an error message from the rules parser, which names a TOML table, a setting,
 or both."""
 _NAME: Final = re.compile(r'"[^"]*"|[^."]+')
+
+
+def check_rules(file: str, text: str, allow_loopholes: bool = False) -> None:
+    """Check the text of a rules file.
+
+    :param allow_loopholes: as for :func:`nuntwist.access.rules.parser.parse`.
+    :raise CliError: with the line of the mistake, if the rules are invalid.
+    """
+    try:
+        parser.parse(text, allow_loopholes=allow_loopholes)
+    except CommandError as error:
+        raise error_with_line(file, text, str(error)) from None
+
+
+def error_with_line(file: str, text: str, error: str) -> CliError:
+    """Prefix an error of the parser with the name of the rules file, and the line if it has one."""
+    line = line_of(text, error)
+    name = "Standard input" if file == "-" else file
+    place = name if line is None else f"{name}, line {line}"
+    return CliError(printable(f"{place}: {error.rstrip('.')}."))
 
 
 def line_of(text: str, error: str) -> int | None:
