@@ -164,14 +164,18 @@ class _LongStep:
 
 class TimeLimit:
     """Runs calls of application code (*steps*), and interrupts those that block the reactor for too
-    long. The limit applies only between :meth:`start` and :meth:`stop`."""
+    long. The limit applies only between :meth:`start` and :meth:`stop`.
+
+    :ivar cpu_time: returns the CPU time of the calling thread, in seconds.
+    """
 
     def __init__(self) -> None:
+        self.cpu_time: Callable[[], float] = time.thread_time
         self._seconds = 0.0
         self._fatal_seconds = 0.0
         self._needs_timer = False
         self._name: str | None = None
-        self._query_began: float | None = None
+        self._cpu_before_query: float | None = None
         self._long_step: _LongStep | None = None
         self._used_up_at: dict[str, float] = {}
 
@@ -226,11 +230,11 @@ class TimeLimit:
 
     def run_query(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
         """Call a function as :meth:`run` does, but limit it to ``QUERY_SECONDS``."""
-        self._query_began = time.monotonic()
+        self._cpu_before_query = self.cpu_time()
         try:
             return self.run(name, function, *arguments)
         finally:
-            self._query_began = None
+            self._cpu_before_query = None
 
     @types.coroutine
     def run_steps(
@@ -274,9 +278,9 @@ class TimeLimit:
         step = self._long_step
         if step is None:
             limit = self._limit_of(name, now.monotonic)
-            # The limit of a query is only two ticks, so the time before the first one matters.
-            began = now.monotonic if self._query_began is None else self._query_began
-            stopwatch = Stopwatch(now, offset=min(now.monotonic - began, TICK_SECONDS))
+            # The limit of a query is only two ticks, so its CPU time before the first one matters.
+            began = now.cpu if self._cpu_before_query is None else self._cpu_before_query
+            stopwatch = Stopwatch(now, offset=min(now.cpu - began, TICK_SECONDS))
             self._long_step = _LongStep(stopwatch, limit, sys.gettrace())
             return
         seconds = step.stopwatch.read(now)
@@ -302,7 +306,7 @@ class TimeLimit:
             raise Interrupted(step.reason)
 
     def _limit_of(self, name: str, now: float) -> float:
-        if self._query_began is not None:
+        if self._cpu_before_query is not None:
             return min(QUERY_SECONDS, self._seconds)
         same_name_at = self._used_up_at.get(name, -math.inf)
         any_name_at = max(self._used_up_at.values(), default=-math.inf)
@@ -317,7 +321,7 @@ class TimeLimit:
             line = own_frames[0].f_lineno or code.co_firstlineno
             place = f"{os.path.basename(code.co_filename)}, line {line}"
         reason = f"interrupted in {place}, after blocking the node for {limit:g} s"
-        if limit < self._seconds and self._query_began is None:
+        if limit < self._seconds and self._cpu_before_query is None:
             reason += f" (the limit is lower because code has just blocked for {self._seconds:g} s)"
         return reason
 

@@ -125,12 +125,16 @@ class _Cached:
 
 @dataclass(eq=False)
 class IndexCache(NodePart):
-    """The indexes that the queries on one node use."""
+    """The indexes that the queries on one node use.
+
+    :ivar total_work: the cost of all builds so far, in units of ``WORK``.
+    """
 
     _scheduler: Scheduler
     _limits: Limits
     _counters: Counters
     _subscriptions: Subscriptions
+    total_work: int = 0
     # Least recently used first.
     _cached: OrderedDict[_Identity, _Cached] = field(default_factory=OrderedDict)
     _by_prefix: dict[KeyIndex, SortedDict[bytes, list[_Cached]]] = field(default_factory=dict)
@@ -176,13 +180,13 @@ class IndexCache(NodePart):
         database: StoredDatabase,
         query: Query,
         policy: Policy | None = None,
-        keys_at_once: int = 0,
+        keys_at_once: int | None = 0,
     ) -> Selection | Deferred[None]:
         """Find the index that serves a session's query, and the ranges to read in it.
 
         :param policy: the rights to read with, in place of those of the session.
         :param keys_at_once: a missing index of up to this many keys is built before this returns,
-            unless their values are very long.
+            unless their values are very long. With None, even a small index is built in slices.
         :return: the selection; or, while the index is being built, a Deferred after which to call
             this again. The Deferred fails with CommandError if the index turns out too large.
         :raise CommandError: if an index would have to be built, and a limit forbids it; or if an
@@ -248,7 +252,11 @@ class IndexCache(NodePart):
     # -- building ------------------------------------------------------------------------------
 
     def _begin(
-        self, session: Session, database: StoredDatabase, identity: _Identity, keys_at_once: int
+        self,
+        session: Session,
+        database: StoredDatabase,
+        identity: _Identity,
+        keys_at_once: int | None,
     ) -> _Cached:
         keys, ranges, rights, paths = identity
         prefix = common_prefix(ranges)
@@ -265,7 +273,9 @@ class IndexCache(NodePart):
             count = keys.count(ranges)
         address = _address(session)
         charge = self._account(session, database)
-        charge(MIN_WORK + count * weight)
+        work = MIN_WORK + count * weight
+        charge(work)
+        self.total_work += work
         charge(self._make_room_for_keys(keys, prefix, session))
         while (
             address
@@ -287,7 +297,8 @@ class IndexCache(NodePart):
         if self._timer is None:
             self._timer = self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
         steps = self._build(cached, weight, charge, session)
-        deque(islice(steps, _MAX_STEPS_AT_ONCE if count <= keys_at_once else _STEPS_AT_ONCE), 0)
+        if keys_at_once is not None:
+            deque(islice(steps, _MAX_STEPS_AT_ONCE if count <= keys_at_once else _STEPS_AT_ONCE), 0)
         if not index.is_complete:
             self._start(index, steps)
         return cached
@@ -300,6 +311,7 @@ class IndexCache(NodePart):
         for work in index.build(weight):
             self._size = self._size + index.size - size
             size = index.size
+            self.total_work += work
             try:
                 charge(work)
                 self._make_room(0, session)

@@ -2,8 +2,9 @@
 (:mod:`nuntwist.sessions.changes.query_results`).
 
 Reruns take place between batches, so each sees the state at one position. Together they get at most
-``SHARE`` of the thread, and the IP address whose reruns have recently used the least time is first.
-All writes that arrive while a result is queued are covered by its one run.
+``SHARE`` of the thread. The IP address whose reruns have recently used the least time is first, and
+within an address, the user. All writes that arrive while a result is queued are covered by its one
+run.
 
 The response to a write is parked until the stale results of its session have run, or for at most
 ``MAX_WAIT``. Every second run serves such a result.
@@ -24,15 +25,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from nuntwist.base.clock import cancel_timer
-from nuntwist.base.recent import Recent
-from nuntwist.base.time_limit import QUERY_SECONDS
 from nuntwist.commit.fair_queue import least_used
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import MAX_CHARGE, Scheduler
 from nuntwist.errors import INTERNAL, CommandError, Error
 from nuntwist.protocol.jsonrpc.encoding import error_object
 from nuntwist.sessions.changes.query_results import QueryResult, ResultTopic, Run
-from nuntwist.sessions.cpu_usage import REMEMBERED, Usage
+from nuntwist.sessions.cpu_usage import CpuAccount, CpuAccounts, Usage
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.resume import position_of
@@ -47,42 +46,54 @@ MIN_BACKOFF: Final = 1.0
 MAX_BACKOFF: Final = 60.0
 """The pause in seconds after a run that was too slow, or has failed temporarily. It doubles with
 each such run in a row."""
-COMPARED_ADDRESSES: Final = 16
-"""A result is queued for the least-served of this many addresses of its subscribers, so that one
-abusive subscriber cannot delay a shared result."""
+MAX_COMPARED: Final = 16
+"""A result is queued for the least-served of this many addresses of its subscribers, and of this
+many subscribers at that address, so that one abusive subscriber cannot delay a shared result."""
 _MIN_COST: Final = 1e-6
 
 
 class _Queue:
-    """Stale results: by the usage of their address, and first in, first out within an address."""
+    """Stale results: by the usage of their address, then of their user, and then in order."""
 
     def __init__(self) -> None:
-        self.queued: dict[QueryResult, Usage] = {}
-        self._by_address: dict[Usage, OrderedDict[QueryResult, None]] = {}
-        self._heap: list[tuple[float, int, Usage]] = []
+        self.queued: dict[QueryResult, CpuAccount] = {}
+        self._by_account: dict[CpuAccount, OrderedDict[QueryResult, None]] = {}
+        self._addresses: list[tuple[float, int, Usage]] = []
+        self._accounts: dict[Usage, list[tuple[float, int, CpuAccount]]] = {}
         self._numbers = count()
 
-    def add(self, result: QueryResult, address: Usage) -> None:
+    def add(self, result: QueryResult, account: CpuAccount) -> None:
         if result in self.queued:
             return
-        self.queued[result] = address
-        if address not in self._by_address:
-            self._by_address[address] = OrderedDict()
-            heappush(self._heap, (address.level, next(self._numbers), address))
-        self._by_address[address][result] = None
+        self.queued[result] = account
+        address = account.address
+        if address not in self._accounts:
+            self._accounts[address] = []
+            heappush(self._addresses, (address.level, next(self._numbers), address))
+        if account not in self._by_account:
+            self._by_account[account] = OrderedDict()
+            heappush(self._accounts[address], (account.level, next(self._numbers), account))
+        self._by_account[account][result] = None
 
     def discard(self, result: QueryResult) -> None:
-        if (address := self.queued.pop(result, None)) is not None:
-            del self._by_address[address][result]
+        if (account := self.queued.pop(result, None)) is not None:
+            del self._by_account[account][result]
         if not self.queued:
-            self._by_address.clear()
-            self._heap.clear()
+            self._by_account.clear()
+            self._addresses.clear()
+            self._accounts.clear()
 
-    def first(self) -> tuple[QueryResult, Usage]:
-        while not self._by_address[address := least_used(self._heap)]:
-            heappop(self._heap)
-            del self._by_address[address]
-        return next(iter(self._by_address[address])), address
+    def first(self) -> tuple[QueryResult, CpuAccount]:
+        while True:
+            address = least_used(self._addresses)
+            account = least_used(self._accounts[address])
+            if results := self._by_account[account]:
+                return next(iter(results)), account
+            del self._by_account[account]
+            heappop(self._accounts[address])
+            if not self._accounts[address]:
+                del self._accounts[address]
+                heappop(self._addresses)
 
 
 @dataclass(slots=True)
@@ -108,7 +119,8 @@ class Reruns:
         self._scheduler = scheduler
         self._subscriptions = subscriptions
         self._tracker = subscriptions.tracker
-        self._usage = Recent[str, Usage](REMEMBERED)
+        # These are separate from the accounts of requests, which reruns must not delay.
+        self._accounts = CpuAccounts()
         self._awaited = _Queue()
         self._stale = _Queue()
         self._queues = deque([self._awaited, self._stale])
@@ -138,11 +150,12 @@ class Reruns:
                 return
             if not self._queues[0].queued:
                 self._queues.rotate()
-            result, address = self._queues[0].first()
+            result, account = self._queues[0].first()
             self._queues.rotate()
             self._rerun(result)
             spent = min(scheduler.seconds() - began, MAX_CHARGE)
-            address.add(max(spent, _MIN_COST), began)
+            for usage in (account, account.address):
+                usage.add(max(spent, _MIN_COST), began)
             self._paid_at = max(self._paid_at, began) + spent / SHARE
 
     def run_for_subscriber(self, session: Session, topic: ResultTopic) -> Deferred[None] | None:
@@ -182,27 +195,23 @@ class Reruns:
         return chosen
 
     def _run(self, result: QueryResult, session: Session) -> Deferred[None] | None:
-        began = self._scheduler.seconds()
         run = result.run(session)
         if run.index_built is None and result.topics:
-            is_slow = self._scheduler.seconds() - began > QUERY_SECONDS
-            self._store(result, run, session, is_slow)
+            self._store(result, run, session)
         return run.index_built
 
-    def _store(
-        self, result: QueryResult, run: Run, session: Session, is_slow: bool = False
-    ) -> None:
+    def _store(self, result: QueryResult, run: Run, session: Session) -> None:
         result.refused_address = session.identity.address if run.is_temporary else None
         self._dequeue(result)
         result.follow(run.reads, self._subscriptions.groups)
         if isinstance(run.outcome, Error):
             body = b'"error":' + error_object(run.outcome)
-            result.is_unavailable = run.is_temporary or is_slow
+            result.is_unavailable = run.is_temporary or run.is_slow
         else:
             body = b'"value":' + run.outcome
             result.is_unavailable = False
         result.is_stale = result.is_unavailable
-        self._set_backoff(result, is_needed=is_slow or result.is_unavailable)
+        self._set_backoff(result, is_needed=run.is_slow or result.is_unavailable)
         if body != result.body:
             self._publish(result, body)
         self._subscriptions.resize(result)
@@ -229,12 +238,17 @@ class Reruns:
     def _may_run(self, result: QueryResult) -> bool:
         return result.timer is None and result not in self._awaiting_index
 
-    def _least_served(self, result: QueryResult) -> Usage:
-        usages = []
-        for address in islice(result.addresses, COMPARED_ADDRESSES):
-            usage = self._usage[address] = self._usage.get(address) or Usage()
-            usages.append(usage)
-        return min(usages, key=lambda usage: usage.level)
+    def _least_served(self, result: QueryResult) -> CpuAccount:
+        addresses = islice(result.addresses.values(), MAX_COMPARED)
+        accounts = [self._account_of(next(iter(sessions))) for sessions in addresses]
+        address = min(accounts, key=lambda account: account.address.level).name
+        sessions = islice(result.addresses[address], MAX_COMPARED)
+        return min(map(self._account_of, sessions), key=lambda account: account.level)
+
+    def _account_of(self, session: Session) -> CpuAccount:
+        identity = session.identity
+        user = None if identity.account is None else identity.account.user
+        return self._accounts.of(identity.address, user)
 
     def _dequeue(self, result: QueryResult) -> None:
         self._awaited.discard(result)

@@ -16,6 +16,7 @@ from nuntwist.app.queries.context import QueryContext, Recording
 from nuntwist.app.queries.definitions import QueryFunction
 from nuntwist.app.transactions.calls import Functions, check_may_call
 from nuntwist.app.transactions.staged_writes import StagedWrites
+from nuntwist.base.time_limit import QUERY_SECONDS
 from nuntwist.database.json_values import to_json, to_text
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import selected
@@ -145,6 +146,8 @@ class Queries:
         if (unsorted := self._reads.indexes.when_sorted(database, session)) is not None:
             return Run(SORTING, reads={}, index_built=unsorted)
         began = self._reads.clock.seconds()
+        cpu_before = self._calls.time_limit.cpu_time()
+        interruptions = self._calls.interruptions
         author = structs.replace(Author.of(session), policy=UNRESTRICTED)
         staged = StagedWrites(self._reads, session, author, may_write=False)
         recording = Recording(is_shared=function.shared is not None, is_watched=is_watched)
@@ -156,6 +159,9 @@ class Queries:
         except CommandError as error:
             outcome = error.error
         seconds = self._reads.clock.seconds() - began
+        # On a throttled CPU, most of the elapsed time is not the fault of the function.
+        cpu_seconds = min(seconds, self._calls.time_limit.cpu_time() - cpu_before)
+        is_slow = cpu_seconds > QUERY_SECONDS or self._calls.interruptions > interruptions
         self._calls.counters.note_call(database.name, "query", function.name, seconds)
         # A later query of this run may have evicted the index of an earlier one.
         needs_indexes = is_watched or recording.index_built is not None
@@ -169,6 +175,7 @@ class Queries:
             reads=recording.reads,
             is_temporary=recording.is_temporary,
             index_built=recording.index_built,
+            is_slow=is_slow,
         )
 
     def _invoke(self, function: QueryFunction, context: QueryContext, arguments: bytes) -> bytes:

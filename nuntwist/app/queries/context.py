@@ -21,6 +21,9 @@ from nuntwist.operations.reads import Reads
 from nuntwist.sessions.changes.query_results import ReadSet
 from nuntwist.sessions.session import Session
 
+MAX_INDEX_WORK: Final = 5_000
+"""How much one run may spend on building small indexes, in the units of ``IndexCache.total_work``;
+about 10 ms. The run is abandoned at the next missing index, and is repeated when that is built."""
 _WRITES: Final = ("set", "add", "merge", "remove", "remove_matching", "schedule", "cancel")
 
 
@@ -51,6 +54,7 @@ class QueryContext(ReadContext):
     ) -> None:
         super().__init__(reads, session, staged)
         self._recording = recording
+        self._index_work_limit = reads.indexes.total_work + MAX_INDEX_WORK
 
     # Type checkers must not see this method, or they would accept every attribute.
     if not TYPE_CHECKING:
@@ -120,8 +124,9 @@ class QueryContext(ReadContext):
     def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
         if self._staged.failure is not None:
             raise CommandError(self._staged.failure)
+        may_build = self._reads.indexes.total_work < self._index_work_limit
         try:
-            selection = self._find_index(pattern, params, keys_at_once=0)
+            selection = self._find_index(pattern, params, keys_at_once=0 if may_build else None)
         except CommandError as error:
             if error.error.kind not in (ErrorKind.TOO_LARGE, ErrorKind.RATE_LIMITED):
                 raise

@@ -175,7 +175,7 @@ class ReadContext:
         return self._reads.get(self._session, key)
 
     def _find_index(
-        self, pattern: str, params: dict[str, Any], keys_at_once: int
+        self, pattern: str, params: dict[str, Any], keys_at_once: int | None
     ) -> Selection | Deferred[None]:
         query = query_with(pattern, json.encode(params))
         check_length(self._reads.limits, query.pattern)

@@ -34,11 +34,13 @@ class PluginCalls:
 
     :ivar time_limit: interrupts code that blocks the reactor.
     :ivar recent_errors: the latest exceptions of applications.
+    :ivar interruptions: how many calls the time limit has interrupted.
     """
 
     def __init__(self, counters: Counters, clock: IClock, time_limit: TimeLimit) -> None:
         self.time_limit = time_limit
         self.recent_errors = RecentErrors(clock, counters)
+        self.interruptions = 0
         self.counters = counters
         self._clock = clock
         self._failure_log = LogThrottle()
@@ -81,6 +83,7 @@ class PluginCalls:
                 raise CommandError(text.encode(), ErrorKind.INVALID) from None
             text = f"the {kind} {name} has failed: see the log of the node"
             if isinstance(error, Interrupted):
+                self.interruptions += 1
                 text = f"the {kind} {name} was {error}"
             raise CommandError(text.encode(), ErrorKind.INTERNAL) from None
         return result

@@ -21,7 +21,6 @@ from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import FunctionTotals
 from nuntwist.database.key_index import SortedIndex
-from nuntwist.database.prefixes import adjust_count
 from nuntwist.database.queries.window import Difference
 from nuntwist.database.ranges import Range, Ranges, overlaps, union
 from nuntwist.errors import Error
@@ -49,12 +48,14 @@ class Run(NamedTuple):
     :ivar outcome: the returned value as JSON text, or the error.
     :ivar is_temporary: whether the error can disappear without a change of what was read.
     :ivar index_built: if the run was abandoned for a missing index, fires when that index is built.
+    :ivar is_slow: whether the run was interrupted, or has exceeded its limit in CPU time.
     """
 
     outcome: bytes | Error
     reads: ReadSet
     is_temporary: bool = False
     index_built: Deferred[None] | None = None
+    is_slow: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -131,7 +132,7 @@ class QueryResult:
     :ivar key: all that determines the result. Subscriptions with equal keys share it.
     :ivar name: the id of its window in messages to clients.
     :ivar run: runs the function on the current state, on behalf of one of the subscribers.
-    :ivar addresses: the number of subscribers at each IP address.
+    :ivar addresses: the subscribers at each IP address.
     :ivar body: the field ``value`` or ``error`` as JSON text; ``digest`` is its hash.
     :ivar size: the bytes that count against the node's limit for watches.
     :ivar is_stale: whether it needs another run.
@@ -150,7 +151,7 @@ class QueryResult:
     totals: FunctionTotals
     argument_bytes: int
     topics: dict[ReadScope, ResultTopic] = field(default_factory=dict)
-    addresses: dict[str, int] = field(default_factory=dict)
+    addresses: dict[str, dict[Session, None]] = field(default_factory=dict)
     reads: dict[WindowGroup, ReadRange] = field(default_factory=dict)
     indexes: tuple[SortedIndex, ...] = ()
     body: bytes = b""
@@ -174,7 +175,7 @@ class QueryResult:
         if scope not in self.topics:
             self.topics[scope] = ResultTopic(self, scope)
         self.topics[scope].sessions[session] = None
-        adjust_count(self.addresses, session.identity.address, 1)
+        self.addresses.setdefault(session.identity.address, {})[session] = None
         self.totals.subscribers += 1
         return self.topics[scope]
 
@@ -183,7 +184,10 @@ class QueryResult:
         del topic.sessions[session]
         if not topic.sessions:
             del self.topics[topic.scope]
-        adjust_count(self.addresses, session.identity.address, -1)
+        address = session.identity.address
+        del self.addresses[address][session]
+        if not self.addresses[address]:
+            del self.addresses[address]
         self.totals.subscribers -= 1
         if not self.topics:
             cancel_timer(self.timer)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import signal
-from types import SimpleNamespace
 
 import pytest
 
@@ -36,14 +35,17 @@ def test_computing_counts_although_no_tick_has_arrived() -> None:
     assert Stopwatch(Times(0.0, 0.0, 0.0)).read(Times(3.0, 3.0, 0.0)) == 3.0
 
 
-def test_a_query_is_charged_for_the_time_before_the_first_tick(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(("starved", "last_tick"), [(0.0, 0.139), (0.0395, 0.19)])
+def test_a_query_is_charged_for_its_cpu_time_before_the_first_tick(
+    monkeypatch: pytest.MonkeyPatch, starved: float, last_tick: float
 ) -> None:
     limit = TimeLimit()
     monkeypatch.setattr(limit, "_seconds", 1.0)
     ticks: list[float] = []
-    monkeypatch.setattr(time_limit, "time", SimpleNamespace(monotonic=lambda: 0.0))
-    monkeypatch.setattr(time_limit, "thread_times", lambda: Times(ticks[-1], ticks[-1], 0.0))
+    limit.cpu_time = lambda: 0.0
+    monkeypatch.setattr(
+        time_limit, "thread_times", lambda: Times(ticks[-1], ticks[-1] - starved, starved)
+    )
 
     def query() -> None:
         for seconds in (0.04, 0.09, 0.139, 0.19):
@@ -52,4 +54,4 @@ def test_a_query_is_charged_for_the_time_before_the_first_tick(
 
     with pytest.raises(Interrupted):
         limit.run_query("query", query)
-    assert ticks[-1] == 0.139
+    assert ticks[-1] == last_tick

@@ -10,9 +10,11 @@ import pytest
 
 from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.limits import Limits
+from nuntwist.base.time_limit import Interrupted
+from nuntwist.database.queries.field_index import FieldIndex
 from nuntwist.sessions.changes.query_results import MAX_GROUPS
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
-from tests.support.memory_nodes.busy_node import BusyClock, send
+from tests.support.memory_nodes.busy_node import BusyClock, call, send
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_nodes.signed_tokens import signed
 from tests.support.memory_sets.sites import World
@@ -39,6 +41,7 @@ class QuerySite(Site):
 
     :ivar runs: the argument ``room`` of each run so far.
     :ivar seconds: how long a run appears to take.
+    :ivar cpu_share: the fraction of that time in which the node has a CPU.
     """
 
     def __init__(self, body: Callable[[Any], Any], **limits: Any) -> None:
@@ -58,6 +61,8 @@ class QuerySite(Site):
             return private(context, room)
 
         super().__init__(RULES, MemoryNode(plugins=[app], clock=clock, limits=Limits(**limits)))
+        self.cpu_share = 1.0
+        self.node.node.plugin_calls.time_limit.cpu_time = lambda: clock.now * self.cpu_share
         self.set({"members/a/signed:ann/x": 1, "members/a/signed:bob/x": 1})
 
     def watcher(self, user: str = "ann", name: str = "private", **args: Any) -> PageConnection:
@@ -297,6 +302,77 @@ def test_a_slow_query_backs_off_and_many_writes_cause_one_run() -> None:
     assert results(page) == [2]
     site.node.clock.advance(0.7)
     assert results(page) == [3]
+
+
+def test_a_fast_query_on_a_throttled_cpu_does_not_back_off() -> None:
+    site = QuerySite(lambda context: context.get("x"))
+    site.seconds = 0.13
+    site.cpu_share = 0.1
+    page = site.watcher()
+    for number in range(5):
+        call(site.back_end, "set", key="x", value=number)
+        site.node.clock.advance(0.5)
+    assert results(page) == [None, *range(5)]
+
+
+def test_a_query_that_is_interrupted_while_it_blocks_backs_off() -> None:
+    def body(context: QueryContext) -> None:
+        if len(site.runs) == 1:
+            raise Interrupted("interrupted")
+
+    site = QuerySite(body)
+    site.cpu_share = 0.0
+    page = site.watcher()
+    site.node.clock.advance(0.9)
+    assert results(page) == ["the query private was interrupted"]
+    site.node.clock.advance(0.2)
+    assert results(page) == [None]
+
+
+@pytest.mark.parametrize("is_watched", [False, True])
+def test_many_cold_indexes_are_not_built_within_one_run(
+    monkeypatch: pytest.MonkeyPatch, is_watched: bool
+) -> None:
+    def body(context: QueryContext) -> int:
+        began = clock.now
+        try:
+            return sum(len(context.query(f"r{n}/*", order_by="at", limit=1)) for n in range(100))
+        finally:
+            durations.append(clock.now - began)
+
+    durations: list[float] = []
+    site = QuerySite(body)
+    site.set({f"r{number}/1": {"at": 1} for number in range(100)})
+    clock: Any = site.node.clock
+    clock.charge(monkeypatch, FieldIndex, "_read", lambda *_: 0.0012)
+    page = site.visitor("ann")
+    if is_watched:
+        call(page, "watch", call={"name": "private"})
+        (result,) = site.node.node.pipeline.subscriptions.results.values()
+        assert (result.body, result.backoff) == (b'"value":100', 0)
+    else:
+        assert call(page, "read_call", name="private")["value"] == 100
+    assert max(durations) < 0.05
+    assert len(durations) <= 5
+
+
+def test_the_results_of_one_user_do_not_delay_a_neighbour_at_the_same_address() -> None:
+    site = QuerySite(lambda context: context.get("x"))
+    site.set({f"members/r{number}/signed:ann/x": 1 for number in range(40)})
+    page = site.visitor("ann")
+    for number in range(40):
+        assert "window" in watch(page, "public", room=f"r{number}")
+    # The busy user cannot delay the neighbour's result by sharing it either.
+    watch(page, "public")
+    site.watcher("bob", "public")
+    site.watcher("eve", room="own")
+    site.seconds = 0.01
+    for number in range(2):
+        site.runs.clear()
+        site.set({"x": number})
+        site.node.clock.advance(2)
+        assert "own" in site.runs[:3]
+    assert "a" in site.runs[:3]
 
 
 def test_reruns_take_a_third_of_the_time_and_serve_the_least_served_address_first() -> None:
