@@ -44,6 +44,10 @@ SHORT_SECONDS: Final = 0.1
 has used up the whole normal limit."""
 QUERY_SECONDS: Final = 0.1
 """The time limit in seconds for one run of a query function."""
+LATE_TICK_SECONDS: Final = 1.5 * TICK_SECONDS
+QUERY_LATE_WEIGHT: Final = 0.1
+"""If two timer signals are over ``LATE_TICK_SECONDS`` apart, a query is charged only this fraction
+of that time. Not every system reports a throttled CPU, and one pause could use up the limit."""
 SAME_NAME_SECONDS: Final = 60.0
 """How long ``SHORT_SECONDS`` remains the time limit of a function or plugin after it was
 interrupted."""
@@ -124,10 +128,12 @@ class Stopwatch:
     each timer signal.
 
     :ivar offset: the seconds for which the call had already run at ``first``.
+    :ivar late_weight: the fraction that counts of the time before a late signal.
     """
 
     first: Times
     offset: float = 0.0
+    late_weight: float = 1.0
     _latest: float | None = None
     _elapsed: float = 0.0
 
@@ -139,7 +145,8 @@ class Stopwatch:
         # Cap the time between two timer signals. A signal is late if the process was suspended,
         # which must not count, or if a C function has delayed it. If that function was computing,
         # the CPU time still shows it.
-        self._elapsed += min(now.monotonic - previous, 2 * TICK_SECONDS)
+        interval = min(now.monotonic - previous, 2 * TICK_SECONDS)
+        self._elapsed += interval * self.late_weight if interval > LATE_TICK_SECONDS else interval
         starved = now.starved - self.first.starved
         return self.offset + max(now.cpu - self.first.cpu, self._elapsed - starved)
 
@@ -278,9 +285,11 @@ class TimeLimit:
         step = self._long_step
         if step is None:
             limit = self._limit_of(name, now.monotonic)
-            # The limit of a query is only two ticks, so its CPU time before the first one matters.
-            began = now.cpu if self._cpu_before_query is None else self._cpu_before_query
-            stopwatch = Stopwatch(now, offset=min(now.cpu - began, TICK_SECONDS))
+            stopwatch = Stopwatch(now)
+            if self._cpu_before_query is not None:
+                # The limit of a query is only two ticks, so the time before the first one matters.
+                offset = min(now.cpu - self._cpu_before_query, TICK_SECONDS)
+                stopwatch = Stopwatch(now, offset, QUERY_LATE_WEIGHT)
             self._long_step = _LongStep(stopwatch, limit, sys.gettrace())
             return
         seconds = step.stopwatch.read(now)

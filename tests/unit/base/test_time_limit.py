@@ -55,3 +55,23 @@ def test_a_query_is_charged_for_its_cpu_time_before_the_first_tick(
     with pytest.raises(Interrupted):
         limit.run_query("query", query)
     assert ticks[-1] == last_tick
+
+
+@pytest.mark.parametrize(("interval", "expected_ticks"), [(0.051, 3), (0.095, 12)])
+def test_a_query_survives_a_few_pauses_that_the_kernel_does_not_report(
+    monkeypatch: pytest.MonkeyPatch, interval: float, expected_ticks: int
+) -> None:
+    limit = TimeLimit()
+    limit.cpu_time = lambda: 0.0
+    monkeypatch.setattr(limit, "_seconds", 1.0)
+    ticks: list[float] = []
+    monkeypatch.setattr(time_limit, "thread_times", lambda: Times(ticks[-1], 0.0, 0.0))
+
+    def query() -> None:
+        for number in range(20):
+            ticks.append(number * interval)
+            limit._tick(signal.SIGALRM, inspect.currentframe())
+
+    with pytest.raises(Interrupted):
+        limit.run_query("query", query)
+    assert len(ticks) == expected_ticks
