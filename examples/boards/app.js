@@ -208,7 +208,7 @@ function handOver(admin, isMember) {
 /** Remove the keys of a closed board. The rules let nobody add to it meanwhile. */
 async function emptyBoard() {
   for (const part of ["invites", "members", "cards"]) {
-    while ((await db.removeMatching(`${part}/${board}/*`)).more);
+    await db.removeMatching(`${part}/${board}/*`);
   }
   showClosed();
 }

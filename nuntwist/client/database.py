@@ -460,7 +460,8 @@ class Database(FileCalls):
         :param default: what the function gets if the key does not exist.
         :return: the new value; None if none was written.
         :raise NotFound: if the key does not exist, and there is a ``type`` but no ``default``.
-        :raise Invalid: if the write would round a stored number.
+        :raise Invalid: if the write would round a stored number, or if ``change`` modifies the
+            value and does not return it.
         """
         timeout = self._timeout(options)
         ticket = object()
@@ -478,11 +479,15 @@ class Database(FileCalls):
                 raise NotFound(f"there is no key {key}")
             # The default is copied, because the function may change it and be called again.
             value = decode(key, text or encode(default), type)
-            base = encode(value) if text else MISSING
+            base = encode(value)
             new = change(value)
+            # A function such as `lambda tags: tags.pop()` returns a scalar by accident.
+            if isinstance(new, str | int | float | None) and encode(value) != base:
+                reason = f"the function that updates {key} has modified the value"
+                raise Invalid(f"{reason}, so it must return that value", {"key": key})
             if new is None or new is REMOVE:
                 return new, MISSING
-            return new, keep_unchanged(key, text, base, encode(new), type)
+            return new, keep_unchanged(key, text, base if text else MISSING, encode(new), type)
 
         def enter(reply: Reply) -> GiveUp:
             # Record now whether the update began offline or behind writes queued offline, because

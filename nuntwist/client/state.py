@@ -41,6 +41,7 @@ class Delta(NamedTuple):
     :ivar order: the keys and prefixes of a live query, in its order; None for a pattern.
     :ivar total: the result of a live query with ``count``.
     :ivar reset: whether the node has sent the whole state.
+    :ivar truncated: whether a live query without a limit matches more keys than it can hold.
     """
 
     changes: dict[str, Raw]
@@ -49,6 +50,7 @@ class Delta(NamedTuple):
     total: int | None
     position: str
     reset: bool
+    truncated: bool
 
 
 class Subscription:
@@ -104,6 +106,7 @@ class Watch(Subscription):
         self._window_keys: set[str] = set()
         self._prefixes: dict[str, int] = {}
         self._count: int | None = None
+        self._is_truncated = False
         self._has_news = self._is_reset = False
 
     def begin(self, reset: bool, sent: dict[str, Entry]) -> None:
@@ -158,9 +161,9 @@ class Watch(Subscription):
             self._drop(key)
         prefixes = {name: count for name, count in self._prefixes.items() if name in window_keys}
         prefixes |= {level.prefix: level.count for level in move.prefixes}
-        now = order, prefixes, move.count
-        self._has_news |= now != (self._order, self._prefixes, self._count)
-        self._order, self._prefixes, self._count = now
+        now = order, prefixes, move.count, move.truncated
+        self._has_news |= now != (self._order, self._prefixes, self._count, self._is_truncated)
+        self._order, self._prefixes, self._count, self._is_truncated = now
         self._window_keys = window_keys
 
     @property
@@ -175,7 +178,15 @@ class Watch(Subscription):
             return None
         order = None if self.query is None else self._order
         position = position if self.is_live else self.position
-        delta = Delta(self._changes, order, self._prefixes, self._count, position, self._is_reset)
+        delta = Delta(
+            self._changes,
+            order,
+            self._prefixes,
+            self._count,
+            position,
+            self._is_reset,
+            self._is_truncated,
+        )
         self._changes = {}
         self._added = set()
         self._has_news = self._is_reset = False

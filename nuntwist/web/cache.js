@@ -414,7 +414,13 @@ export class Cache {
     const before = entries.get(DETAILS)?.value;
     if (!before || hasMoved || fields !== before.fields) {
       const prefixes = [...(window?.prefixes ?? [])].map(([prefix, count]) => ({ prefix, count }));
-      const listed = window && { id, keys: [...window.keys], count: window.count, prefixes };
+      const listed = window && {
+        id,
+        keys: [...window.keys],
+        count: window.count,
+        truncated: window.truncated,
+        prefixes,
+      };
       const value = { fields, window: listed && { ...listed, ...window.result } };
       entries.set(DETAILS, { value });
       if (JSON.stringify(value) !== JSON.stringify(before)) unsaved.add(DETAILS);

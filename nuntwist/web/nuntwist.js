@@ -13,6 +13,7 @@ import { uploadFile } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, checkOperation, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
+import { TRACK_WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 
 export { NuntwistError, REMOVE };
@@ -53,9 +54,10 @@ export { NuntwistError, REMOVE };
  * @typedef {(state: S, changed: Set<string>, prefixes: Map<string, number>,
  *   metadata: Metadata) => void} Tell */
 /** `pending` has the keys of a result that have pending writes. `fromCache` says that the node has
- * not confirmed the result yet. A callback that declares this fourth parameter is also called when
- * only the metadata has changed.
- * @typedef {{pending: Set<string>, fromCache: boolean}} Metadata */
+ * not confirmed the result yet. `truncated` says that a query without `limit` or `last` matches
+ * more than the 1,000 keys of the result. A callback that declares this fourth parameter is also
+ * called when only the metadata has changed.
+ * @typedef {{pending: Set<string>, fromCache: boolean, truncated: boolean}} Metadata */
 /** @typedef {(error: NuntwistError) => void} OnError */
 /** The callback of `watchCall`. `value` is undefined when the last result must no longer be shown,
  * because the user has changed or has lost the right. A callback that declares `metadata` is also
@@ -128,8 +130,9 @@ export class Database {
   pending = 0;
   /** Called when `pending` has changed. @type {(pending: number) => void} */
   onpending = () => {};
-  /** Whether new writes are saved in the browser's storage (the outbox), so that they survive a
-   * reload. */
+  /** Whether writes are saved in the browser's storage (the outbox), so that they survive a reload.
+   * It is false while an `update`, a `removeMatching` or a plugin's command is pending, because
+   * those wait only in memory. */
   durable;
   /** Called when a write fails that a closed tab left in the browser's storage. Such a write has no
    * promise that could be rejected.
@@ -141,9 +144,10 @@ export class Database {
   onchanges = () => {};
 
   #settings;
-  /** Whether the outbox is enabled and supported. Unlike `durable`, this stays true after a storage
-   * failure, so that each new session tries the storage again. */
+  /** Whether the outbox is enabled and supported. Unlike `#canStore`, this stays true after a
+   * storage failure, so that each new session tries the storage again. */
   #hasOutbox;
+  #canStore;
   #users;
   #session;
   #watches = new Watches(() => {
@@ -165,6 +169,7 @@ export class Database {
     for (const name of Object.getOwnPropertyNames(Database.prototype)) {
       if (name !== "constructor") methods[name] = methods[name].bind(this);
     }
+    methods[TRACK_WRITE] = this.#trackWrite.bind(this);
     const names =
       "database url token user getToken persist outbox storage WebSocket getRandomValues";
     checked({ database: settings?.database }, settings, names);
@@ -172,7 +177,8 @@ export class Database {
     const url = addressesOf(settings);
     this.#settings = { ...settings, url };
     this.#users = new Users(this.#settings, (reason) => this.#loseStorage(reason));
-    this.durable = settings.outbox !== false;
+    this.#canStore = settings.outbox !== false;
+    this.durable = this.#canStore;
     this.#hasOutbox = this.durable && hasStorage();
     if (!hasStorage()) this.#loseStorage("it needs IndexedDB, and HTTPS or localhost");
     const assumed = this.#users.lastLogin(this.#settings);
@@ -254,17 +260,29 @@ export class Database {
     return (await this.#read(checked({ key }, options))).value;
   }
 
-  /** Run a query once. `entries` are in its order. If there are more, pass `next` as `after` to
-   * get them.
+  /** Run a query once. `entries` has all its keys in order, or up to `limit`; pass `next` as
+   * `after` for the following ones. A long result takes several requests, between which keys may
+   * change.
    * @template [T=any]
    * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
    * @returns {Promise<{entries: Map<string, T>, prefixes: Map<string, number>, next?: string}>} */
   async query(pattern, options) {
     const params = checked({ pattern }, options, `signal ${QUERY_OPTIONS}`);
     params.after ??= undefined;
-    const { entries, prefixes, next } = await this.#read(params);
-    const pairs = entries.map((/** @type {any} */ { key, value }) => [key, value]);
-    return { entries: new Map(pairs), prefixes: levelsOf(prefixes), next };
+    const { signal, limit } = params;
+    const request = copyOf({ ...params, signal: undefined });
+    const entries = new Map();
+    const prefixes = new Map();
+    for (;;) {
+      const response = await this.#read({ ...request, signal });
+      for (const { key, value } of response.entries) entries.set(key, value);
+      for (const [prefix, count] of levelsOf(response.prefixes)) prefixes.set(prefix, count);
+      const { next } = response;
+      const found = entries.size + prefixes.size;
+      if (!next || found >= (limit ?? Infinity)) return { entries, prefixes, next };
+      request.after = next;
+      if (limit) request.limit = limit - found;
+    }
   }
 
   /** The number of keys that match a query.
@@ -307,13 +325,21 @@ export class Database {
     await this.#write("remove", checked({ key }, options, `signal ${CONDITIONS}`));
   }
 
-  /** Remove up to 1,000 keys of a pattern, as one transaction. Call it again as long as the
-   * result's `more` is true.
+  /** Remove all keys of a pattern, in transactions of 1,000 keys. `removed` is null for a user who
+   * may not list them. `more` is always false, so a loop that tests it ends.
    * @param {string} pattern @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<{removed: number | null, more: boolean}>} */
   async removeMatching(pattern, options) {
-    const { removed, more } = await this.#write("remove", checked({ pattern }, options));
-    return { removed, more };
+    const params = checked({ pattern }, options);
+    let total = 0;
+    for (;;) {
+      const session = this.#session;
+      const { removed, more } = await this.#write("remove", params);
+      total += removed ?? 0;
+      if (!more) return { removed: removed === null ? null : total, more };
+      // Do not remove the remaining keys as another user.
+      if (session.connection.ended) throw session.connection.ended;
+    }
   }
 
   /** Apply several operations atomically; returns the sums of the increments.
@@ -423,7 +449,7 @@ export class Database {
    *
    * It fails with `conflict` if this client sets or removes the key before it is done, so that it
    * cannot undo that later write. It fails with `invalid` if the stored value has a number that
-   * JavaScript would round.
+   * JavaScript would round, or if `change` modifies the value and does not return it.
    * @template [T=any]
    * @param {string} key
    * @param {(value: T | undefined) => Updated<T> | Promise<Updated<T>>} change
@@ -454,12 +480,17 @@ export class Database {
     return this.#session.requests.newKey(prefix);
   }
 
-  /** Send a value to the clients that listen to a key now. It is not stored. At most one value per
-   * key, the newest, is sent every 50 ms. It throws `invalid` if the value is not JSON.
-   * @param {string} key @param {any} value @returns {void} */
-  publish(key, value) {
-    // This call has no options, so refuse any that are passed as a third argument.
-    this.#session.presence.publish(copyOf(checked({ key, value }, arguments[2], "")));
+  /** Send a value to the clients that listen to a key. It is not stored. The call waits for a
+   * connection, and fails if the node refuses it, or as `outcome_unknown` if its response is lost.
+   * @param {string} key @param {any} value
+   * @param {{throttle?: boolean, signal?: AbortSignal}} [options] With `throttle`, only the newest
+   *   value of a key is sent every 50 ms, and none while the client is offline.
+   * @returns {Promise<void>} */
+  async publish(key, value, options) {
+    const { signal, throttle } = checked({ key, value }, options, "signal throttle");
+    const params = copyOf({ key, value });
+    const { presence } = this.#session;
+    return throttle ? presence.publishThrottled(params, signal) : presence.publish(params, signal);
   }
 
   /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
@@ -543,6 +574,16 @@ export class Database {
     });
   }
 
+  /** Count a write that waits in a binding as pending and not durable, until it settles.
+   * @param {Promise<unknown>} done */
+  #trackWrite(done) {
+    const { pending } = this.#session;
+    /** @type {Operation[]} */
+    const write = [];
+    pending.add(write, true);
+    return done.finally(() => pending.drop(write));
+  }
+
   /** @param {NuntwistError} error @param {Write} write */
   #report(error, { method, params }) {
     safely(() => this.onerror(error, { method, params }));
@@ -550,9 +591,10 @@ export class Database {
 
   /** @param {any} reason */
   #loseStorage(reason) {
-    if (this.durable && globalThis.document) {
+    if (this.#canStore && globalThis.document) {
       console.warn("nuntwist: pending writes may not survive a reload:", reason);
     }
+    this.#canStore = false;
     this.durable = false;
   }
 
@@ -560,6 +602,7 @@ export class Database {
   #showPending(count) {
     const before = this.pending;
     this.pending = count;
+    this.durable = this.#canStore && !this.#session.pending.hasUnstorable;
     // React resets a controlled input as soon as its handler returns, which moves the caret. So
     // show a write at once while an `input` event is being dispatched.
     if (this.#input?.eventPhase) this.#watches.notify(true);

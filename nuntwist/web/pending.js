@@ -1,6 +1,6 @@
 // Optimistic updates: the client's pending writes, applied on top of the node's state.
 
-import { abortReason, failure } from "./errors.js";
+import { abortReason, failure, invalid } from "./errors.js";
 import { fieldAt } from "./order.js";
 import { byStamp, checkRoom } from "./requests.js";
 import { cloneOf, copyOf, isObject, merged, REMOVE, rounded } from "./values.js";
@@ -51,6 +51,8 @@ export class Pending {
   #onChange;
   /** Each write is the list of its operations. @type {Set<Operation[]>} */
   #writes = new Set();
+  /** The writes of lasting keys that the outbox cannot store. @type {Set<Operation[]>} */
+  #unstorable = new Set();
   /** @type {Map<string, Overlay>} */
   #overlays = new Map();
   /** For each key that may have changed, the value that the application last saw.
@@ -112,8 +114,15 @@ export class Pending {
     return this.#writes.size;
   }
 
-  /** Apply a write optimistically. @param {Timed[]} write */
-  add(write) {
+  /** Whether a reload would lose a pending write, even if the outbox works. */
+  get hasUnstorable() {
+    return this.#unstorable.size > 0;
+  }
+
+  /** Apply a write optimistically.
+   * @param {Timed[]} write @param {boolean} [isUnstorable] see `hasUnstorable` */
+  add(write, isUnstorable) {
+    if (isUnstorable) this.#unstorable.add(write);
     this.#writes.add(write);
     for (const operation of write) {
       const { key, op } = operation;
@@ -169,6 +178,7 @@ export class Pending {
    */
   drop(write, result) {
     if (!this.#writes.delete(write)) return;
+    this.#unstorable.delete(write);
     const sums = [...(result?.values ?? [result?.value])];
     for (const operation of write) {
       const { key, op } = operation;
@@ -279,7 +289,7 @@ export class Updates {
     const write = [guess];
     this.#queues.set(key, queue);
     queue.guesses.add(guess);
-    this.#pending.add(write);
+    this.#pending.add(write, !options.ephemeral);
     const compute = this.#guessing(change, guess, queue);
     const { last } = queue;
     // Decide now whether the update belongs to the backlog of offline writes, which a rate limit
@@ -323,9 +333,15 @@ export class Updates {
     let last;
     /** @param {any} value */
     const compute = async (value) => {
-      let next = change(cloneOf(value));
+      const given = cloneOf(value);
+      let next = change(given);
       // Await only a promise, so that the next update in the same task sees this result.
       if (next?.then) next = await next;
+      // A function such as `(card) => card.votes++` returns a primitive by accident.
+      const isPrimitive = next !== REMOVE && Object(next) !== next;
+      if (isPrimitive && JSON.stringify(given) !== JSON.stringify(value)) {
+        throw invalid("change", "has modified the value, so it must return that value");
+      }
       const op = next === undefined ? "check" : next === REMOVE ? "remove" : "set";
       const fields = copyOf({ op, value: op === "set" ? next : undefined });
       // Keep the old optimistic result if an increment is pending after it: the node's value may

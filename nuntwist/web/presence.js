@@ -9,7 +9,7 @@ import { cloneOf, matches, merged, rounded } from "./values.js";
 
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
-/** Messages to one key are throttled to one in this interval. */
+/** With `throttle`, one message to a key is sent in this interval. */
 const PUBLISH_MS = 50;
 
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
@@ -29,7 +29,8 @@ export class Presence {
    * recomputed.
    * @type {Set<string> | undefined} */
   #claimed;
-  /** The throttled keys, each with its next message, if any. @type {Map<string, any>} */
+  /** The throttled keys, each with its next message, if any.
+   * @type {Map<string, {send: () => void, drop: () => void} | undefined>} */
   #published = new Map();
 
   /** @param {Connection} connection @param {Requests} requests */
@@ -128,19 +129,34 @@ export class Presence {
     }
   }
 
-  /** Send a message, throttled so that the newest one for a key wins. Offline it is dropped.
-   * @param {{key: string, value: any}} params */
-  publish(params) {
+  /** Send a message once, when there is a connection.
+   * @param {{key: string, value: any}} params @param {AbortSignal} [signal] */
+  async publish(params, signal) {
+    await this.#requests.call({ method: "publish", params, isUnnumbered: true }, signal);
+  }
+
+  /** Send a message, unless a newer one for its key replaces it or there is no connection. The
+   * promise of a message that is dropped in these ways is fulfilled.
+   * @param {{key: string, value: any}} params @param {AbortSignal} [signal]
+   * @returns {Promise<void>} */
+  async publishThrottled(params, signal) {
     const { key } = params;
-    const { isReady, canWrite } = this.#connection;
-    const isThrottled = this.#published.has(key);
-    this.#published.set(key, isThrottled || (isReady && !canWrite) ? params : undefined);
-    if (isThrottled) return;
+    if (!this.#connection.isReady) return;
+    if (this.#published.has(key)) {
+      this.#published.get(key)?.drop();
+      return new Promise((resolve) => {
+        const send = () => resolve(this.publishThrottled(params, signal));
+        this.#published.set(key, { send, drop: resolve });
+      });
+    }
+    this.#published.set(key, undefined);
     setTimeout(() => {
       const next = this.#published.get(key);
       this.#published.delete(key);
-      if (next) this.publish(next);
+      next?.send();
     }, PUBLISH_MS);
-    if (canWrite) this.#connection.send({ method: "publish", params });
+    await this.publish(params, signal).catch((error) => {
+      if (error.kind !== "outcome_unknown" && error !== this.#connection.ended) throw error;
+    });
   }
 }

@@ -381,6 +381,7 @@ export class Requests {
   #maySkipPause(request, writtenKeys) {
     // The read of an `update` must see the earlier writes.
     if (isRead(request)) return !request.isUpdate;
+    if (request.method === "publish") return true;
     if (!needsNumber(request) || !isPresenceWrite(request)) return false;
     if (request.sent || this.#triedEarly.has(request)) return false;
     return !writtenKeys.has(request.params.key);

@@ -116,15 +116,16 @@ export class Session {
       if (op === "set" || op === "remove") updates.cancel(key);
     }
     const { method, params } = call;
-    const isStorable = /^(set|merge|increment|remove|transaction|call)$/.test(method);
-    call.isStored = isStorable && !params.pattern && !presence.claim(call);
+    const isStorable =
+      /^(set|merge|increment|remove|transaction|call)$/.test(method) && !params.pattern;
+    call.isStored = isStorable && !presence.claim(call);
     call.time = connection.now();
     call.stamp = requests.nextStamp();
     const response = requests.call(call, signal);
     // This must follow `requests.call`, which generates the key of an `add`.
     const write = writeOf(call);
     let result;
-    pending.add(write);
+    pending.add(write, !isStorable);
     try {
       if (call.prefix !== undefined && !params.key) {
         // `add` has no key until the first login provides the node's time. Show the write as soon

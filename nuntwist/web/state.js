@@ -26,7 +26,7 @@ import { levelsOf, matches } from "./values.js";
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
- *   count?: number, result?: CallResult}} Window */
+ *   count?: number, truncated?: boolean, result?: CallResult}} Window */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string) => void} onKey The entry of a key is about to change.
@@ -36,6 +36,9 @@ import { levelsOf, matches } from "./values.js";
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
  *   subscription.
  * @property {() => void} onFetched A `watch` response has arrived, or the cache was read. */
+
+/** The most keys that the result of a live query can have. */
+export const MAX_IN_WINDOW = 1000;
 
 /** @param {string} template @param {string} key */
 const fitsTemplate = (template, key) => {
@@ -106,7 +109,13 @@ export class State {
     const hasAll = ({ query, id = "" }) => {
       if (!query) return true;
       // A live query has all keys of its pattern if it is not full and has no filter.
-      const { pattern, limit, order_by, reverse, ...filters } = /** @type {any} */ (query);
+      const {
+        pattern,
+        limit = MAX_IN_WINDOW,
+        order_by,
+        reverse,
+        ...filters
+      } = /** @type {any} */ (query);
       return !Object.keys(filters).length && (this.#windows.get(id)?.keys.length ?? limit) < limit;
     };
     return (
@@ -339,10 +348,10 @@ export class State {
   }
 
   /** Update the result of a live query, from a full list (`keys`) or a diff (`left`, `placed`).
-   * @param {{id: string, keys?: string[], count?: number, left?: string[],
+   * @param {{id: string, keys?: string[], count?: number, left?: string[], truncated?: boolean,
    *   placed?: [number, string][], prefixes?: {prefix: string, count: number}[]} &
    *   Partial<CallResult>} message */
-  #move({ id, keys, count, left = [], placed = [], prefixes, digest, value, error }) {
+  #move({ id, keys, count, truncated, left = [], placed = [], prefixes, digest, value, error }) {
     /** @type {Window} */
     const window = this.#windows.get(id) ?? { keys: [], keySet: new Set(), prefixes: new Map() };
     const moved = new Set([...left, ...placed.map(([, key]) => key)]);
@@ -358,6 +367,7 @@ export class State {
     }
     for (const [prefix, number] of levelsOf(prefixes)) window.prefixes.set(prefix, number);
     window.count = count;
+    window.truncated = truncated;
     if (digest && (value !== undefined || error)) {
       window.result = { digest, value, error };
     } else if (digest) {

@@ -144,7 +144,7 @@ interface TypedMethods<S> {
     key: KnownKey<S, K>,
     options?: Abortable,
   ): Promise<StoredValue<S, K> | undefined>;
-  /** Run a query once. If there are more entries, pass `next` as `after` to get them. */
+  /** Run a query once. If `limit` leaves entries out, pass `next` as `after` to get them. */
   query<K extends string>(
     pattern: Known<S, K>,
     options?: Omit<TypedQuery<S, K>, "last"> & Abortable,
@@ -190,7 +190,7 @@ interface TypedMethods<S> {
     key: KnownKey<S, K>,
     options?: Parameters<Database["remove"]>[1],
   ): Promise<void>;
-  /** Remove up to 1,000 keys of a pattern. Call it again as long as the result's `more` is true. */
+  /** Remove all keys of a pattern, in transactions of 1,000 keys. */
   removeMatching<K extends string>(
     pattern: Known<S, K>,
     options?: Abortable,
@@ -239,7 +239,11 @@ interface TypedMethods<S> {
   /** A new key that begins with a prefix, as `add` would make it. */
   newKey<Prefix extends string>(prefix: KnownPrefix<S, Prefix>): `${Prefix}${string}`;
   /** Send a value to the clients that listen to a key now. It is not stored. */
-  publish<K extends string>(key: KnownKey<S, K>, value: Accepted<S, K>): void;
+  publish<K extends string>(
+    key: KnownKey<S, K>,
+    value: Accepted<S, K>,
+    options?: Abortable & { throttle?: boolean },
+  ): Promise<void>;
   /** Watch the number of keys that match a query; returns a function that ends the watch. */
   watch<K extends string>(
     pattern: Known<S, K>,

@@ -5,6 +5,9 @@ import { failure, invalid } from "./errors.js";
 /** The callback of `update` returns this to remove the key. */
 export const REMOVE = Symbol("remove");
 
+/** Names the internal method of a database with which a binding reports a write that it delays. */
+export const TRACK_WRITE = Symbol.for("nuntwist.trackWrite");
+
 /** Generate 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
  * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */
 export const random = (fill) => {
@@ -68,7 +71,7 @@ export const copyOf = (params) => {
 const NAMES_BY_TYPE = {
   string: /^(key|pattern|prefix|name|type|method|database|token|user|order_by|after|if_version)$/,
   number: /^(by|limit|last|ttl_ms)$/,
-  boolean: /^(persist|outbox|forget|reverse|shallow|count|if_exists|ephemeral|keep_ttl)$/,
+  boolean: /^(persist|outbox|forget|reverse|shallow|count|if_exists|ephemeral|keep_ttl|throttle)$/,
   function: /^(getToken|getRandomValues|WebSocket|change|callback|onError|onprogress)$/,
   object: /^(signal|params|storage)$/,
 };

@@ -2,6 +2,7 @@
 
 import { invalid, NuntwistError, safely } from "./errors.js";
 import { fieldAt, placeOf } from "./order.js";
+import { MAX_IN_WINDOW } from "./state.js";
 import { cloneOf, compare, copyOf, encode, encodeWhere, matches } from "./values.js";
 
 /** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
@@ -38,8 +39,8 @@ const queryOf = (pattern, { last, where = {}, ...rest }) => {
     ([name, value]) => /^(from|to|equal)$/.test(name) || !isDefault(name, value),
   );
   if (!fields.length) return undefined;
-  const limit = given.count ? {} : { limit: given.limit ?? 1000 };
-  return copyOf({ pattern, ...limit, ...Object.fromEntries(fields.sort()) });
+  const limit = given.limit ?? undefined;
+  return copyOf({ pattern, limit, ...Object.fromEntries(fields.sort()) });
 };
 
 /** Whether access was denied, so that shown results must be cleared.
@@ -137,6 +138,7 @@ export class Watches {
     let shown;
     /** The JSON text of the metadata of the last result. */
     let noted = "";
+    let hasWarned = false;
     /** @param {any} result */
     const keysOf = (result) =>
       new Set(
@@ -152,8 +154,16 @@ export class Watches {
         .written()
         .filter((key) => (result instanceof Map ? result.has(key) : key === pattern));
       const fromCache = this.#state.isCached(name);
+      const truncated = !!this.#state.windowOf(name)?.truncated;
+      if (truncated && !hasWarned) {
+        hasWarned = true;
+        console.warn(
+          `nuntwist: the live query of ${pattern} is truncated to its first ${MAX_IN_WINDOW} keys:`,
+          'pass "last" or "limit", or watch the pattern without options',
+        );
+      }
       const before = noted;
-      noted = JSON.stringify([pending, fromCache]);
+      noted = JSON.stringify([pending, fromCache, truncated]);
       // If only the metadata has changed, skip a callback that does not declare that parameter.
       if (watch.isNotified && !changed.size && (callback.length < 4 || noted === before)) return;
       // The first result reports all keys as changed, even those that another watch had loaded.
@@ -161,7 +171,7 @@ export class Watches {
       watch.isNotified = true;
       watch.isShown = true;
       shown = [result];
-      callback(result, changed, prefixes, { pending: new Set(pending), fromCache });
+      callback(result, changed, prefixes, { pending: new Set(pending), fromCache, truncated });
     };
     const reset = () => {
       const last = shown;
@@ -175,7 +185,8 @@ export class Watches {
       if (!last) return;
       const empty = query?.count ? 0 : pattern.endsWith("*") ? new Map() : undefined;
       const keys = keysOf(last[0]);
-      safely(() => callback(empty, keys, new Map(), { pending: new Set(), fromCache: false }));
+      const metadata = { pending: new Set(), fromCache: false, truncated: false };
+      safely(() => callback(empty, keys, new Map(), metadata));
     };
     const source = { pattern, query, hasState: true };
     /** @type {Watch} */
@@ -434,7 +445,7 @@ export class Watches {
    * writes applied. Pending writes do not affect counts, which stay as the node sent them.
    * @param {Window} window @param {any} query */
   #keysOf({ keys, keySet, prefixes, count }, query) {
-    const { pattern, order_by, shallow, reverse, limit } = query;
+    const { pattern, order_by, shallow, reverse, limit = MAX_IN_WINDOW } = query;
     /** @param {string} key */
     const stored = (key) => this.#state.known.get(key)?.value;
     // A query result from the offline cache may list a key that another watch, with newer data,

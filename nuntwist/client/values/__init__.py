@@ -67,6 +67,7 @@ class Move(Struct):
     placed: list[tuple[int, str]] = []
     prefixes: list[Level] = []
     count: int | None = None
+    truncated: bool = False
     position: str = ""
     digest: str = ""
     value: Raw = MISSING

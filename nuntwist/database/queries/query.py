@@ -36,6 +36,7 @@ class Query:
     :ivar where: the paths of the fields that the query filters by, sorted.
     :ivar wanted: the sort keys of the values that these fields must have, concatenated. The index
         sorts by these fields first, so ``low``, ``high`` and a cursor all begin with ``wanted``.
+    :ivar has_limit: whether the client has chosen ``limit``, and so expects keys to be left out.
     """
 
     name: bytes
@@ -50,6 +51,7 @@ class Query:
     shallow: bool = False
     where: tuple[tuple[str, ...], ...] = ()
     wanted: bytes = b""
+    has_limit: bool = False
 
     @property
     def paths(self) -> tuple[tuple[str, ...], ...]:

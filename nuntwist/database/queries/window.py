@@ -106,6 +106,10 @@ class Window:
         # A write outside this range of the index cannot change the result.
         self._low = self._query.low
         self._high = self._query.high
+        # Whether a query without a limit matches more rows than fit, and the sequence number at
+        # which that last changed.
+        self._is_truncated = False
+        self._truncation_changed = UNKNOWN
         self._whole = b""
         self._encoded_entries: bytes | None = None
         if not self._query.count:
@@ -204,8 +208,14 @@ class Window:
             self._names.clear()
         for name in dict.fromkeys(map(selection.name_of, pending or ())):
             self._set(name, selection.count(name), before)
+        was_truncated = self._is_truncated
         self._fill(before)
-        return self._remember(before, sequence)
+        has_changed = self._remember(before, sequence)
+        if self._is_truncated == was_truncated:
+            return has_changed
+        self._truncation_changed = sequence
+        self._whole = b""
+        return True
 
     def _remember(self, before: dict[bytes, int], sequence: int) -> bool:
         has_changed = False
@@ -247,7 +257,8 @@ class Window:
             "placed": placed,
             **self._levels(now),
         }
-        return Difference(self._encode(fields) if any(fields.values()) else b"", keys)
+        has_changed = any(fields.values()) or self._truncation_changed > known
+        return Difference(self._encode(fields) if has_changed else b"", keys)
 
     def _set(self, name: bytes, count: int, before: dict[bytes, int]) -> None:
         had = self._counts.pop(name, 0)
@@ -273,10 +284,21 @@ class Window:
                 self._set(name, selection.count(name) if selection.is_level(name) else 1, before)
         ranges = selection.ranges
         self._low, self._high = (ranges[0][0], ranges[-1][1]) if ranges else (END, END)
-        if len(names) == query.limit and query.reverse:
-            self._low = names[far]
-        elif len(names) == query.limit:
-            self._high = selection.end_of(names[far])
+        self._is_truncated = False
+        if len(names) < query.limit:
+            return
+        last = names[far]
+        if not query.has_limit:
+            following = selection.names(1, last)
+            if not following:
+                return
+            # Follow the first omitted row too, because its removal may end the truncation.
+            self._is_truncated = True
+            last = following[0]
+        if query.reverse:
+            self._low = last
+        else:
+            self._high = selection.end_of(last)
 
     def _place(self, name: bytes) -> int:
         place = bisect_left(self._names, name)
@@ -292,4 +314,5 @@ class Window:
         return {"prefixes": [{"prefix": self._text(n), "count": self._counts[n]} for n in levels]}
 
     def _encode(self, fields: dict[str, Any]) -> bytes:
-        return json.encode({"id": self.name.decode(), **fields})
+        mark = {"truncated": True} if self._is_truncated else {}
+        return json.encode({"id": self.name.decode(), **fields, **mark})

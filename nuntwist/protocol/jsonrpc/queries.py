@@ -109,6 +109,7 @@ def _parse(params: QueryParams) -> Query:
         shallow=params.shallow,
         where=where,
         wanted=wanted,
+        has_limit=params.limit is not None,
     )
 
 

@@ -26,6 +26,7 @@ const EMPTY = {
   prefixes: undefined,
   pending: new Set(),
   fromCache: false,
+  truncated: false,
   error: undefined,
   loading: false,
 };

@@ -2,7 +2,7 @@
 
 import { keepWatching } from "./watching.js";
 import { failure, invalid } from "../errors.js";
-import { checked, COUNT_OPTIONS, rounded } from "../values.js";
+import { checked, COUNT_OPTIONS, rounded, TRACK_WRITE } from "../values.js";
 
 /** @import { Database, Operation } from "../types/nuntwist.js" */
 /** @typedef {Record<string, any>} Row */
@@ -170,18 +170,20 @@ function persistOf(prefix, { db, pattern }) {
     const write = Promise.allSettled(earlier).then(() => readAndWrite(db, prefix, mutations));
     for (const { key } of mutations) delayed.set(key, write);
     try {
-      await write;
+      await /** @type {any} */ (db)[TRACK_WRITE](write);
     } finally {
       for (const { key } of mutations) if (delayed.get(key) === write) delayed.delete(key);
     }
   };
 }
 
+/** An active watch. @typedef {{retry: () => void, isTruncated: () => boolean}} Running */
+
 /**
  * Make the function with which TanStack DB starts the watch. That function returns another one,
  * which ends the watch.
  * @param {string} prefix @param {CollectionSettings} settings
- * @param {Set<{retry: () => void}>} running The set of active watches, in which this one is kept
+ * @param {Set<Running>} running The set of active watches, in which this one is kept
  *   until it ends. @returns {Sync}
  */
 function syncOf(prefix, { db, pattern, query }, running) {
@@ -190,6 +192,7 @@ function syncOf(prefix, { db, pattern, query }, running) {
     /** The values that the collection has, by key. @type {Map<string, Row>} */
     let synced = new Map();
     let hasWarned = false;
+    let truncated = false;
 
     /** @param {Map<string, any>} state */
     function show(state) {
@@ -214,7 +217,8 @@ function syncOf(prefix, { db, pattern, query }, running) {
     }
 
     const watch = keepWatching(db, pattern, query, {
-      tell(state) {
+      tell(state, _changed, _prefixes, metadata) {
+        truncated = metadata.truncated;
         show(state);
         markReady();
       },
@@ -222,12 +226,14 @@ function syncOf(prefix, { db, pattern, query }, running) {
         // Remove all rows: the user may have lost the permission to read them, and they would no
         // longer be updated.
         show(new Map());
+        truncated = false;
         if (collection.status !== "error") markError(error);
       },
     });
-    running.add(watch);
+    const active = { retry: watch.retry, isTruncated: () => truncated };
+    running.add(active);
     return () => {
-      running.delete(watch);
+      running.delete(active);
       watch.end();
     };
   };
@@ -246,7 +252,7 @@ export function nuntwistCollectionOptions(settings) {
   checked({}, query, `${COUNT_OPTIONS} limit last`);
   const prefix = pattern.slice(0, -1);
   const persist = persistOf(prefix, settings);
-  /** @type {Set<{retry: () => void}>} */
+  /** @type {Set<Running>} */
   const running = new Set();
 
   return {
@@ -255,6 +261,9 @@ export function nuntwistCollectionOptions(settings) {
     onInsert: persist,
     onUpdate: persist,
     onDelete: persist,
-    utils: { retry: () => running.forEach((watch) => watch.retry()) },
+    utils: {
+      retry: () => running.forEach((watch) => watch.retry()),
+      isTruncated: () => [...running].some((watch) => watch.isTruncated()),
+    },
   };
 }

@@ -59,6 +59,7 @@ export type Tell<S> = (state: S, changed: Set<string>, prefixes: Map<string, num
 export type Metadata = {
     pending: Set<string>;
     fromCache: boolean;
+    truncated: boolean;
 };
 export type OnError = (error: NuntwistError) => void;
 export type OnResult<T> = (value: T | undefined, metadata: {
@@ -113,8 +114,9 @@ export declare class Database {
     pending: number;
     /** Called when `pending` has changed. @type {(pending: number) => void} */
     onpending: (pending: number) => void;
-    /** Whether new writes are saved in the browser's storage (the outbox), so that they survive a
-     * reload. */
+    /** Whether writes are saved in the browser's storage (the outbox), so that they survive a reload.
+     * It is false while an `update`, a `removeMatching` or a plugin's command is pending, because
+     * those wait only in memory. */
     durable: boolean;
     /** Called when a write fails that a closed tab left in the browser's storage. Such a write has no
      * promise that could be rejected.
@@ -160,8 +162,9 @@ export declare class Database {
     get<T = any>(key: string, options?: {
         signal?: AbortSignal;
     }): Promise<T | undefined>;
-    /** Run a query once. `entries` are in its order. If there are more, pass `next` as `after` to
-     * get them.
+    /** Run a query once. `entries` has all its keys in order, or up to `limit`; pass `next` as
+     * `after` for the following ones. A long result takes several requests, between which keys may
+     * change.
      * @template [T=any]
      * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
      * @returns {Promise<{entries: Map<string, T>, prefixes: Map<string, number>, next?: string}>} */
@@ -197,8 +200,8 @@ export declare class Database {
     /** Remove a key.
      * @param {string} key @param {Pick<Options, "if_version" | "if_exists" | "signal">} [options] */
     remove(key: string, options?: Pick<Options, "if_version" | "if_exists" | "signal">): Promise<void>;
-    /** Remove up to 1,000 keys of a pattern, as one transaction. Call it again as long as the
-     * result's `more` is true.
+    /** Remove all keys of a pattern, in transactions of 1,000 keys. `removed` is null for a user who
+     * may not list them. `more` is always false, so a loop that tests it ends.
      * @param {string} pattern @param {{signal?: AbortSignal}} [options]
      * @returns {Promise<{removed: number | null, more: boolean}>} */
     removeMatching(pattern: string, options?: {
@@ -272,7 +275,7 @@ export declare class Database {
      *
      * It fails with `conflict` if this client sets or removes the key before it is done, so that it
      * cannot undo that later write. It fails with `invalid` if the stored value has a number that
-     * JavaScript would round.
+     * JavaScript would round, or if `change` modifies the value and does not return it.
      * @template [T=any]
      * @param {string} key
      * @param {(value: T | undefined) => Updated<T> | Promise<Updated<T>>} change
@@ -289,10 +292,16 @@ export declare class Database {
      * no connection. Before the first login in this browser, the key has the time of the device.
      * @param {string} prefix @returns {string} */
     newKey(prefix: string): string;
-    /** Send a value to the clients that listen to a key now. It is not stored. At most one value per
-     * key, the newest, is sent every 50 ms. It throws `invalid` if the value is not JSON.
-     * @param {string} key @param {any} value @returns {void} */
-    publish(key: string, value: any): void;
+    /** Send a value to the clients that listen to a key. It is not stored. The call waits for a
+     * connection, and fails if the node refuses it, or as `outcome_unknown` if its response is lost.
+     * @param {string} key @param {any} value
+     * @param {{throttle?: boolean, signal?: AbortSignal}} [options] With `throttle`, only the newest
+     *   value of a key is sent every 50 ms, and none while the client is offline.
+     * @returns {Promise<void>} */
+    publish(key: string, value: any, options?: {
+        throttle?: boolean;
+        signal?: AbortSignal;
+    }): Promise<void>;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If

@@ -39,8 +39,11 @@ export declare class Pending {
     hasTime(key: string, time: any): boolean;
     /** The number of pending writes. */
     get size(): number;
-    /** Apply a write optimistically. @param {Timed[]} write */
-    add(write: Timed[]): void;
+    /** Whether a reload would lose a pending write, even if the outbox works. */
+    get hasUnstorable(): boolean;
+    /** Apply a write optimistically.
+     * @param {Timed[]} write @param {boolean} [isUnstorable] see `hasUnstorable` */
+    add(write: Timed[], isUnstorable?: boolean): void;
     /** Optimistically apply writes that were taken over from closed tabs, and sort all pending
      * operations into the order in which they are sent.
      * @param {Timed[][]} writes */

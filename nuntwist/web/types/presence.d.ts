@@ -26,10 +26,18 @@ export declare class Presence {
     record(request: Request, result: any): void;
     /** Restore the ephemeral keys after a reconnect, except those with a pending write. */
     renew(): void;
-    /** Send a message, throttled so that the newest one for a key wins. Offline it is dropped.
-     * @param {{key: string, value: any}} params */
+    /** Send a message once, when there is a connection.
+     * @param {{key: string, value: any}} params @param {AbortSignal} [signal] */
     publish(params: {
         key: string;
         value: any;
-    }): void;
+    }, signal?: AbortSignal): Promise<void>;
+    /** Send a message, unless a newer one for its key replaces it or there is no connection. The
+     * promise of a message that is dropped in these ways is fulfilled.
+     * @param {{key: string, value: any}} params @param {AbortSignal} [signal]
+     * @returns {Promise<void>} */
+    publishThrottled(params: {
+        key: string;
+        value: any;
+    }, signal?: AbortSignal): Promise<void>;
 }

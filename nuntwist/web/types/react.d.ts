@@ -14,6 +14,8 @@ export interface Watched<Data> {
   pending: ReadonlySet<string>;
   /** Whether the result comes from the cache, and the node has not confirmed it yet. */
   fromCache: boolean;
+  /** Whether a query without `limit` or `last` matches more than the 1,000 keys in `data`. */
+  truncated: boolean;
   /**
    * Why the watch was refused. A lost connection is not an error. The hook tries again for a new
    * user, and after `forbidden` also when the roles change or a pending write finishes.
@@ -96,7 +98,7 @@ export function useWatch<Schema, Key extends string>(
 ): Watched<Map<string, StoredValue<Schema, Key>>>;
 
 /** What `useCall` returns. `error` is also set while the function refuses or fails. */
-export type WatchedCall<Data> = Omit<Watched<Data>, "prefixes" | "pending">;
+export type WatchedCall<Data> = Omit<Watched<Data>, "prefixes" | "pending" | "truncated">;
 
 /**
  * Keep the result of a query function current. Pending writes do not show in it.

@@ -29,6 +29,7 @@ export type Window = {
     keySet: Set<string>;
     prefixes: Map<string, number>;
     count?: number;
+    truncated?: boolean;
     result?: CallResult;
 };
 export type StateEvents = {
@@ -55,6 +56,41 @@ export type StateEvents = {
      */
     onFetched: () => void;
 };
+/** @import { Cache } from "./cache.js" */
+/** @import { Connection } from "./connection.js" */
+/** @import { NuntwistError } from "./errors.js" */
+/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. `hasState`
+ * is false for a listener of published messages, which needs no stored values. `isKnown` says that
+ * the initial state has arrived. `fields` is plain JSON, from the node's response to `watch`.
+ * `isLoading` is true while the offline cache is read. `since` is the log position of the data
+ * loaded from that cache, and is cleared when the node responds.
+ * With `isCall`, `query` has the name and arguments of a query function, and `pattern` is empty.
+ * @typedef {{pattern: string, query?: object, isCall?: boolean, id?: string, hasState: boolean,
+ *   isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean, since?: string}} Source */
+/** The fields that the node fills in for keys that match a template, in which `*` is any segment.
+ * `initial` has their values for a new key. `created` and `updated` name the fields for times.
+ * `settable` lists the fields in which the node keeps an owner or time that the client supplies.
+ * All names are dotted paths.
+ * @typedef {{template: string, initial: object, created?: string, updated?: string,
+ *   settable?: string[]}} NodeFields */
+/** What a query function has returned or raised. The node computes `digest` from that.
+ * @typedef {{digest: string, value?: any, error?: any}} CallResult */
+/** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
+ * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
+ * function has a `result`, and no keys.
+ * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
+ *   count?: number, truncated?: boolean, result?: CallResult}} Window */
+/** The callbacks of a state.
+ * @typedef {object} StateEvents
+ * @property {(key: string) => void} onKey The entry of a key is about to change.
+ * @property {(window: Window) => void} onWindow The keys or counts of a live query's result may
+ *   have changed.
+ * @property {() => void} onFields A subscription's `fields` may be about to change.
+ * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
+ *   subscription.
+ * @property {() => void} onFetched A `watch` response has arrived, or the cache was read. */
+/** The most keys that the result of a live query can have. */
+export declare const MAX_IN_WINDOW = 1000;
 /** A copy of the watched part of the database. It knows nothing of pending writes. */
 export declare class State {
     #private;

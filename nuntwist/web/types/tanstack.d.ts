@@ -21,7 +21,8 @@ export interface CollectionSettings {
  * refuses it, TanStack DB rolls it back, and `isPersisted.promise` fails with a `NuntwistError`.
  * If the node refuses the watch, the collection becomes empty and has the status `error`. It
  * tries again for a new user, and after `forbidden` also when the roles change or a pending write
- * finishes. `collection.utils.retry()` tries again at once.
+ * finishes. `collection.utils.retry()` tries again at once. `collection.utils.isTruncated()` says
+ * whether a query without `limit` or `last` matches more than the 1,000 keys of the collection.
  *
  * @throws TypeError if the pattern does not end with `*`.
  * @throws NuntwistError of the kind `invalid` for an unknown setting or option of the query.
@@ -43,5 +44,5 @@ export type RowOptions<Value> = CollectionConfig<
   Value & { id: string },
   string,
   never,
-  { retry: () => void }
-> & { schema?: never; utils: { retry: () => void } };
+  { retry: () => void; isTruncated: () => boolean }
+> & { schema?: never; utils: { retry: () => void; isTruncated: () => boolean } };

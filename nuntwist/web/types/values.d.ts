@@ -1,5 +1,7 @@
 /** The callback of `update` returns this to remove the key. */
 export declare const REMOVE: unique symbol;
+/** Names the internal method of a database with which a binding reports a write that it delays. */
+export declare const TRACK_WRITE: unique symbol;
 /** Generate 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
  * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */
 export declare const random: (fill?: (bytes: any) => unknown) => string;

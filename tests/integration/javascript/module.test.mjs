@@ -858,3 +858,60 @@ test("a back end's pending write with 'keep' shows the existing timestamp", asyn
   await db.merge("drafts/1", { text: "new", edited: "keep" });
   assert.deepEqual(shown[1], { edited: 5, text: "new" });
 });
+
+const fillKeys = (db, prefix, length, value) =>
+  Promise.all(Array.from({ length }, (_, at) => db.set(prefix + at, value)));
+
+test("query and removeMatching continue beyond one response", async () => {
+  const db = open();
+  await fillKeys(db, "long/", 1100, "x".repeat(1000));
+  const first = await db.query("long/*", { limit: 400 });
+  assert.equal(first.entries.size, 400);
+  assert.equal((await db.query("long/*", { after: first.next })).entries.size, 700);
+  assert.equal((await db.removeMatching("long/*")).removed, 1100);
+});
+
+test("a window without a limit is marked while it overflows, with one warning", async (context) => {
+  const db = open(), other = open(), warn = context.mock.method(console, "warn", () => {});
+  await fillKeys(db, "full/", 1000, 1);
+  let truncated;
+  db.watch("full/*", { order_by: "." }, (_keys, _changed, _prefixes, metadata) => ({ truncated } = metadata));
+  follow(db, "full/*", { order_by: ".", limit: 1000 });
+  for (const value of [2, 3]) {
+    await until(() => truncated === false);
+    await other.set("full/late", value);
+    await until(() => truncated);
+    await other.remove("full/late");
+  }
+  assert.equal(warn.mock.callCount(), 1);
+  await db.removeMatching("full/*");
+});
+
+test("publish drops messages only with throttle, and reports a refusal", async () => {
+  const db = open(), listener = open(), heard = [];
+  listener.listen("burst", (_, value) => heard.push(value));
+  await Promise.all([online(db), online(listener)]);
+  for (const throttle of [false, true]) {
+    await Promise.all([1, 2, 3, 4, 5].map((value) => db.publish("burst", value, { throttle })));
+    await Promise.all([1, 2].map((value) => fails(db.publish("a b", value, { throttle }), "invalid")));
+  }
+  await until(() => heard.length >= 7);
+  assert.deepEqual(heard, [1, 2, 3, 4, 5, 1, 5]);
+});
+
+test("an update that modifies its value must return it", async () => {
+  const db = open();
+  await db.set("modified", { votes: 1 });
+  await fails(db.update("modified", (card) => { card.votes = 3; }), "invalid");
+  await fails(db.update("modified", async (card) => (card.votes = 3)), "invalid");
+  await db.update("modified", (card) => Object.assign(card, { votes: card.votes + 1 }));
+  assert.deepEqual(await db.get("modified"), { votes: 2 });
+});
+
+test("a single bound selects only its own type among pending writes", async () => {
+  const db = open(), shown = [];
+  db.watch("due/*", { order_by: "due", to: 5 }, (tasks) => shown.push([...tasks.keys()]));
+  await until(() => shown.length);
+  await Promise.all([db.set("due/none", {}), db.set("due/soon", { due: 1 })]);
+  assert.deepEqual(shown, [[], ["due/soon"]]);
+});

@@ -244,7 +244,8 @@ test("an update that returns nothing changes nothing", async () => {
   const db = open(), seen = follow(db, "forgot");
   await db.set("forgot", { votes: 1 });
   await until(() => seen.calls);
-  equal(await db.update("forgot", (card) => { card.votes += 1; }), undefined);
+  equal(await db.update("forgot", (card) => { card.votes += 1; }).catch(({ kind }) => kind), "invalid");
+  equal(await db.update("forgot", () => {}), undefined);
   equal(await db.get("forgot"), { votes: 1 });
   // The function returns nothing for the cached value, so it is called again with the current
   // value.

@@ -22,6 +22,7 @@ const LOADING = {
   prefixes: undefined,
   pending: new Set(),
   fromCache: false,
+  truncated: false,
   error: undefined,
   loading: true,
 };

@@ -279,3 +279,23 @@ test("a refused collection recovers after a sign-in, an own write, or a retry", 
     await until(() => messages.status === "ready" && live.status === "ready" && live.size === 1);
   }
 });
+
+test("an update that must first read its row counts as pending", async (t) => {
+  const db = open(t);
+  await db.set("delayed/1", { due: "d" });
+  const cards = await load(db, "delayed/*");
+  const { isPersisted } = cards.update("1", (card) => void (card.due = null));
+  assert.equal(db.pending, 1);
+  await isPersisted.promise;
+  assert.equal(db.pending, 0);
+});
+
+test("a collection says when its query is truncated", async (t) => {
+  t.mock.method(console, "warn", () => {});
+  const db = open(t);
+  await db.transaction(Array.from({ length: 1000 }, (_, at) => ({ key: `full/${at}`, value: { at } })));
+  const cards = await load(db, "full/*", { order_by: "at" });
+  assert.equal(cards.utils.isTruncated(), false);
+  await db.set("full/late", { at: 1000 });
+  await until(cards.utils.isTruncated);
+});

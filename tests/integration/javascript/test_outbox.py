@@ -322,6 +322,19 @@ def test_writes_that_another_page_could_not_repeat_are_not_stored(profile: Profi
     ]
 
 
+def test_durable_is_false_while_a_write_waits_only_in_memory(profile: Profile) -> None:
+    tab = profile.tab(OFFLINE)
+    script = """const seen = [db.durable];
+        const update = (options) => db.update("free/@/u", () => 1, options);
+        for (const write of [update, (options) => db.removeMatching("free/@/*", options)]) {
+          const control = new AbortController();
+          const done = write({ signal: control.signal }).catch(() => {});
+          seen.push(db.durable); control.abort(); await done; seen.push(db.durable);
+        }
+        return seen;"""
+    assert tab.run(script) == [True, False, True, False, True]
+
+
 def test_a_merge_is_stored_unless_its_key_has_really_become_ephemeral(profile: Profile) -> None:
     script = """await start("up", { database: "signed", token: "signed-token" });
         const ephemeral = true, never = { if_version: "1-1" };

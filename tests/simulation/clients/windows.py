@@ -46,6 +46,9 @@ def response_of(query: Query, content: Picture) -> Response:
         keys = [key for key in keys if ranks[key] >= _rank(query[bound])]
     for bound in query.keys() & {"to", "equal"}:
         keys = [key for key in keys if ranks[key] <= _rank(query[bound])]
+    if len(bounds := query.keys() & {"from", "to"}) == 1:
+        wanted_type = _rank(query[bounds.pop()])[0]
+        keys = [key for key in keys if ranks[key][0] == wanted_type]
     if query.get("count"):
         return len(keys)
     if query.get("shallow"):

@@ -60,7 +60,7 @@ const actions = {
     const { signal } = controller;
     stops.set(name, () => controller.abort());
     if (method === "update") args.push((value) => value + 1);
-    if (method !== "publish") args.push({ ...options, signal });
+    args.push({ ...options, signal });
     Promise.resolve(db[method](...args)).then(
       (result) => report(name, "returns", result ?? null),
       (error) => error === signal.reason || report(name, "fails", error.kind ?? error.stack),

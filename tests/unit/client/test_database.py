@@ -308,3 +308,12 @@ def test_an_error_does_not_show_a_secret(node: MemoryNode) -> None:
     with pytest.raises(client.Invalid) as url:
         websocket_url("redis://ann:secret@host")
     assert "secret" not in f"{token.value} {url.value}"
+
+
+def test_an_update_that_modifies_its_value_must_return_it(db: MemoryDatabase) -> None:
+    db.set("c", {"votes": 1})
+    for key in ("c", "missing"):
+        for change in (lambda card: card.update(votes=3), lambda card: card.pop("votes")):
+            with pytest.raises(client.Invalid, match="return"):
+                db.update(key, change, default={"votes": 0})
+    assert db.query("*") == {"c": {"votes": 1}}

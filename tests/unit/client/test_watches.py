@@ -169,3 +169,27 @@ def test_a_slow_listener_loses_the_oldest_messages(
     for number in range(5):
         other.publish("m", number)
     assert (messages.next().value, messages.next().value, messages.dropped) == (3, 4, 3)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_window_without_a_limit_says_when_it_overflows(
+    db: MemoryDatabase, other: MemoryDatabase, reverse: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    sign = -1 if reverse else 1
+    db.set_many({f"m/{number}": sign * number for number in range(1_000)})
+    watch = db.watch("m/*", order_by=".", reverse=reverse)
+    assert not watch.next().truncated
+    for _ in range(2):
+        db.set("m/late", sign * 2_000)
+        assert watch.next().truncated
+        db.set("m/later", sign * 3_000)
+        db.remove("m/late")
+        db.set("m/5", sign * 7)
+        result = watch.next()
+        assert (result.truncated, len(result), result["m/5"]) == (True, 1_000, sign * 7)
+        db.remove("m/later")
+        assert not watch.next().truncated
+    assert caplog.text.count("is truncated") == 1
+    db.set("m/late", 0)
+    assert other.watch("m/*", order_by=".", reverse=reverse).next().truncated
+    assert not other.watch("m/*", order_by=".", limit=1_000).next().truncated

@@ -7,9 +7,22 @@ import { isCancelled } from "../ui/ui.js";
  * @typedef {{entries: Map<string, any>, prefixes: Map<string, number>, changed: Set<string>,
  *   more: boolean}} Page */
 
+/** Fetch only the first response to a query, where `db.query` would continue up to its limit.
+ * @param {Database} db @param {Query & {pattern: string}} query @param {AbortSignal} signal */
+async function firstResponse(db, query, signal) {
+  for (;;) {
+    try {
+      return await db.request("get", { ...query, after: query.after ?? undefined }, { signal });
+    } catch (/** @type {any} */ error) {
+      // The connection was lost, and a read is safe to repeat.
+      if (error.kind !== "outcome_unknown") throw error;
+    }
+  }
+}
+
 /** Watch a page of up to `limit` keys and sub-prefixes.
  *
- * The result of a live query has no size limit in bytes, but the response to `query` has one. So
+ * The result of a live query has no size limit in bytes, but the response to `get` has one. So
  * run the query once first, and watch only as many keys as fitted into its response.
  * @param {Database} db @param {string} prefix @param {Query & {limit: number}} query
  * @param {{signal: AbortSignal, onPage: (page: Page) => void, onError: (error: any) => void}} to */
@@ -17,13 +30,13 @@ export async function watchPage(db, prefix, query, { signal, onPage, onError }) 
   const pattern = `${prefix}*`;
   let response;
   try {
-    response = await db.query(pattern, { ...query, signal });
+    response = await firstResponse(db, { ...query, pattern }, signal);
     signal.throwIfAborted();
   } catch (error) {
     if (!isCancelled(error)) onError(error);
     return;
   }
-  const fitting = response.entries.size + response.prefixes.size;
+  const fitting = response.entries.length + (response.prefixes?.length ?? 0);
   const isCut = response.next !== undefined && fitting > 0 && fitting < query.limit;
   const limit = isCut ? fitting : query.limit;
   let isFirst = true;

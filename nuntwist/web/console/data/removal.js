@@ -126,7 +126,7 @@ export async function removePattern(context, prefix, filter, onStep) {
   /** @type {Step} */
   const step = filter
     ? filteredStep(context, { pattern, where })
-    : (signal) => db.removeMatching(pattern, { signal });
+    : (signal) => db.request("remove", { pattern }, { signal });
   await askAndRemove(context, total, details, (signal) => {
     onStep();
     return step(signal);
