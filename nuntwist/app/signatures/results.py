@@ -15,7 +15,14 @@ from typing import Any, Final, Never, NoReturn, get_args, get_origin
 from msgspec import MsgspecError, Raw, json
 
 from nuntwist.client.database import Entries
-from nuntwist.client.values import convert_other, decode_other, dump_model, dump_with, encode
+from nuntwist.client.values import (
+    convert_other,
+    decode_other,
+    dump_model,
+    dump_with,
+    encode,
+    encode_filled,
+)
 from nuntwist.client.values.defaults import fill_defaults, loses_defaults, records_in
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
@@ -73,7 +80,7 @@ class ResultType:
         except (MsgspecError, ValueError) as error:
             reason = f"{error} ({detour.error})" if detour.error else str(error)
             raise TypeError(f"{self._subject} does not fit its declared type: {reason}") from None
-        text = encode(converted)
+        text = encode_filled(converted)
         if detour.error and _PLACEHOLDER.encode() in bytes(text):
             raise TypeError(f"{self._subject} is not a JSON value: {detour.error}")
         return text

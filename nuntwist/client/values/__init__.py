@@ -139,6 +139,11 @@ def encode(value: object, hook: Callable[[Any], object] | None = None) -> Raw:
     :param hook: replaces :func:`convert_other`.
     :raise Invalid: if the value cannot be represented in JSON.
     """
+    return encode_filled(fill_defaults(value), hook)
+
+
+def encode_filled(value: object, hook: Callable[[Any], object] | None = None) -> Raw:
+    """Do as :func:`encode` does, for a value whose dataclasses already have their defaults."""
     try:
         text = _encode(value) if hook is None else json.encode(value, enc_hook=hook)
         # msgspec writes NaN and the infinities as null, and times in a form that does not sort.
@@ -186,7 +191,7 @@ def convert_other(value: Any) -> object:
     if is_model(type(value)):
         return dump_model(value)
     if isinstance(value, Mapping):
-        return dict(value)
+        return fill_defaults(dict(value))
     if type(value).__module__.startswith("pydantic") and is_pydantic_type(type(value)):
         # Convert other Pydantic types, such as URLs and secrets.
         return _restored(sys.modules["pydantic_core"].to_jsonable_python(value), value)

@@ -1,18 +1,20 @@
-"""Gives decoded dataclasses their defaults.
+"""Gives dataclasses their defaults.
 
-When msgspec decodes a dataclass, it leaves a default on the class. Its encoder reads only the
-instance, so the field would be missing when the value is stored.
+When msgspec decodes a dataclass, it leaves a default on the class, and so does the constructor
+for a field with ``init=False``. The encoder reads only the instance, and would omit the field.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import marshal
 from collections.abc import Iterator
 from functools import lru_cache
 from types import NoneType
 from typing import Any, Final, TypeVar
 
 from nuntwist.client.values.hints import Survey
+from nuntwist.client.values.models import is_model
 
 SCALARS: Final = frozenset([str, int, bool, NoneType])
 """The types whose values have no parts, and are encoded as they are."""
@@ -27,15 +29,30 @@ def loses_defaults(survey: Survey) -> bool:
 
 def fill_defaults(value: _Value) -> _Value:
     """Copy the defaults of each dataclass within a value to its instance, and return the value."""
-    for record in records_in(value):
+    if _is_builtin(value):
+        return value
+    for record in records_in(value, with_models=False):
         kind: Any = type(record)
         for name in _class_defaults(kind):
             vars(record).setdefault(name, getattr(record, name))
     return value
 
 
-def records_in(value: object) -> Iterator[Any]:
-    """Yield the dataclasses, structs, attrs instances and Pydantic models within a value."""
+def _is_builtin(value: Any) -> bool:
+    """Whether a value consists only of built-in types. ``marshal`` refuses all others, and is many
+    times faster than a walk in Python."""
+    try:
+        marshal.dumps(value)
+    except ValueError:
+        return False
+    return True
+
+
+def records_in(value: object, with_models: bool = True) -> Iterator[Any]:
+    """Yield the dataclasses, structs, attrs instances and Pydantic models within a value.
+
+    :param with_models: False skips the models and their contents.
+    """
     pending = [value]
     # A ``__post_init__`` may have linked a child to its parent.
     visited: dict[int, object] = {}
@@ -45,7 +62,7 @@ def records_in(value: object) -> Iterator[Any]:
         if kind in SCALARS or id(item) in visited:
             continue
         visited[id(item)] = item
-        if names := field_names(kind):
+        if names := field_names(kind, with_models):
             yield item
             pending += [getattr(item, name, None) for name in names]
         elif isinstance(item, dict):
@@ -55,8 +72,10 @@ def records_in(value: object) -> Iterator[Any]:
 
 
 @lru_cache(256)
-def field_names(kind: Any) -> tuple[str, ...]:
+def field_names(kind: Any, with_models: bool = True) -> tuple[str, ...]:
     """Return the fields of a dataclass, struct, attrs class or model; none for another class."""
+    if is_model(kind) and not with_models:
+        return ()
     if dataclasses.is_dataclass(kind):
         return tuple(field.name for field in dataclasses.fields(kind))
     if hasattr(kind, "__attrs_attrs__"):

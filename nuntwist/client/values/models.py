@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta, MsgspecError, ValidationError, convert, json
 
+from nuntwist.client.values.aliases import has_one_way_alias, unread_aliases
 from nuntwist.client.values.table_models import DECODING, validate_tables_in
 
 MAX_ERRORS: Final = 1_000
@@ -81,7 +82,7 @@ class Adapter:
     :param is_strict: whether the types outside models refuse ``"5"`` as a number, as msgspec does.
         A model always follows its own configuration.
     :param by_name: whether a field that has an alias is also read by its name, which is possible
-        from Pydantic 2.11 on.
+        from Pydantic 2.11 on. A ``serialization_alias`` that the model cannot read is then refused.
     :raise TypeError: if Pydantic 2 is not installed, or does not support the type.
     """
 
@@ -102,6 +103,7 @@ class Adapter:
             raise TypeError(str(error).splitlines()[0].partition(". Set `")[0]) from None
         has_option = "by_name" in inspect.signature(self._adapter.validate_json).parameters
         self._options = {"by_name": True} if by_name and has_option else {}
+        self._checks_aliases = by_name and has_one_way_alias(self.core_schema)
 
     @property
     def core_schema(self) -> Any:
@@ -115,11 +117,14 @@ class Adapter:
         """
         token = DECODING.set(self._options)
         try:
-            return self._adapter.validate_json(b"[%b]" % bytes(text), **self._options)[0]
+            value = self._adapter.validate_json(b"[%b]" % bytes(text), **self._options)[0]
         except self._pydantic.ValidationError as error:
             raise _first_error(error, text) from None
         finally:
             DECODING.reset(token)
+        if self._checks_aliases:
+            _check_aliases(json.decode(text), value)
+        return value
 
     def convert(self, value: object, from_attributes: bool) -> Any:
         """Validate Python objects. An instance of a declared class is not validated again.
@@ -130,9 +135,12 @@ class Adapter:
         token = DECODING.set(self._options)
         try:
             options = self._options | {"from_attributes": from_attributes or None}
-            return self._adapter.validate_python((value,), **options)[0]
+            converted = self._adapter.validate_python((value,), **options)[0]
         finally:
             DECODING.reset(token)
+        if self._checks_aliases:
+            _check_aliases(value, converted)
+        return converted
 
     def dump(self, value: object, **options: Any) -> Any:
         """Serialize a value by the declared type, and so without the fields of a subclass.
@@ -151,6 +159,13 @@ class Adapter:
         except self._pydantic.PydanticUserError:
             return {}
         return {"allOf": wrapped["prefixItems"], "$defs": wrapped.get("$defs", {})}
+
+
+def _check_aliases(source: object, value: object) -> None:
+    alias = next(unread_aliases(source, value), None)
+    if alias is not None:
+        reason = "the model cannot read this serialization_alias; add an equal validation_alias"
+        raise InvalidValue(reason, alias)
 
 
 def _first_error(error: Any, text: Any) -> InvalidValue:

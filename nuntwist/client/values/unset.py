@@ -16,7 +16,8 @@ from typing import Any, Literal, get_args, get_origin
 from msgspec import Raw, to_builtins
 
 from nuntwist.client.errors import NotJSON
-from nuntwist.client.values import ENCODING_ERRORS, convert_other, dump_model, encode
+from nuntwist.client.values import ENCODING_ERRORS, convert_other, dump_model, encode, encode_filled
+from nuntwist.client.values.defaults import fill_defaults
 from nuntwist.client.values.models import is_model
 
 
@@ -54,13 +55,14 @@ class _Encoder:
             return encode(value)
         if not self._is_patch:
             self._complete = value
+        fill_defaults(value)
         try:
             plain = to_builtins(value, builtin_types=[Raw, datetime], enc_hook=self._placeholder)
             if self._models:
                 value = self._dump(plain, omits=True)
         except ENCODING_ERRORS as error:
             raise NotJSON(f"this is not a JSON value: {error}") from None
-        return encode(value)
+        return encode_filled(value)
 
     def _placeholder(self, value: object) -> object:
         if not is_model(type(value)):
