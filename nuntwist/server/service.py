@@ -49,7 +49,14 @@ from nuntwist.commit.replica_set import Obstacle
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
-from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
+from nuntwist.errors import (
+    ConfigError,
+    CommandError,
+    CorruptData,
+    StartError,
+    counted,
+    damaged_file,
+)
 from nuntwist.files.stores import open_store
 from nuntwist.files.threads import FILE_THREADS
 from nuntwist.interfaces import Engine, IOplog
@@ -107,6 +114,23 @@ GRACE_SECONDS = 5.0
 """How long a stopping node waits for clients to read their last responses, in seconds."""
 
 
+def _check_embedded_settings(config: NodeConfig) -> None:
+    """Raise ConfigError for a setting that has an effect only if the node owns its process."""
+    names = ["log_format"]
+    # Workers have their own processes, in which they apply the other two settings.
+    if config.workers == 1:
+        names.append("log_level")
+        if config.function_timeout:
+            names.append("function_timeout")
+    defaults = NodeConfig()
+    for name in names:
+        if getattr(config, name) != getattr(defaults, name):
+            raise ConfigError(
+                f"An embedded node cannot apply {name}, because logging and signals belong to your"
+                " program: remove the setting, or build the node with make_tac_service."
+            )
+
+
 class NodeService(MultiService):
     """A node as a Twisted service, whose children are its listeners, timers and workers.
 
@@ -122,6 +146,7 @@ class NodeService(MultiService):
     :param oplog_factory: returns the operation log, not yet opened. It gets the positional
         arguments of :class:`nuntwist.plugins.FileOplog`, which is the default.
     :ivar node: the node, after the start.
+    :raise ConfigError: if a setting needs a process of its own, as ``function_timeout`` does.
     """
 
     _logger = Logger()
@@ -146,6 +171,8 @@ class NodeService(MultiService):
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
+        if not self._owns_process:
+            _check_embedded_settings(config)
         super().__init__()
         self.config = config
         self._plugins = tuple(plugins)

@@ -109,21 +109,13 @@ class LocalDatabase(twisted.Database):
     ) -> Deferred[Sums]:
         """Apply operations atomically, like the Python client's ``transaction``; fires with the new
         values of the incremented keys."""
-        return super().transaction(map(_given, operations), **options).addCallback(Sums)
-
-
-def _given(options: Mapping[str, Any]) -> Any:
-    """Remove ``if_version=None`` from the options. This API treats it as no condition, but the
-    Python client would refuse it."""
-    if "if_version" in options and options["if_version"] is None:
-        return {name: option for name, option in options.items() if name != "if_version"}
-    return options
+        return super().transaction(operations, **options).addCallback(Sums)
 
 
 def _with_request_failed(method: Callable[..., Deferred[Any]]) -> Callable[..., Deferred[Any]]:
     @wraps(method)
     def call(self: LocalDatabase, /, *args: Any, **options: Any) -> Deferred[Any]:
-        answered = method(self, *args, **_given(options))
+        answered = method(self, *args, **options)
         return answered.addErrback(_as_request_failed, is_unsent=answered.called)
 
     return call

@@ -84,15 +84,19 @@ def test_the_local_database_supports_the_calls_of_the_python_client() -> None:
     result(node.clock, Deferred.fromCoroutine(use()))
 
 
-def test_code_for_release_1_2_0_works() -> None:
+def test_code_for_release_1_2_0_works_unless_it_loses_a_condition() -> None:
     node = node_with()
     node.admin("use-db d tok", "set odd/* 7")
     db: Any = node.database("d")
 
     async def use() -> None:
-        await db.set("a", {None: 1, True: None}, if_version=None, ttl_ms=None)
+        with pytest.raises(RequestFailed, match="if_version"):
+            await db.set("a", 1, if_version=None)
+        with pytest.raises(RequestFailed, match="if_version"):
+            await db.transaction([{"op": "remove", "key": "a", "if_version": None}])
+        await db.set("a", {None: 1, True: None}, ttl_ms=None)
         await db.merge(key="a", value={"b": 2})
-        await db.transaction([{"key": "t", "value": 1, "if_version": None}])
+        await db.transaction([{"key": "t", "value": 1}])
         assert await db.get("a") == {"null": 1, "true": None, "b": 2}
         assert await db.get("odd/*") == 7
         await db.remove("odd/*")
