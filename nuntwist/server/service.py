@@ -50,8 +50,8 @@ from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import (
-    ConfigError,
     CommandError,
+    ConfigError,
     CorruptData,
     StartError,
     counted,

@@ -23,6 +23,12 @@ from nuntwist.client.values import (
     encode,
     encode_filled,
 )
+from nuntwist.client.values.conversion import (
+    check_renamed_fields,
+    post_init_of,
+    renames_fields,
+    undo_second_post_init,
+)
 from nuntwist.client.values.defaults import fill_defaults, loses_defaults, records_in
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
@@ -62,6 +68,8 @@ class ResultType:
             raise TypeError(f"{subject} cannot be checked: {error}. {_ADVICE}") from None
         self._loses_defaults = loses_defaults(survey)
         self._allows_extra = survey.allows_extra
+        self._renames_fields = any(map(renames_fields, survey.fields))
+        self._has_post_init = any(map(post_init_of, survey.fields))
 
     def encode(self, value: object) -> Raw:
         """Return the JSON text of a value, with exactly the fields that the type declares.
@@ -88,6 +96,10 @@ class ResultType:
     def _convert_with_msgspec(self, value: object, detour: _Detour) -> object:
         text = encode(value, detour.dump)
         converted = json.decode(text, type=self.hint, dec_hook=detour.load)
+        if self._renames_fields:
+            check_renamed_fields(value, converted)
+        if self._has_post_init:
+            undo_second_post_init(value, converted)
         return fill_defaults(converted) if self._loses_defaults else converted
 
     def _convert_with_pydantic(self, adapter: Adapter, value: object, detour: _Detour) -> object:

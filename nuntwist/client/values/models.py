@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta, MsgspecError, ValidationError, convert, json
 
-from nuntwist.client.values.aliases import has_one_way_alias, unread_aliases
+from nuntwist.client.values.conversion import has_one_way_alias, unread_aliases
 from nuntwist.client.values.table_models import DECODING, validate_tables_in
 
 MAX_ERRORS: Final = 1_000

@@ -4,8 +4,9 @@ import json
 from dataclasses import dataclass, field
 from typing import Any
 
+import pydantic
 import pytest
-from msgspec import defstruct
+from msgspec import Struct, defstruct
 from pydantic import AliasChoices, BaseModel, Field, RootModel, create_model
 
 from nuntwist.app.signatures.results import ResultType
@@ -25,6 +26,11 @@ class Dog(Pet):
 
 
 class Account(BaseModel):
+    total_due: int = Field(default=0, serialization_alias="totalDue")
+
+
+@pydantic.dataclasses.dataclass
+class Invoice:
     total_due: int = Field(default=0, serialization_alias="totalDue")
 
 
@@ -49,6 +55,7 @@ def test_a_result_has_the_default_of_its_own_class(hint: Any) -> None:
     [
         (Account, {"totalDue": 5}),
         (dict[int, list[Account | None]], {1: [None, {"totalDue": 5}]}),
+        (Invoice, {"totalDue": 5}),
         (RootModel[list[Account]], [{"totalDue": 5}]),
         (create_model("User", account=(Account, Field(alias="a"))), {"a": {"totalDue": 5}}),
         (defstruct("Record", [("account", Account)]), {"account": {"totalDue": 5}}),
@@ -66,3 +73,37 @@ def test_names_instances_and_readable_aliases_are_accepted() -> None:
     assert result(list[Account], values) == [{"totalDue": 5}, {"totalDue": 5}, {"totalDue": 0}]
     due = Field(default=0, serialization_alias="b", validation_alias=AliasChoices("a", "b"))
     assert result(create_model("Bill", due=(int, due)), {"b": 5}) == {"b": 5}
+
+
+def test_the_python_name_of_a_renamed_field_is_refused() -> None:
+    renamed: Any = defstruct("Renamed", [("kind", str, "")], rename="upper")
+    assert result(list[renamed], [renamed("a"), {"KIND": "a"}]) == [{"KIND": "a"}] * 2
+    for value in ({"kind": "dog"}, Dog()):
+        with pytest.raises(TypeError, match="needs `KIND` instead of `kind`"):
+            result(renamed, value)
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+class Order(Struct):
+    prices: list[Price]
+    history: list[str] = []
+
+    def __post_init__(self) -> None:
+        self.history.append("created")
+
+
+def test_post_init_changes_a_result_once() -> None:
+    @dataclass
+    class InternalPrice(Price):
+        margin: int = 1
+
+    expected = {"prices": [{"cents": 100}], "history": ["created"]}
+    for order in (Order([Price(1)]), Order([InternalPrice(1)]), {"prices": [{"cents": 1}]}):
+        assert result(Order, order) == expected
