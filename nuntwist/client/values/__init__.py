@@ -1,8 +1,9 @@
 """The messages of a node as structs, and the encoding of values.
 
-Four modules help to decode a value into the type that an application asks for:
+Five modules help to decode a value into the type that an application asks for:
 
-- ``defaults``  gives decoded dataclasses their defaults
+- ``conversion``  finds what the conversion to a type has lost
+- ``defaults``  gives dataclasses their defaults
 - ``hints``   finds the constraints in a type hint, and the library that enforces them
 - ``models``  lets Pydantic validate and describe its own types
 - ``table_models``  validates the classes of SQLModel that would skip their validation

@@ -8,7 +8,7 @@ module adds ``create`` and ``request``, and keeps the errors and the results tha
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import cache, wraps
 from typing import Any
 
@@ -105,7 +105,7 @@ class LocalDatabase(twisted.Database):
         return super().merge(key, value if members is None else members, **options)
 
     def transaction(  # type: ignore[override]
-        self, operations: Iterable[Mapping[str, Any]], **options: Any
+        self, operations: Iterable[Any], **options: Any
     ) -> Deferred[Sums]:
         """Apply operations atomically, like the Python client's ``transaction``; fires with the new
         values of the incremented keys."""
