@@ -399,11 +399,11 @@ def restore(
 
 def _check_files(references: References, names: list[str], folder: BackupFolder | None) -> None:
     files = references.used(names)
-    if missing := [file for file in files if folder is None or not folder.has(file)]:
+    if missing := [file for file in files if folder is None or not folder.has_intact(file)]:
         name_missing(missing)
         raise CliError(
-            f"The archive is whole, but the backup lacks {counted(len(missing), 'file')}. If its"
-            " folder is elsewhere, name it with --files."
+            f"The archive is whole, but the backup lacks {counted(len(missing), 'intact file')}."
+            " If its folder is elsewhere, name it with --files."
         )
     if files:
         say(f"found {counted(len(files), 'file')}")

@@ -17,6 +17,9 @@ FILE_PREFIX: Final = b"$$file_"
 FILE_FIELD: Final = "file"
 """The field of a value that describes its file."""
 FILE_ID: Final = re.compile(r"[0-9a-f]{32}")
+CHECKSUM_PENDING: Final = "pending"
+"""In the record of a ticket, this asks for a receipt with a checksum. A primary of release 1.4.0
+does not ask, and would refuse such a receipt."""
 MIN_CHARGE: Final = 64 << 10
 """A file counts as at least this many bytes towards the quota of an address. This bounds the number
 of records that one address can cause."""
@@ -31,6 +34,7 @@ class FileRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     :ivar expires: when its ticket and its receipt expire; 0 once the receipt has been used.
     :ivar address: the IP address whose quota it counts towards; empty if there is none.
     :ivar unreferenced_since: when it was first seen without a reference; 0 if it was not.
+    :ivar checksum: of its bytes, once the receipt has been used. Release 1.4.0 stores none.
     """
 
     key: str
@@ -41,6 +45,7 @@ class FileRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     expires: int = 0
     address: str = ""
     unreferenced_since: int = 0
+    checksum: str = ""
 
     def encode(self) -> bytes:
         """Return the value of the record's internal key."""

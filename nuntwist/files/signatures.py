@@ -18,9 +18,10 @@ def ticket_of(database: StoredDatabase, file_id: str) -> str:
     return _sign(database, f"ticket {file_id}")
 
 
-def receipt_of(database: StoredDatabase, file_id: str) -> str:
-    """Return the proof that an object is durable. It begins with the object's id and a dot."""
-    return file_id + "." + _sign(database, f"receipt {file_id}")
+def receipt_of(database: StoredDatabase, file_id: str, checksum: str = "") -> str:
+    """Return the proof that an object is durable: ``ID.CHECKSUM.SIGNATURE`` or ``ID.SIGNATURE``."""
+    claim = f"{file_id}.{checksum}" if checksum else file_id
+    return claim + "." + _sign(database, f"receipt {claim}")
 
 
 def url_signature(database: StoredDatabase, file_id: str, expires: int) -> str:

@@ -9,12 +9,13 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from nuntwist.base.checksum import Checksum
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FileRecord
+from nuntwist.database.files import CHECKSUM_PENDING, FileRecord
 from nuntwist.errors import CommandError, Error, ErrorKind, StorageUnavailable, storage_unavailable
 from nuntwist.files.signatures import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
@@ -22,7 +23,14 @@ from nuntwist.files.threads import FairThreads
 from nuntwist.storage.files import InThread
 
 NO_SUCH_FILE: Final = Error(ErrorKind.NOT_FOUND, b"there is no such file")
+CHECKSUM_STEP_BYTES: Final = 4 << 20
+"""How much of an object is read for its checksum in one turn of an address."""
+MAX_CACHED_CHECKSUMS: Final = 4_096
 _logger = Logger()
+
+
+class _DamagedObject(StorageUnavailable):
+    """An object does not have the checksum of its record."""
 
 
 class FileTransfers(NodePart):
@@ -40,6 +48,7 @@ class FileTransfers(NodePart):
         self._counters = counters
         self._throttle = LogThrottle()
         self._refusal = ""
+        self._checksums: dict[str, Checksum] = {}
 
     def refuse_uploads(self, reason: str) -> None:
         """Store no more chunks, because this node's store must not be used."""
@@ -77,9 +86,43 @@ class FileTransfers(NodePart):
             append = partial(self.store.append, database.name, file_id, offset, data, size)
             next_offset = await self._run(address, append)
             self._counters.file_bytes_received += len(data)
-            return next_offset, receipt_of(database, file_id) if next_offset == size else None
+            if next_offset != size:
+                return next_offset, None
+            checksum = ""
+            if _record(database, file_id).checksum == CHECKSUM_PENDING:
+                checksum = await self._compute_checksum(database.name, file_id, size, address)
+            return size, receipt_of(database, file_id, checksum)
 
         return Deferred.fromCoroutine(receive())
+
+    async def _compute_checksum(self, name: bytes, file_id: str, size: int, address: str) -> str:
+        """Read a complete object back, because other nodes may have received some of its chunks.
+
+        The progress is cached, so that a repeated request does not read the object again.
+        """
+
+        def extend(checksum: Checksum) -> Checksum:
+            length = min(CHECKSUM_STEP_BYTES, size - checksum.length)
+            data = self.store.read(name, file_id, checksum.length, length)
+            if len(data) != length:
+                raise MissingObject(f"the object {file_id} is truncated")
+            return checksum.extended(data)
+
+        cache = self._checksums
+        checksum = cache.get(file_id, Checksum())
+        while checksum.length < size:
+            checksum = await self._run(address, partial(extend, checksum))
+            # A concurrent request may have got further.
+            checksum = max(checksum, cache.pop(file_id, checksum))
+            cache[file_id] = checksum
+            if len(cache) > MAX_CACHED_CHECKSUMS:
+                del cache[next(iter(cache))]
+        return checksum.text
+
+    def verify(self, file_id: str, record: FileRecord, checksum: Checksum) -> None:
+        """Raise CommandError if a download has read a whole object, and the object is damaged."""
+        if checksum.shows_damage(record.size, record.checksum):
+            raise self._report(_DamagedObject(f"the object {file_id} has a wrong checksum"))
 
     def read(
         self, database: StoredDatabase, file_id: str, offset: int, length: int, address: str = ""
@@ -114,6 +157,10 @@ class FileTransfers(NodePart):
             self._counters.file_space_refusals += 1
             error = Error(ErrorKind.TOO_LARGE, b"the node has too little disk space for this file")
             remedy = "free some space, run nun-db files purge, or move NUN_FILES"
+        elif isinstance(cause, _DamagedObject):
+            self._counters.file_store_failures += 1
+            error = Error(ErrorKind.NOT_FOUND, b"the content of this file is damaged")
+            remedy = "check the disk, and restore the file's key from a backup"
         elif isinstance(cause, MissingObject):
             self._counters.file_store_failures += 1
             error = Error(ErrorKind.NOT_FOUND, b"the content of this file is missing")

@@ -19,7 +19,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import MIN_CHARGE, FileRecord, record_key
+from nuntwist.database.files import CHECKSUM_PENDING, MIN_CHARGE, FileRecord, record_key
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signatures import ticket_of, url_signature
@@ -86,6 +86,7 @@ class FileOperations:
             created=now,
             expires=now + TICKET_SECONDS * 1000,
             address=author.charged_address,
+            checksum=CHECKSUM_PENDING,
         )
         check_file(rule, size, record.type)
         if author.principal.is_visitor:
@@ -115,7 +116,7 @@ class FileOperations:
         signature = url_signature(database, file_id, expires)
         path = f"{_path(database, file_id)}/{quote(record.name, safe='')}"
         url = f"{path}?expires={expires}&signature={signature}"
-        return FileUrl(url, expires, record.field(file_id))
+        return FileUrl(url, expires, record.field(file_id), record.checksum)
 
     def _check_visitor(
         self, author: Author, database: StoredDatabase, rules: Rules, rule: KeyRule, value: bytes

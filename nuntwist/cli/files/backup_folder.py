@@ -14,6 +14,7 @@ from functools import cached_property
 from secrets import token_hex
 from typing import Final
 
+from nuntwist.base.checksum import Checksum
 from nuntwist.base.settings import Settings
 from nuntwist.cli.archive_files import S3, STANDARD, archives_beside, reading, s3_settings
 from nuntwist.cli.output import remark, shown
@@ -28,6 +29,28 @@ READ_BYTES: Final = 1 << 20
 LISTED_AT_ONCE: Final = 100_000
 _OBJECTS: Final = b"objects"
 _LOCKS: Final = b"locks"
+
+
+def is_intact(
+    file: Reference,
+    read: Callable[[Reference, int], bytes | None],
+    keep_alive: Callable[[], object],
+) -> bool:
+    """Whether an object has the checksum of its record. Without a checksum, nothing is read.
+
+    :param read: returns the chunk at an offset.
+    :param keep_alive: is called before each chunk.
+    """
+    if not file.record.checksum:
+        return True
+    checksum = Checksum()
+    while checksum.length < file.record.size:
+        keep_alive()
+        data = read(file, checksum.length)
+        if not data:
+            return False
+        checksum = checksum.extended(data)
+    return checksum.text == file.record.checksum
 
 
 class BackupFolder:
@@ -57,6 +80,10 @@ class BackupFolder:
         """Whether the folder has the object of a file, with the right size."""
         return self._store.size(_OBJECTS, file.file_id) == file.record.size
 
+    def has_intact(self, file: Reference, keep_alive: Callable[[], object] = lambda: None) -> bool:
+        """Whether the folder has the object of a file, with the right size and checksum."""
+        return self.has(file) and is_intact(file, self.read, keep_alive)
+
     def read(self, file: Reference, offset: int) -> bytes:
         """Return the chunk at an offset of an object that the folder has."""
         length = min(READ_BYTES, file.record.size - offset)
@@ -65,7 +92,7 @@ class BackupFolder:
     def write(self, file: Reference, offset: int, data: bytes) -> int:
         """Store a chunk, and return the offset of the next one."""
         if not offset:
-            # Discard a truncated copy, because the store would not replace it.
+            # Discard a damaged copy, because the store would not replace it.
             self._store.delete(_OBJECTS, file.file_id)
         return self._store.append(_OBJECTS, file.file_id, offset, data, file.record.size)
 

@@ -17,20 +17,24 @@ from itertools import groupby
 from secrets import token_hex
 from typing import Final
 
+from nuntwist.base.checksum import Checksum
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
-from nuntwist.cli.files.backup_folder import BackupFolder
+from nuntwist.cli.files.backup_folder import BackupFolder, is_intact
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NuntwistError, counted
 from nuntwist.storage.backups.references import Reference, References
 
 RENEW_SECONDS: Final = 30.0
 """How often a backup renews its hold on the node's deletions, and its lock on the folder."""
+RESTORE_RENEW_SECONDS: Final = 5.0
+"""How often a restore that is verifying objects tells the node that it is not abandoned."""
 CHUNK: Final = 256 << 10
 """The bytes of an object in one command."""
 MAX_RESTARTS: Final = 3
 """How often the target of a copy may ask for earlier bytes again."""
 _DATA: Final = re.compile(r"file-(?:missing|data ([A-Za-z0-9+/]*=?=?))\n\Z")
 _MISSING: Final = re.compile(r"files-missing ([0-9a-f,]*)\n\Z")
+_DONE: Final = re.compile(r"empty\Z")
 _OFFSET: Final = re.compile(r"file-offset ([0-9]{1,19})\n?\Z")
 
 
@@ -81,7 +85,9 @@ class FileBackup(ExitStack):
         with progress("Copying files", len(self.files)) as bar:
             for file in self.files:
                 self.keep_alive()
-                if not folder.has(file) and not _copy(file, self._read, folder.write):
+                if not folder.has_intact(file, self.keep_alive) and not _copy(
+                    file, self._read, folder.write
+                ):
                     self.missing.append(file)
                 bar.update(1)
 
@@ -115,45 +121,89 @@ class FileRestore:
 
         :raise CliError: if a file is lost and that is not allowed, or the transfer has failed.
         """
+        sender = _Sender(node, number, self)
         missing = [
-            file for file in _lacking(node, number, files) if not self._send(node, number, file)
+            file
+            for file, is_stored in _find(node, number, files)
+            if not sender.provide(file, is_stored)
         ]
         name_missing(missing)
         if missing and not self.allow_missing:
             raise CliError(
-                f"Neither the node nor the backup has {counted(len(missing), 'file')}, so no key"
-                " was changed. Name the backup's folder with --files, or add --allow-missing-files."
+                f"Neither the node nor the backup has {counted(len(missing), 'file')} intact, so no"
+                " key was changed. Name the backup's folder with --files, or add"
+                " --allow-missing-files."
             )
         if missing:
             remark("These keys get no file: their field file is set to null.")
         return missing
 
-    def _send(self, node: RemoteNode, number: str, file: Reference) -> bool:
-        write = partial(_write_to, node, number)
-        if self.folder is not None and self.folder.has(file):
-            return _copy(file, self.folder.read, write)
-        if self.original is not None:
-            return _copy(file, partial(_read_from, node, self.original), write)
+
+class _Sender:
+    """Sends objects to the open restore ``number``."""
+
+    def __init__(self, node: RemoteNode, number: str, sources: FileRestore) -> None:
+        self._node = node
+        self._number = number
+        self._sources = sources
+        self._renewed = time.monotonic()
+
+    def provide(self, file: Reference, is_stored: bool) -> bool:
+        """Make sure that the node has an intact object; return False if there is none to send.
+
+        :param is_stored: whether the node has an object of the right size.
+        """
+        node = self._node
+        database = file.database.decode()
+        keep_alive = partial(self._keep_alive, file)
+        if is_stored and is_intact(file, partial(_read_from, node, database), keep_alive):
+            return True
+        for read in self._readers(file):
+            # Even a damaged object is worth keeping unless its replacement is intact.
+            if is_intact(file, read, keep_alive):
+                if is_stored:
+                    node.expect(f"restore-discard {self._number} {database} {file.file_id}", _DONE)
+                return _copy(file, read, partial(_write_to, node, self._number))
         return False
+
+    def _readers(self, file: Reference) -> Iterator[Callable[[Reference, int], bytes | None]]:
+        sources = self._sources
+        if sources.folder is not None and sources.folder.has(file):
+            yield sources.folder.read
+        if sources.original is not None:
+            yield partial(_read_from, self._node, sources.original)
+
+    def _keep_alive(self, file: Reference) -> None:
+        if time.monotonic() - self._renewed >= RESTORE_RENEW_SECONDS:
+            _lacking(self._node, self._number, [file])
+            self._renewed = time.monotonic()
 
 
 def name_missing(files: Sequence[Reference]) -> None:
-    """Print a line for each file whose object was not found."""
+    """Print a line for each file whose object is damaged or was not found."""
     for database, file_id, record in files:
-        complain(f"missing: file {file_id} of {shown(record.key)} in {shown(database.decode())}")
+        place = f"{shown(record.key)} in {shown(database.decode())}"
+        complain(f"damaged or missing: file {file_id} of {place}")
 
 
-def _lacking(node: RemoteNode, number: str, files: Sequence[Reference]) -> Iterator[Reference]:
-    """Yield the files whose objects the node does not have."""
+def _find(
+    node: RemoteNode, number: str, files: Sequence[Reference]
+) -> Iterator[tuple[Reference, bool]]:
+    """Yield each file, and whether the node has an object of its size."""
     with progress("Sending files", len(files)) as bar:
-        for database, group in groupby(files, lambda file: file.database):
+        for _, group in groupby(files, lambda file: file.database):
             by_id = {file.file_id: file for file in group}
             for batch in batches(by_id, CHUNK):
-                wanted = "|".join(f"{file_id}:{by_id[file_id].record.size}" for file_id in batch)
-                command = f"restore-find {number} {word(database.decode())} {wanted}"
-                lacking = node.expect(command, _MISSING)[1].split(",")
-                yield from (by_id[file_id] for file_id in batch if file_id in lacking)
+                lacking = _lacking(node, number, [by_id[file_id] for file_id in batch])
+                yield from ((by_id[file_id], file_id not in lacking) for file_id in batch)
                 bar.update(len(batch))
+
+
+def _lacking(node: RemoteNode, number: str, files: Sequence[Reference]) -> list[str]:
+    """Return the ids of those files of one database whose objects the node does not have."""
+    wanted = "|".join(f"{file.file_id}:{file.record.size}" for file in files)
+    command = f"restore-find {number} {word(files[0].database.decode())} {wanted}"
+    return node.expect(command, _MISSING)[1].split(",")
 
 
 def _copy(
@@ -161,13 +211,18 @@ def _copy(
     read: Callable[[Reference, int], bytes | None],
     write: Callable[[Reference, int, bytes], int],
 ) -> bool:
-    """Copy an object; return False if the source lacks it, or has it with another size."""
+    """Copy an object; return False without completing the copy if it is missing or damaged."""
     size = file.record.size
     offset = 0
     restarts = 0
+    checksum = Checksum()
     while restarts <= MAX_RESTARTS:
         data = read(file, offset)
         if data is None or offset + len(data) > size or (size and not data):
+            return False
+        if offset <= checksum.length:
+            checksum = checksum.extended(data[checksum.length - offset :])
+        if checksum.shows_damage(size, file.record.checksum):
             return False
         reached = write(file, offset, data)
         if reached == size:

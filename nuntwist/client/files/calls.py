@@ -13,7 +13,7 @@ from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import Timed, WriteOptions, params_of, require_object
 from nuntwist.client.driver import Caller
 from nuntwist.client.errors import Invalid
-from nuntwist.client.files.reader import AsyncFile, StoredFile
+from nuntwist.client.files.reader import AsyncFile, Location, StoredFile
 from nuntwist.client.files.source import Source
 from nuntwist.client.files.transfer import Transfer
 from nuntwist.client.requests import Kind
@@ -73,9 +73,9 @@ class FileCalls(Caller):
         :raise NotFound: if the key has no file.
         """
         locate = partial(self._locate_file, key, options)
-        path, info = await locate()
+        location = await locate()
         transfer = Transfer(self._driver, self._transfer_timeout(options))
-        return AsyncFile(transfer, path, info, locate)
+        return AsyncFile(transfer, location, locate)
 
     async def file_url(self, key: str, **options: Unpack[Timed]) -> str:
         """Return a URL from which anyone can download the file of a key, for one to two hours.
@@ -83,12 +83,12 @@ class FileCalls(Caller):
 
         :raise NotFound: if the key has no file.
         """
-        path, _ = await self._locate_file(key, options)
-        return self._backend.base_url + path
+        location = await self._locate_file(key, options)
+        return self._backend.base_url + location.path
 
-    async def _locate_file(self, key: str, options: Timed) -> tuple[str, StoredFile]:
+    async def _locate_file(self, key: str, options: Timed) -> Location:
         response = await self._call("file_url", {"key": key}, options, Kind.READ)
-        return response.url, decode(key, response.file, StoredFile)
+        return Location(response.url, decode(key, response.file, StoredFile), response.checksum)
 
     def _transfer_timeout(self, options: Timed) -> float | None:
         return options.get("timeout", max(self._backend.timeout or 0.0, RESUME_SECONDS))

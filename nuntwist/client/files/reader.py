@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import zlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Self
+from typing import NamedTuple, Self
 
 from nuntwist.client.errors import Forbidden, NotFound, Unauthorized
 from nuntwist.client.files.transfer import MAX_CHUNK_BYTES, Transfer
@@ -27,6 +28,14 @@ class StoredFile:
     name: str
 
 
+class Location(NamedTuple):
+    """The signed path of a file, its description, and its checksum if it has one."""
+
+    path: str
+    info: StoredFile
+    checksum: str
+
+
 class AsyncFile:
     """A stored file for asyncio or Twisted. ``async for`` yields its remaining bytes in chunks.
     It holds no connection, so it need not be closed. Only one task may read it at a time.
@@ -37,13 +46,15 @@ class AsyncFile:
     def __init__(
         self,
         transfer: Transfer,
-        path: str,
-        info: StoredFile,
-        locate: Callable[[], Awaitable[tuple[str, StoredFile]]],
+        location: Location,
+        locate: Callable[[], Awaitable[Location]],
     ) -> None:
-        self.info = info
+        self.info = location.info
         self._transfer = transfer
-        self._path = path
+        self._path = location.path
+        self._expected_checksum = location.checksum
+        self._crc = 0
+        self._crc_length = 0
         self._locate = locate
         self._position = 0
         self._chunk = b""
@@ -64,14 +75,17 @@ class AsyncFile:
     async def read(self, size: int = -1) -> bytes:
         """Return ``size`` bytes, or fewer at the end of the file; by default, all that remain.
 
-        :raise NotFound: if the key no longer has this file.
+        :raise NotFound: if the key no longer has this file, or if the file has been read from its
+            beginning to its end and is damaged.
         """
         position = self._position
         end = self.info.size if size < 0 else min(self.info.size, position + size)
         parts = []
         while position < end:
             if not 0 <= position - self._chunk_offset < len(self._chunk):
-                self._chunk = await self._download(position)
+                chunk = await self._download(position)
+                self._verify(position, chunk)
+                self._chunk = chunk
                 self._chunk_offset = position
             part = self._chunk[position - self._chunk_offset : end - self._chunk_offset]
             parts.append(part)
@@ -79,12 +93,22 @@ class AsyncFile:
         self._position = position
         return b"".join(parts)
 
+    def _verify(self, offset: int, chunk: bytes) -> None:
+        # The node cannot verify a file that is downloaded in several ranges.
+        if offset <= self._crc_length:
+            unseen = chunk[self._crc_length - offset :]
+            self._crc = zlib.crc32(unseen, self._crc)
+            self._crc_length += len(unseen)
+        is_whole = self._crc_length == self.info.size
+        if is_whole and self._expected_checksum not in ("", f"{self._crc:08x}"):
+            raise NotFound("the content of this file is damaged: restore its key from a backup")
+
     async def _download(self, offset: int) -> bytes:
         try:
             return await self._transfer.download(self._path, offset, self.info.size)
         except (Forbidden, NotFound, Unauthorized):
             # The signature may have expired while the file was open.
-            path, info = await self._locate()
+            path, info, _ = await self._locate()
         if info.id != self.info.id:
             raise NotFound("the file was replaced while it was being read")
         self._path = path

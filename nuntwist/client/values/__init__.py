@@ -117,6 +117,7 @@ class Body(Struct, gc=False):
     warnings: tuple[str, ...] = ()
     url: str = ""
     chunk_bytes: int = 0
+    checksum: str = ""
     file: Raw = MISSING
 
 

@@ -100,6 +100,19 @@ class Objects:
         return _start(find())
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    def restore_discard(
+        self, session: Session, number: int, name: bytes, file: bytes
+    ) -> Deferred[None]:
+        """Delete a damaged object of which a restore has an intact copy."""
+        restore = self.restores.find(number)
+        file_id = _checked_id(name, file)
+        size = restore.objects.pop((name, file_id), None)
+        if size is None:
+            raise CommandError(b"restore-find has not found this file")
+        self.files.check_room(size)
+        return _start(self.files.in_thread(self.files.store.delete, name, file_id))
+
+    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
     def restore_file(
         self,
         session: Session,

@@ -88,9 +88,10 @@ def _file_field(text: bytes | None) -> object:
 def _redeem(
     database: StoredDatabase, rule: KeyRule, key: bytes, receipt: str, now: float
 ) -> Attachment:
-    file_id = receipt.partition(".")[0]
+    claim = receipt.rpartition(".")[0]
+    file_id, _, checksum = claim.partition(".")
     record = database.files.records.get(file_id)
-    if not hmac.compare_digest(receipt.encode(), receipt_of(database, file_id).encode()):
+    if not hmac.compare_digest(receipt.encode(), receipt_of(database, file_id, checksum).encode()):
         problem = "is invalid"
     elif record is None or 0 < record.expires <= now * 1000:
         problem = "has expired"
@@ -101,6 +102,7 @@ def _redeem(
     else:
         # The rules may have changed since the ticket was issued.
         check_file(rule, record.size, record.type)
-        return Attachment(record.field(file_id), (file_id, structs.replace(record, expires=0)))
+        used = structs.replace(record, expires=0, checksum=checksum)
+        return Attachment(record.field(file_id), (file_id, used))
     reason = f"the receipt {problem}: upload the file again"
     raise CommandError(rule_error(rule, "write", reason, ErrorKind.INVALID, path="/file"))

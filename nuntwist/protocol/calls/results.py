@@ -66,11 +66,15 @@ class Returned(NamedTuple):
 
 
 class FileUrl(Struct):
-    """The path at which a key's ``file`` is served until ``expires``, in seconds since 1970."""
+    """The path at which a key's ``file`` is served until ``expires``, in seconds since 1970.
+
+    :ivar checksum: lets a client verify a file that it reads in ranges; empty if there is none.
+    """
 
     url: str
     expires: int
     file: dict[str, object]
+    checksum: str
 
 
 class KeyLifetime(Struct):

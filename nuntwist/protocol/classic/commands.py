@@ -290,6 +290,7 @@ TABLE: tuple[Command, ...] = (
         "restore-file ID DB FILE SIZE OFFSET [BASE64...]", "Restores a chunk of a file.",
         show=formatted(b"file-offset %d"),
     ),
+    command("restore-discard ID DB FILE", "Deletes a damaged file, which a restore then replaces."),
     command("files-read DB FILE OFFSET", "Returns a chunk of a file.", show=messages.file_chunk),
     command("files-hold NAME", "Postpones the deletion of files by two minutes, for a backup."),
     command("files-release NAME", "Ends a hold."),

@@ -612,7 +612,7 @@ METHODS: Final = {
         "Returns a ticket for the upload of a key's file.", over_http=True,
     ),
     "file_url": Method(
-        KeyParams, _file_url, "key", "url expires file",
+        KeyParams, _file_url, "key", "url expires file checksum",
         "Returns a signed URL for the download of a key's file.", over_http=True,
     ),
     "command": Method(CommandParams, None, "text", "[messages]", "Runs a classic command."),

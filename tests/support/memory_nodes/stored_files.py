@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nuntwist.base.checksum import Checksum
 from nuntwist.files.signatures import receipt_of
 from nuntwist.testing import MemoryNode, PageConnection
 
@@ -27,7 +28,7 @@ def attach(
     """Give a key a file, and return its id."""
     page = page or node.page("d", "t")
     file_id = upload(node, page, key, data)
-    receipt = receipt_of(node.node.catalogue.by_name[b"d"], file_id)
+    receipt = receipt_of(node.node.catalogue.by_name[b"d"], file_id, Checksum().extended(data).text)
     assert "version" in page.call("set", key=key, value={"file": {"receipt": receipt}})
     return file_id
 

@@ -110,11 +110,39 @@ def test_a_missing_object_is_named_and_stops_a_restore(
     assert fresh.page("d", "t").call("get", key="photos/1")["value"] == {"file": None}
 
 
-def test_a_restore_replaces_a_truncated_object(run: Run, node: MemoryNode) -> None:
+def test_a_damaged_copy_is_refused_until_the_next_backup_replaces_it(
+    run: Run, node: MemoryNode, fresh: MemoryNode
+) -> None:
+    file_id = attach(node, "photos/1", LARGE)
+    run(*A, "backup", "x")
+    saved()[file_id].write_bytes(b"x" + LARGE[1:])
+    for command in ("restore", "--check", "x"), (*B, "restore", "x"):
+        result = run(*command)
+        assert (result.status, file_id in result.err) == (1, True)
+    assert not objects(fresh)
+    assert run(*A, "backup", "y").status == 0
+    assert saved()[file_id].read_bytes() == LARGE
+
+
+def test_a_damaged_object_is_neither_backed_up_nor_deleted(run: Run, node: MemoryNode) -> None:
+    file_id = attach(node, "photos/1", LARGE)
+    node.node.files.store.delete(b"d", file_id)
+    node.node.files.store.append(b"d", file_id, 0, b"x" + LARGE[1:], len(LARGE))
+    assert run(*A, "backup", "x").status == 1
+    assert not saved()
+    assert run(*A, "restore", "--force", "x").status == 1
+    assert objects(node) == {file_id}
+
+
+@pytest.mark.parametrize("damaged", [b"d", b"dada"])
+def test_a_restore_replaces_a_damaged_object(
+    run: Run, node: MemoryNode, damaged: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nuntwist.cli.files.backups.RESTORE_RENEW_SECONDS", 0)
     file_id = attach(node, "photos/1")
     run(*A, "backup", "x")
     node.node.files.store.delete(b"d", file_id)
-    node.node.files.store.append(b"d", file_id, 0, b"d", 1)
+    node.node.files.store.append(b"d", file_id, 0, damaged, len(damaged))
     assert run(*A, "restore", "-d", "d", "--merge", "--missing", "x").err == ""
     assert content(node, "photos/1") == b"data"
 

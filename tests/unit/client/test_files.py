@@ -87,6 +87,15 @@ def test_a_path_is_uploaded_and_read_at_any_position(db: MemoryDatabase, tmp_pat
     assert db.file_url("photo").startswith(f"http://node/v1/files/board/{file.info.id}/")
 
 
+def test_a_damaged_file_cannot_be_read_whole(db: MemoryDatabase, node: MemoryNode) -> None:
+    db.upload("photo", CONTENT)
+    store: Any = node.node.files.store
+    with db.open_file("photo") as file:
+        store.objects[b"board", file.info.id] = b"x" + CONTENT[1:]
+        with pytest.raises(client.NotFound, match="damaged"):
+            file.read()
+
+
 @pytest.mark.parametrize("content", [b"", b"abc"])
 def test_bytes_written_files_and_pipes_are_sent_whole(db: MemoryDatabase, content: bytes) -> None:
     written = io.BytesIO()

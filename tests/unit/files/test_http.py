@@ -117,6 +117,38 @@ def test_bad_chunks_are_refused(site: Site, tmp_path: Path) -> None:
     assert not (tmp_path / "d").exists()
 
 
+@pytest.mark.parametrize("size", [10, CHUNK_BYTES])
+def test_a_whole_download_of_a_damaged_object_fails(site: Site, tmp_path: Path, size: int) -> None:
+    url = upload(site, LARGE[:size])
+    (path,) = tmp_path.rglob("?" * 32)
+    path.write_bytes(b"x" + LARGE[1:size])
+    response = send(site, url)
+    if size == 10:
+        assert (response.status, b"damaged" in response.body) == (404, True)
+    else:
+        assert len(response.body) < size
+    assert site.node.node.counters.file_store_failures == 1
+
+
+def test_the_checksum_of_a_receipt_is_signed_and_computed_once(site: Site, tmp_path: Path) -> None:
+    url = ticket(site, 9)
+    receipt = put(site, url, 0, b"123456789")["receipt"]
+    next(tmp_path.rglob("?" * 32)).write_bytes(b"987654321")
+    assert put(site, url, 9, b"")["receipt"] == receipt
+    for forged in (".", ".00000000."):
+        value = {"file": {"receipt": receipt.replace(".cbf43926.", forged)}}
+        assert "is invalid" in str(site.admin.call("set", key="f/1", value=value))
+
+
+def test_a_ticket_of_an_older_primary_gets_a_receipt_without_a_checksum(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nuntwist.operations.files.CHECKSUM_PENDING", "")
+    receipt = put(site, ticket(site, 1), 0, b"a")["receipt"]
+    assert receipt.count(".") == 1
+    assert send(site, attach(site, receipt)).body == b"a"
+
+
 def test_ranges_and_caching(site: Site) -> None:
     url = upload(site)
     head = send(site, url, method=b"HEAD")

@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.checksum import Checksum
 from nuntwist.commit.journal import Staleness
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.files import FileRecord
@@ -163,14 +164,19 @@ class FileRequest:
         request.setHeader(b"content-disposition", disposition)
         download = _StoredDownload(request)
         step = self._files.store.read_bytes
+        checksum = Checksum()
         try:
             # HEAD reads zero bytes, so that it fails like GET if the object is missing.
             for offset in unsent[::step] or [0]:
                 await download.drained
                 length = min(step, unsent.stop - offset)
-                request.write(
-                    await self._files.read(database, self._file_id, offset, length, self._address)
+                data = await self._files.read(
+                    database, self._file_id, offset, length, self._address
                 )
+                # The last chunk of a damaged object is withheld, so that the download fails.
+                checksum = checksum.extended(data)
+                self._files.verify(self._file_id, record, checksum)
+                request.write(data)
         finally:
             download.stopProducing()
         request.finish()
