@@ -4,7 +4,8 @@
 receives as click's context object. A subcommand's module is imported only when the subcommand is
 used, because importing the server code is slow. Read this module first, then the subcommands:
 
-- ``app/`` has ``init``, ``dev``, ``serve``, ``apply``, ``types``, ``pack`` and ``jobs``.
+- ``app/`` has ``init``, ``dev``, ``serve``, ``apply``, ``types``, ``pack``, ``jobs``,
+  ``backup-app`` and ``restore-app``.
 - ``domain/`` writes the files for Caddy and systemd, and restores such a server.
 - ``start`` turns this process into a node.
 - ``accounts/`` runs the accounts server, and copies and restores its data.
@@ -74,6 +75,8 @@ _SUBCOMMANDS: Final = {
     "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
     "backup": ("backup:backup", "Copy databases of a node into a file"),
     "restore": ("backup:restore", "Restore a backup into a node, or verify it"),
+    "backup-app": ("app.backup:backup_app", "Copy the keys, files and accounts of serve"),
+    "restore-app": ("app.backup:restore_app", "Restore the keys, files and accounts of serve"),
     "restore-server": ("domain.restore:restore_server", "Rebuild a server from its backups"),
     "export": ("backup:export", "Write a database as JSON Lines"),
     "import": ("import_data:import_data", "Import JSON Lines, Firebase or another server"),
@@ -88,6 +91,7 @@ _NEED_UNIX: Final = (
     "backup",
     "import_data",
     "oplog",
+    "app.backup",
     "app.dev",
     "app.serve",
     "domain.restore",

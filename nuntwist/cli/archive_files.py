@@ -26,15 +26,50 @@ from nuntwist.storage.files import DiskFiles, flush_to_disk
 
 STANDARD: Final = "-"
 S3: Final = "s3://"
+INCOMPLETE: Final = ".incomplete"
+"""The suffix of a backup that lacks something, and so must not replace an earlier one."""
 Write = Callable[[bytes], object]
 
 
+def scratch_directory() -> str:
+    """Return the directory for temporary files. A container may be able to write only its volume.
+
+    :raise CliError: if there is none.
+    """
+    with contextlib.suppress(FileNotFoundError):
+        return tempfile.gettempdir()
+    for variable in ("NUN_DBS_DIR", "ACCOUNTS_DATA"):
+        if os.access(os.environ.get(variable, ""), os.W_OK):
+            return os.environ[variable]
+    raise CliError("No temporary directory can be written: set TMPDIR.")
+
+
+def exists(name: str) -> bool:
+    """Whether a file or an object in S3 exists. Raise CliError if S3 fails."""
+    if name.startswith(S3):
+        with _object(name) as (client, place):
+            return _exists(client, place)
+    return name != STANDARD and os.path.exists(name)
+
+
+def remove_incomplete(name: str) -> None:
+    """Remove the incomplete backup that the backup ``name`` supersedes, or raise CliError."""
+    if name.startswith(S3):
+        with _object(name + INCOMPLETE) as (client, (bucket, key)):
+            if _exists(client, (bucket, key)):
+                client.delete_object(Bucket=bucket, Key=key)
+    elif name != STANDARD:
+        with file_errors(name + INCOMPLETE), contextlib.suppress(FileNotFoundError):
+            os.unlink(os.path.realpath(name) + INCOMPLETE)
+
+
 @contextlib.contextmanager
-def writing(name: str, force: bool) -> Iterator[Write]:
+def writing(name: str, force: bool, suffix: Callable[[], str] = lambda: "") -> Iterator[Write]:
     """Open a target for writing. It is created only if the ``with`` block raises no error.
 
     :param name: a file, ``-`` or an object in S3.
     :param force: whether to replace an existing target.
+    :param suffix: is called when all bytes are written, and returns what to append to the name.
     :return: a function that appends bytes to the target.
     :raise CliError: if it cannot be written.
     """
@@ -42,19 +77,24 @@ def writing(name: str, force: bool) -> Iterator[Write]:
         if sys.stdout is not None and sys.stdout.isatty():
             raise CliError("Standard output is a terminal: name a file, or redirect the output.")
         yield write
+        suffix()
     elif name.startswith(S3):
-        with _object(name) as (client, place), tempfile.TemporaryFile() as file:
+        with (
+            _object(name) as (client, place),
+            tempfile.TemporaryFile(dir=scratch_directory()) as file,
+        ):
             if not force and _exists(client, place):
                 raise CliError(f"{name} already exists: --force replaces it.")
             yield file.write
             file.seek(0)
-            client.upload_fileobj(file, *place)
+            bucket, key = place
+            client.upload_fileobj(file, bucket, key + suffix())
     else:
         with file_errors(name):
-            yield from _replace_file(os.path.realpath(name), name, force)
+            yield from _replace_file(os.path.realpath(name), name, force, suffix)
 
 
-def _replace_file(path: str, name: str, force: bool) -> Iterator[Write]:
+def _replace_file(path: str, name: str, force: bool, suffix: Callable[[], str]) -> Iterator[Write]:
     _check_free(path, name, force)
     directory, last = os.path.split(path)
     descriptor, temporary = tempfile.mkstemp(".part", f"{last}.", directory)
@@ -63,6 +103,7 @@ def _replace_file(path: str, name: str, force: bool) -> Iterator[Write]:
             yield file.write
             file.flush()
             flush_to_disk(descriptor)
+        path += suffix()
         _check_free(path, name, force)
         os.rename(temporary, path)
     except BaseException:
@@ -92,7 +133,7 @@ def reading(name: str) -> Iterator[IO[bytes]]:
                 raise CliError(f"{shown(name)} is not a file; - stands for standard input.")
             yield file
         return
-    with file_errors("a temporary file"), tempfile.TemporaryFile() as file:
+    with file_errors("a temporary file"), tempfile.TemporaryFile(dir=scratch_directory()) as file:
         if name != STANDARD:
             with _object(name) as (client, place):
                 client.download_fileobj(*place, file)

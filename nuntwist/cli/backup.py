@@ -12,7 +12,7 @@ import re
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from itertools import islice
 from typing import IO, Final
 
@@ -20,7 +20,17 @@ import click
 import msgspec
 
 from nuntwist.base.log_entry import KEY, LogEntry
-from nuntwist.cli.archive_files import S3, STANDARD, file_errors, reading, writing
+from nuntwist.cli.archive_files import (
+    INCOMPLETE,
+    S3,
+    STANDARD,
+    exists,
+    file_errors,
+    reading,
+    remove_incomplete,
+    scratch_directory,
+    writing,
+)
 from nuntwist.cli.classic_client import (
     Refused,
     RemoteNode,
@@ -143,38 +153,78 @@ def backup(
     """Copy databases of a running node into a file.
 
     FILE may be - for standard output, or s3://BUCKET/KEY. Without --db, all databases including
-    $admin are copied, as of one point in time. The file is created only when the backup is complete
-    and its checksums are verified. Keep it safe: it contains all data, and the hashes of tokens.
-    Uploaded files go into a folder that the backups of a directory share.
+    $admin are copied, as of one point in time. Keep the file safe: it contains all data, and the
+    hashes of tokens. Uploaded files go into a folder that the backups of a directory share. Only a
+    complete backup replaces FILE; one that lacks files is then written to FILE.incomplete.
     """
-    began = time.monotonic()
     if no_files:
         refuse_unused("with --no-files", "folder")
     if folder is not None and os.path.basename(os.path.realpath(folder)) == FOLDER_NAME:
         raise click.UsageError(f"{FOLDER_NAME} keeps only the files of the backups beside it")
+    make_backup(node, file, force=force, names=names, folder=folder, no_files=no_files)
+
+
+def make_backup(
+    node: RemoteNode,
+    file: str,
+    *,
+    force: bool,
+    names: Sequence[str] = (),
+    folder: str | None = None,
+    no_files: bool = False,
+    last_step: Callable[[bool], None] = lambda is_complete: None,
+) -> None:
+    """Do the work of :func:`backup`, whose options these are, and print the result.
+
+    :param last_step: copies whatever else belongs to the backup, before the archive gets its name.
+        It is told whether the backup is complete so far, and may raise CliError.
+    :raise CliError: if the backup has failed, or is incomplete.
+    """
+    began = time.monotonic()
     target = None if no_files else BackupFolder.of(file, folder)
+    problems: list[str] = []
+    suffix = ""
+
+    def take(data: bytes, _: list[LogEntry]) -> None:
+        copying.keep_alive()
+        write(data)
+
+    def finish() -> str:
+        nonlocal suffix
+        problems.extend(copying.copy(contents.references))
+        try:
+            last_step(not problems)
+        except CliError as error:
+            problems.append(str(error))
+        if problems and force and exists(file):
+            suffix = INCOMPLETE
+        return suffix
+
     with interruptible(INTERRUPTED), ExitStack() as opened:
-        with writing(file, force) as write:
+        with writing(file, force, finish) as write:
             copying = opened.enter_context(FileBackup(node, target))
-
-            def take(data: bytes, _: list[LogEntry]) -> None:
-                copying.keep_alive()
-                write(data)
-
             contents = _fetch(node, names, take)
-            copying.copy(contents.references)
-        if folder is None:
-            with interruptible("Interrupted after the backup was written."):
+        with interruptible("Interrupted after the backup was written."):
+            if force and not problems:
+                # The backup has succeeded even if its credentials do not allow deletions.
+                with suppress(CliError):
+                    remove_incomplete(file)
+            if folder is None and not suffix:
                 copying.prune(file)
     databases = counted(len(contents.counts), "database")
     _print_summary(file, f"{databases}, {contents.entries}", contents.size, began)
-    if copying.missing:
+    if problems:
         name_missing(copying.missing)
-        lost = counted(len(copying.missing), "file")
-        raise CliError(f"The backup was written, but lacks {lost} that the node does not have.")
+        reasons = "; ".join(problem.rstrip(".") for problem in problems)
+        kept = f" The keys are in {shown(file + suffix)}, beside the earlier backup."
+        raise CliError(
+            f"The backup has all keys, but is incomplete: {reasons}.{kept if suffix else ''}"
+        )
     files = counted(len(copying.files), "file")
     if copying.files and target is not None:
         (complain if file == STANDARD else say)(f"{files} in {shown(target.location)}")
+        if target.node_store is not None:
+            remark("Copy the backup off this volume: hard links share any damage to the files.")
     elif copying.files and not no_files:
         raise CliError(f"The backup was written, but lacks {files}: add --files or --no-files.")
 
@@ -246,7 +296,7 @@ def _since(began: float) -> str:
 
 
 def _fetch(
-    node: RemoteNode, names: list[str], take: Callable[[bytes, list[LogEntry]], object]
+    node: RemoteNode, names: Sequence[str], take: Callable[[bytes, list[LogEntry]], object]
 ) -> Contents:
     """Make a backup; return its contents when it is complete.
 
@@ -459,7 +509,7 @@ def _send_selection(
                 f"The node has no database {shown(min(absent))} to merge into: restore it without"
                 " --missing and --pattern, or choose others with --db."
             )
-    with tempfile.TemporaryFile() as file:
+    with tempfile.TemporaryFile(dir=scratch_directory()) as file:
         with interruptible(INTERRUPTED), file_errors("a temporary file"):
             if selection.ranges is not None and selection.is_empty(head, archive):
                 raise CliError(

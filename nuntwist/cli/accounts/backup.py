@@ -11,20 +11,23 @@ import os
 import shutil
 import sqlite3
 import tempfile
+import time
 import zlib
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import IO, Final
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
 import click
 
-from nuntwist.cli.archive_files import STANDARD, file_errors, reading, writing
+from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, say, shown
-from nuntwist.storage.files import DiskFiles, flush_to_disk
+from nuntwist.storage.files import flush_to_disk, sync_directory
 
 _SECRET: Final = "secret"
 DATABASE: Final = "accounts.sqlite3"
+PENDING: Final = "restored"
+"""The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 _FILES: Final = (_SECRET, DATABASE)
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
@@ -39,13 +42,21 @@ def backup(file: str, force: bool) -> None:
 
     FILE may be - or s3://BUCKET/KEY. Keep it secret: whoever has it can sign in as any user.
     """
-    data = data_directory()
+    copy_accounts(data_directory(), file, force)
+
+
+def copy_accounts(data: Path, file: str, force: bool) -> None:
+    """Write a backup of the accounts in the directory ``data``, or raise CliError.
+
+    :param force: whether to replace an existing ``file``.
+    """
     with file_errors(str(data)):
         names = os.listdir(data)
     if not set(_FILES) <= set(names):
         raise CliError(printable(f"{data} has no data of an accounts server."))
-    with writing(file, force) as write, tempfile.TemporaryDirectory() as temporary:
+    with writing(file, force) as write, ExitStack() as cleanup:
         with file_errors("a temporary file"):
+            temporary = cleanup.enter_context(tempfile.TemporaryDirectory(dir=scratch_directory()))
             archive = _make_archive(data, Path(temporary))
         with archive.open("rb") as source:
             while chunk := source.read(_CHUNK_BYTES):
@@ -62,19 +73,48 @@ def restore(file: str) -> None:
     Stop the accounts server first. FILE may be - or s3://BUCKET/KEY.
     """
     data = data_directory()
-    with reading(file) as source, file_errors(str(data)):
+    with file_errors(str(data)):
         data.mkdir(mode=0o700, exist_ok=True)
         if set(os.listdir(data)) - {"lost+found"}:
             raise CliError(printable(f"{data} is not empty: move its data away first."))
         with tempfile.TemporaryDirectory(dir=data) as temporary:
-            try:
-                _extract(source, Path(temporary), owner=data.stat())
-            except _DAMAGE:
-                raise CliError(f"{shown(file)} is damaged, or not a backup of accounts.") from None
+            unpack(file, Path(temporary), data.stat())
             for name in _FILES:
                 os.rename(Path(temporary, name), data / name)
-        DiskFiles(str(data), create=False).sync_names()
+        sync_directory(str(data))
     say(printable(f"Restored the accounts into {data}."))
+
+
+def unpack(file: str, directory: Path, owner: os.stat_result) -> None:
+    """Write the files of a backup durably into an empty directory, or raise CliError.
+
+    :param owner: the owner of the files if root unpacks them.
+    """
+    with reading(file) as source, file_errors(str(directory.parent)):
+        try:
+            _extract(source, directory, owner)
+        except _DAMAGE:
+            raise CliError(f"{shown(file)} is damaged, or not a backup of accounts.") from None
+        sync_directory(str(directory))
+
+
+def switch_to_pending(data: Path) -> Path:
+    """Replace the files of a stopped server by those in ``PENDING``, or raise CliError.
+    After a crash, another call completes the work.
+
+    :return: the folder to which the previous files were moved.
+    """
+    with file_errors(str(data)):
+        previous = Path(tempfile.mkdtemp(prefix=time.strftime("before-%Y-%m-%d-"), dir=data))
+        for name in _FILES:
+            restored = data / PENDING / name
+            if restored.exists():
+                # SQLite's write-ahead log must leave with its database.
+                for path in list(data.glob(f"{name}*")):
+                    path.rename(previous / path.name)
+                restored.rename(data / name)
+        sync_directory(str(data))
+    return previous
 
 
 def data_directory() -> Path:

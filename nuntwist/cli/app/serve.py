@@ -18,6 +18,7 @@ from nuntwist.access.rules import parser
 from nuntwist.accounts import config as accounts_config
 from nuntwist.base.addresses import ip_address
 from nuntwist.base.settings import WELL_KNOWN
+from nuntwist.cli.accounts.backup import PENDING, switch_to_pending
 from nuntwist.cli.app.apply import checked_rules, database_option, folder_argument, store_rules
 from nuntwist.cli.app.processes import AccountsProcess, NodeProcess
 from nuntwist.cli.classic_client import STEP_SECONDS
@@ -180,11 +181,13 @@ class _Server:
         self._needs_reload = True
 
     def supervise(self) -> None:
-        """Restart a process that has exited.
+        """Restart a process that has exited, or both after a restore of the accounts.
 
         :raise CliError: if the node does not start. The accounts server is retried instead, because
             the rest of the application works without it.
         """
+        if self._accounts_url:
+            self._use_restored_accounts()
         if not self._node.is_running:
             _report_restart("node", self._node.exit_status)
             # Its workers need a moment to notice that, and to release the port.
@@ -196,6 +199,17 @@ class _Server:
         is_down = self._accounts_url and not self._accounts.is_running
         if is_down and time.monotonic() >= self._retry_at:
             self._restart_accounts()
+
+    def _use_restored_accounts(self) -> None:
+        data = Path(self._accounts_environment["ACCOUNTS_DATA"])
+        if not (data / PENDING).exists():
+            return
+        # The node restarts too, so that it forgets the signing key of the previous accounts.
+        self.close()
+        previous = switch_to_pending(data)
+        remark(printable(f"The accounts were restored. The previous ones are in {previous}."))
+        self.start()
+        (data / PENDING).rmdir()
 
     def _restart_accounts(self) -> None:
         _report_restart("accounts server", self._accounts.exit_status)

@@ -1,6 +1,7 @@
 """The folder in which the backups of one directory, or of one prefix in S3, share their objects.
 
 It is a file store. Ids are random and objects immutable, so the folder ignores database names.
+A folder inside the data directory only stages a backup, so it has hard links instead of copies.
 """
 
 from __future__ import annotations
@@ -9,8 +10,9 @@ import os
 import random
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property
+from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
@@ -18,7 +20,8 @@ from nuntwist.base.checksum import Checksum
 from nuntwist.base.settings import Settings
 from nuntwist.cli.archive_files import S3, STANDARD, archives_beside, reading, s3_settings
 from nuntwist.cli.output import remark, shown
-from nuntwist.files.stores import FileStore, open_store
+from nuntwist.errors import StorageUnavailable
+from nuntwist.files.stores import FileStore, FolderStore, open_store
 from nuntwist.storage.backups.references import Reference, References
 from nuntwist.storage.backups.selection import ArchivePass
 
@@ -76,6 +79,51 @@ class BackupFolder:
         settings = Settings(s3_api_url=url, s3_key_id=key_id, s3_secret_key=secret_key)
         return open_store(self.location, settings)
 
+    @cached_property
+    def node_store(self) -> FolderStore | None:
+        """The folder of the node's objects, if this folder is inside ``NUN_DBS_DIR``."""
+        data = os.environ.get("NUN_DBS_DIR", "")
+        location = Settings(dbs_dir=data, files=os.environ.get("NUN_FILES", "")).files_location
+        if not data or location.startswith(S3) or self.location.startswith(S3):
+            return None
+        is_inside = Path(self.location).resolve().is_relative_to(Path(data).resolve())
+        return FolderStore(location) if is_inside else None
+
+    def reuse(self, file: Reference, keep_alive: Callable[[], None]) -> bool:
+        """Keep an intact object, or link the node's; return False if a copy is needed."""
+        if self.location.startswith(S3):
+            # S3 verifies what it stores, and each backup would download all files again.
+            return self.has(file)
+        if self.has_intact(file, keep_alive):
+            return True
+        if self.node_store is None:
+            return False
+        source = self.node_store.path(file.database, file.file_id)
+        is_linked = FolderStore(self.location).link(_OBJECTS, file.file_id, source)
+        return is_linked and self.has_intact(file, keep_alive)
+
+    def link_to_node(self, file: Reference) -> None:
+        """Replace the node's object by a hard link, if that is possible and this one is intact."""
+        if self.node_store is None:
+            return
+        is_stored = self.node_store.size(file.database, file.file_id) == file.record.size
+        if is_stored and not file.record.checksum:
+            # Nothing shows that this object is better than the node's.
+            return
+        if self.has_intact(file):
+            source = FolderStore(self.location).path(_OBJECTS, file.file_id)
+            self.node_store.link(file.database, file.file_id, source)
+
+    def make_room(self, size: int) -> None:
+        """Delete partial copies, and raise NoRoom unless ``size`` more bytes fit."""
+        if size:
+            self.remove_unfinished()
+            self._store.check_room(size)
+
+    def remove_unfinished(self) -> None:
+        """Delete partial copies. The folder must be locked."""
+        self._store.remove_unfinished(_OBJECTS, time.time())
+
     def has(self, file: Reference) -> bool:
         """Whether the folder has the object of a file, with the right size."""
         return self._store.size(_OBJECTS, file.file_id) == file.record.size
@@ -112,7 +160,9 @@ class BackupFolder:
                     time.sleep(random.uniform(1.0, 3.0))
             yield
         finally:
-            self._unlock()
+            # A lock that cannot be removed expires.
+            with suppress(StorageUnavailable):
+                self._unlock()
 
     def renew_lock(self) -> None:
         """Extend the lock, if this process has it."""
@@ -146,7 +196,6 @@ class BackupFolder:
         :param files: the files that it names.
         :raise NuntwistError: if a backup cannot be read; no object is deleted then.
         """
-        self._store.remove_unfinished(_OBJECTS, time.time())
         unused: set[str] = set()
         after = ""
         while file_ids := self._store.list(_OBJECTS, after, LISTED_AT_ONCE):

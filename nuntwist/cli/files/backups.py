@@ -43,7 +43,7 @@ class FileBackup(ExitStack):
 
     :param folder: where the objects go; None to leave them out.
     :ivar files: the files that the backup names.
-    :ivar missing: those whose objects the node lacks.
+    :ivar missing: those whose objects the node lacks, or has with damage.
     """
 
     def __init__(self, node: RemoteNode, folder: BackupFolder | None) -> None:
@@ -74,22 +74,46 @@ class FileBackup(ExitStack):
         folder.renew_lock()
         self._renewed = time.monotonic()
 
-    def copy(self, references: References) -> None:
-        """Copy the objects that the folder lacks. Call this before the archive gets its name."""
+    def copy(self, references: References) -> list[str]:
+        """Copy the objects that the folder lacks. Call this before the archive gets its name.
+
+        :return: what has gone wrong. Nothing is raised, because the keys must be saved anyway.
+        """
         self.files = references.used()
         folder = self._folder
         if folder is None or not (references.records or os.path.isdir(folder.location)):
-            return
-        self.enter_context(folder.locked(self.keep_alive))
-        self._is_locked = True
-        with progress("Copying files", len(self.files)) as bar:
+            return []
+        problems = []
+        try:
+            self.enter_context(folder.locked(self.keep_alive))
+            self._is_locked = True
+            self._copy_into(folder)
+        except (NuntwistError, OSError) as error:
+            if self.files:
+                problems.append(f"its files were not all copied, because {error}")
+        if self.missing:
+            lost = counted(len(self.missing), "file")
+            problems.append(f"it lacks {lost} that the node does not have intact")
+        return problems
+
+    def _copy_into(self, folder: BackupFolder) -> None:
+        lacking = []
+        with progress("Checking files", len(self.files)) as bar:
             for file in self.files:
                 self.keep_alive()
-                if not folder.has_intact(file, self.keep_alive) and not _copy(
-                    file, self._read, folder.write
-                ):
-                    self.missing.append(file)
+                if not folder.reuse(file, self.keep_alive):
+                    lacking.append(file)
                 bar.update(1)
+        # Copies that fill the disk without completing the backup would only block uploads.
+        folder.make_room(sum(file.record.size for file in lacking))
+        try:
+            with progress("Copying files", len(lacking)) as bar:
+                for file in lacking:
+                    if not _copy(file, self._read, folder.write):
+                        self.missing.append(file)
+                    bar.update(1)
+        finally:
+            folder.remove_unfinished()
 
     def _read(self, file: Reference, offset: int) -> bytes | None:
         self.keep_alive()
@@ -101,7 +125,7 @@ class FileBackup(ExitStack):
             try:
                 self._folder.prune(archive, self.files, self.keep_alive)
             except (NuntwistError, OSError) as error:
-                remark(f"The backup is complete, but unused files were not deleted: {error}")
+                remark(f"The files that no backup names were not deleted: {error}")
 
 
 @dataclass(frozen=True)

@@ -76,7 +76,8 @@ class FolderStore:
                     stored = file.seek(0, os.SEEK_END)
                     if offset > stored:
                         return stored
-                    self.check_room(len(data))
+                    if data:
+                        self.check_room(len(data))
                     file.seek(offset)
                     file.write(data)
                     file.flush()
@@ -90,6 +91,32 @@ class FolderStore:
             # A repeated chunk flushes too, because a crash may have followed the rename.
             sync_directory(str(complete.parent))
         return size
+
+    def path(self, database: bytes, file_id: str) -> Path:
+        """Return the path of a complete object."""
+        return self._root / object_name(database, file_id)
+
+    def link(self, database: bytes, file_id: str, source: Path) -> bool:
+        """Make an object a hard link to a file; return False if that is not possible.
+
+        An existing object is replaced by a rename, so other links to it do not change.
+        """
+        complete = self.path(database, file_id)
+        unfinished = self._root / unfinished_name(database, file_id)
+        with self._errors():
+            _make_folder(unfinished.parent)
+            unfinished.unlink(missing_ok=True)
+            try:
+                os.link(source, unfinished)
+            except OSError:
+                return False
+            with unfinished.open("rb") as file:
+                flush_to_disk(file.fileno())
+            unfinished.rename(complete)
+            # A rename does nothing if both names are links to the same file.
+            unfinished.unlink(missing_ok=True)
+            sync_directory(str(complete.parent))
+        return True
 
     def list(self, database: bytes, after: str = "", limit: int = 1000) -> list[str]:
         with self._errors():

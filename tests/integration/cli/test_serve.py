@@ -225,7 +225,7 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
     (folder / "functions.py").chmod(0o600)
     run(*podman, "build", "--layers=false", f"--volume={wheels}:/mnt:ro", "--tag=notes", folder)
     guide = (ROOT / "docs/operations/container.md").read_text()
-    _, backup, restore = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
+    _, backup, _, restore = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
     volume = tmp_path / "volume"
     (volume / "lost+found").mkdir(mode=0o700, parents=True)
     log = tmp_path / "log"
@@ -237,6 +237,7 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
             "ACCOUNTS_MAIL": f"smtp://{mail}",
         }
         options = [f"--env={name}={value}" for name, value in variables.items()]
+        options += ["--read-only", "--read-only-tmpfs=false"]
         start = (*podman, "run", "--rm", "--name=notes", f"-v={volume}:/data", *options, "notes")
         shell = (*podman, "exec", "notes", "sh", "-ec")
         with serving(log, *start):
@@ -254,6 +255,5 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
         shutil.copytree(lost / "backup", volume / "backup")
         with serving(log, *start):
             run(*shell, restore)
-        with serving(log, *start):
             assert ann.photo() == "sunrise"
             assert "paid" in ann.send("GET", "/v1/db/app/keys/event").text

@@ -112,7 +112,10 @@ def test_on_windows_no_subcommand_fails_with_a_traceback() -> None:
         "print(*[name for name in _SUBCOMMANDS if main([name, '--help'])])"
     )
     assert "Traceback" not in ended.stderr
-    refused = "dev serve start accounts backup restore restore-server export import oplog"
+    refused = (
+        "dev serve start accounts backup restore backup-app restore-app restore-server"
+        " export import oplog"
+    )
     assert ended.stdout.splitlines()[-1] == refused
 
 

@@ -6,11 +6,12 @@ import random
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
-from nuntwist.files.stores import NoRoom
+from nuntwist.files.stores import FolderStore, NoRoom
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT
 from tests.support.memory_nodes.backups import backup, restore
@@ -145,6 +146,55 @@ def test_a_restore_replaces_a_damaged_object(
     node.node.files.store.append(b"d", file_id, 0, damaged, len(damaged))
     assert run(*A, "restore", "-d", "d", "--merge", "--missing", "x").err == ""
     assert content(node, "photos/1") == b"data"
+
+
+def test_a_backup_without_room_for_files_saves_the_keys_and_the_earlier_backup(
+    run: Run, node: MemoryNode, fresh: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = attach(node, "photos/1")
+    run(*A, "backup", "x")
+    upload(node, node.page("d", "t"), "photos/2", b"unused")
+    with monkeypatch.context() as patch:
+        patch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=400, free=99))
+        assert run(*A, "backup", "--force", "x").status == 0
+        new = attach(node, "photos/1", LARGE)
+        result = run(*A, "backup", "--force", "x")
+    assert (result.status, "x.incomplete" in result.err) == (1, True)
+    assert set(saved()) == {old}
+    assert run("restore", "--check", "x").status == 0
+    assert run(*B, "restore", "--allow-missing-files", "x.incomplete").status == 0
+    assert run(*A, "backup", "--force", "x").status == 0
+    assert set(saved()) == {new}
+
+
+def test_an_application_is_staged_and_repaired_with_hard_links(run: Run, node: MemoryNode) -> None:
+    store = node.node.files.store = FolderStore("files")
+    file_id = attach(node, "photos/1")
+    Path("app-data/report").mkdir(parents=True)
+    assert "NUN_APP_DATA" in run(*A, "backup-app", "staged", NUN_DBS_DIR=".").err
+    staged = next(Path("staged").rglob(file_id))
+    assert staged.samefile(store.path(b"d", file_id))
+    shutil.copytree("staged", "copy")
+    staged.write_bytes(b"dada")
+    assert run(*A, "restore-app", "--force", "staged", NUN_DBS_DIR=".").status == 1
+    assert run(*A, "backup-app", "staged", NUN_DBS_DIR=".").status == 1
+    is_refused(run(*A, "restore-app", "copy", NUN_DBS_DIR="."), "--force")
+    assert run(*A, "restore-app", "--force", "copy", NUN_DBS_DIR=".").status == 0
+    assert content(node, "photos/1") == b"data"
+    assert next(Path("copy").rglob(file_id)).samefile(store.path(b"d", file_id))
+    assert run(*A, "backup-app", "staged", NUN_DBS_DIR=".").status == 0
+    assert staged.read_bytes() == b"data"
+
+
+def test_damaged_accounts_cost_no_keys(run: Run, net: Network) -> None:
+    Path("accounts").mkdir()
+    for name in ("accounts/secret", "accounts/accounts.sqlite3", "accounts.zip", "data.nun"):
+        Path(name).write_text("earlier")
+    assert run(*A, "backup-app", ".", NUN_DBS_DIR=".").status == 1
+    assert Path("data.nun").read_text() == Path("accounts.zip").read_text() == "earlier"
+    Path("data.nun.incomplete").rename("data.nun")
+    is_refused(run(*A, "restore-app", "--force", ".", NUN_DBS_DIR="."), "accounts.zip is damaged")
+    assert net.sent("restore-begin") == 0
 
 
 def test_a_restore_reports_a_full_disk_once(
