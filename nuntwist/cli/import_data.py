@@ -56,6 +56,7 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     is_secret,
 )
+from nuntwist.database.files import FILE_ID, named_file
 from nuntwist.errors import counted
 from nuntwist.storage.backups import sources
 from nuntwist.storage.backups.entries import LARGEST, WrongEntry, entry
@@ -369,12 +370,14 @@ class _Copy:
     :ivar token: the token of the database on that server.
     :ivar missing: how many keys were listed and could not be read.
     :ivar hidden: keys whose values the server does not show.
+    :ivar files: how many values name an uploaded file.
     """
 
     source: RemoteNode
     name: str
     token: str
     missing: int = 0
+    files: int = 0
     hidden: list[str] = field(default_factory=list)
 
     def read(self, strategy: str | None) -> Database:
@@ -405,7 +408,12 @@ class _Copy:
         if self.hidden:
             hidden = ", ".join(self.hidden)
             complain(f"The server does not show these secrets, so set them again: {hidden}.")
-        return int(self.missing > 0)
+        if self.files:
+            complain(
+                f"The files of {counted(self.files, 'key')} were not copied. To copy keys with"
+                " their files, run nun-db backup on the source, and nun-db restore --force here."
+            )
+        return int(self.missing > 0 or self.files > 0)
 
     def _send(self, commands: str) -> str:
         response = self.source.send(f"use-db {self.name} {self.token};{commands}")
@@ -453,6 +461,8 @@ class _Copy:
             if name not in (TOKEN_KEY, ANONYMOUS_KEY):
                 self.hidden.append(key)
         else:
+            if '"file"' in value and FILE_ID.fullmatch(named_file(value.encode())):
+                self.files += 1
             try:
                 return [entry(name, value.encode(), version)]
             except WrongEntry as error:

@@ -95,6 +95,9 @@ class Caller:
     def _timeout(self, options: Timed) -> float | None:
         return options.get("timeout", self._backend.timeout)
 
+    def _submit(self, request: Request) -> GiveUp:
+        return self._backend.submit(request)
+
     def _call(
         self,
         method: str,
@@ -105,6 +108,6 @@ class Caller:
     ) -> Awaitable[Body]:
         def start(reply: Reply) -> GiveUp:
             request = Request(method, params, kind, reply, is_backlog=is_backlog)
-            return self._backend.submit(request)
+            return self._submit(request)
 
         return self._driver.wait(start, self._timeout(options))

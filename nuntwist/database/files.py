@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from msgspec import MsgspecError, Struct, json
+from msgspec import MsgspecError, Struct, json, structs
 
 from nuntwist.database.prefixes import adjust_count
 
@@ -23,6 +23,8 @@ does not ask, and would refuse such a receipt."""
 MIN_CHARGE: Final = 64 << 10
 """A file counts as at least this many bytes towards the quota of an address. This bounds the number
 of records that one address can cause."""
+CANCELLED: Final = 1
+"""The ``expires`` of a cancelled upload, which release 1.4.0 treats as an expired one."""
 
 
 class FileRecord(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -50,6 +52,10 @@ class FileRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     def encode(self) -> bytes:
         """Return the value of the record's internal key."""
         return json.encode(self)
+
+    def cancelled(self) -> FileRecord:
+        """Return the record of this upload once it is cancelled, which reserves no room."""
+        return structs.replace(self, size=0, expires=CANCELLED)
 
     def field(self, file_id: str) -> dict[str, object]:
         """Return the field ``file`` of the value that refers to the object."""
@@ -81,24 +87,42 @@ def record_key(file_id: str) -> bytes:
     return FILE_PREFIX + file_id.encode()
 
 
+def network_of(address: str) -> str:
+    """Return a name for the /48 of an IPv6 address, which one customer may control; any other
+    address is its own network."""
+    if ":" not in address:
+        return address
+    # An address is a /64, so "::" can only stand for its trailing zeros.
+    groups = address.partition("::")[0].split(":")
+    return ":".join([*groups, "0", "0"][:3])
+
+
 class StoredFiles:
     """The decoded records of one database.
 
     :ivar records: by the id of their object.
     :ivar size: the bytes of all objects, including unfinished and unreferenced ones.
     :ivar by_address: the bytes that count towards the quota of each IP address.
+    :ivar unfinished: the records of the uploads that are neither used nor cancelled.
+    :ivar reserved: the bytes of those uploads, by :func:`network_of` their addresses.
+    :ivar cancelled: the ids of the cancelled uploads.
     """
 
     def __init__(self) -> None:
         self.records: dict[str, FileRecord] = {}
         self.size = 0
         self.by_address: dict[str, int] = {}
+        self.unfinished: dict[str, FileRecord] = {}
+        self.reserved: dict[str, int] = {}
+        self.cancelled: set[str] = set()
 
     def update(self, key: bytes, value: bytes | None) -> None:
         """Apply the change of a key that begins with ``FILE_PREFIX``."""
         file_id = key.removeprefix(FILE_PREFIX).decode("ascii", "replace")
         if (old := self.records.pop(file_id, None)) is not None:
             self._count(old, -1)
+            self.unfinished.pop(file_id, None)
+            self.cancelled.discard(file_id)
         # Release 1.3.0 let the admin write any such key, and an id must be safe as a file name.
         if value is None or not FILE_ID.fullmatch(file_id):
             return
@@ -107,8 +131,14 @@ class StoredFiles:
         except (MsgspecError, ValueError, RecursionError):
             return
         self._count(record, 1)
+        if record.expires == CANCELLED:
+            self.cancelled.add(file_id)
+        elif record.expires:
+            self.unfinished[file_id] = record
 
     def _count(self, record: FileRecord, sign: int) -> None:
         self.size += sign * record.size
+        if record.expires:
+            adjust_count(self.reserved, network_of(record.address), sign * record.size)
         if record.address:
             adjust_count(self.by_address, record.address, sign * max(record.size, MIN_CHARGE))

@@ -11,5 +11,6 @@ durable. A write with that receipt gives the key its file
 - ``threads``     shares the threads of the store between addresses
 - ``transfers``   moves chunks between the reactor and the store
 - ``sweep``       deletes the objects that no key has
+- ``unfinished``  frees the room of cancelled and idle uploads
 - ``ownership``   keeps a copy of a deployment from deleting the objects of the original
 """

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from msgspec import structs
@@ -45,6 +46,8 @@ AT_ONCE: Final = 200
 """How many records are examined before other work may run."""
 LISTED_AT_ONCE: Final = 50_000
 """The ids in one listing of the store. It is large because each one reads a whole folder."""
+SAMPLED_FILES: Final = 8
+"""How many files a starting node looks for in its store."""
 NOT_OWNER: Final = (
     "the file store belongs to another deployment or is shared with one, so nothing is deleted"
     " from it; once only this one uses it, run nun-db files adopt"
@@ -99,7 +102,13 @@ class Sweeper(NodePart):
         self._next_listing = 0.0
         self._tickets_since_claim = 0
         self._has_stopped = False
+        self._has_sampled = False
+        self._is_owner = False
+        self._started_ms = int(clock.wall() * 1000)
         pipeline.state.feed.of_keys.append((FILE_PREFIX, self._on_record))
+
+    def start(self) -> None:
+        Deferred.fromCoroutine(self._warn_of_missing())
 
     def become_primary(self) -> None:
         """Begin to sweep, unless this deployment has never had a file."""
@@ -153,6 +162,29 @@ class Sweeper(NodePart):
             await self._sweep(database, sweep)
         return sweep
 
+    async def discard(self, database: StoredDatabase, file_ids: list[str]) -> Pass:
+        """Delete those of these uploads whose receipts are unused. No backup needs them.
+
+        :raise CommandError: if this node is not the primary, or the database is gone.
+        :raise StorageUnavailable: if the store or the log has failed.
+        """
+        sweep = Pass(0, self._is_owner, finds_orphans=False)
+        for start in range(0, len(file_ids), AT_ONCE):
+            await self._pause()
+            async with self.deleting:
+                self._check_database(database)
+                removed = {}
+                for file_id in file_ids[start : start + AT_ONCE]:
+                    record = database.files.records.get(file_id)
+                    if record is None or not record.expires:
+                        continue
+                    self._pipeline.state.change(database, REMOVE, record_key(file_id))
+                    # A copy may have inherited an older upload that the original has finished.
+                    if sweep.is_owner or record.created > self._started_ms:
+                        removed[file_id] = record.size
+                await self._delete(database, removed, sweep)
+        return sweep
+
     async def adopt(self) -> None:
         """Make this deployment the only one that deletes from the store.
 
@@ -166,7 +198,7 @@ class Sweeper(NodePart):
         if self._journal.not_primary is not None:
             return
         file_id = entry[KEY].removeprefix(FILE_PREFIX).decode("ascii", "replace")
-        if (record := database.files.records.get(file_id)) is not None and record.expires:
+        if file_id in database.files.unfinished:
             self._tickets_since_claim += 1
         # Claim the store with the first file, before a copy of this deployment can.
         if self._timer is None:
@@ -191,7 +223,34 @@ class Sweeper(NodePart):
         finally:
             self._schedule(SWEEP_SECONDS)
 
+    async def _warn_of_missing(self) -> None:
+        """Look once for a few files, so that a wrong ``NUN_FILES`` does not go unnoticed."""
+        used = (
+            (database.name, file_id)
+            for database in self._catalogue.by_name.values()
+            for file_id, record in islice(database.files.records.items(), LISTED_AT_ONCE)
+            if not record.expires and not record.unreferenced_since
+        )
+        if self._has_sampled or not (sample := list(islice(used, SAMPLED_FILES))):
+            return
+        self._has_sampled = True
+        store = self._files.store
+        # The sweep and the transfers report a store that fails.
+        with suppress(CommandError, StorageUnavailable):
+            sizes = [await self._files.in_thread(store.size, *file) for file in sample]
+            if None in sizes:
+                _logger.error(
+                    "{missing} of {count} sampled files are missing from {location}, so their"
+                    " downloads fail; if NUN_FILES has changed, change it back or copy the old"
+                    " location's content there, and otherwise restore a backup",
+                    missing=sizes.count(None),
+                    count=len(sizes),
+                    location=store.location,
+                )
+
     async def _sweep_all(self) -> None:
+        # A node that gets its data from others had no records when it started.
+        await self._warn_of_missing()
         is_owner = await self._claim()
         is_daily = self._clock.seconds() >= self._next_listing
         if is_daily and not is_owner:
@@ -215,7 +274,8 @@ class Sweeper(NodePart):
         tickets = self._tickets_since_claim
         is_owner = await self._files.in_thread(claim, store, deployment_id, take_over, tickets > 0)
         self._tickets_since_claim -= tickets
-        return bool(is_owner)
+        self._is_owner = bool(is_owner)
+        return self._is_owner
 
     async def _commit(self) -> None:
         """Wait until neither a failover nor a power failure can undo the writes so far."""
@@ -239,11 +299,14 @@ class Sweeper(NodePart):
         if self._journal.not_primary is not None:
             raise CommandError(self._journal.not_primary)
 
-    def _check(self, database: StoredDatabase) -> None:
-        """Raise CommandError unless the sweep of a database may continue after a wait."""
+    def _check_database(self, database: StoredDatabase) -> None:
         self._check_primary()
         if self._catalogue.by_name.get(database.name) is not database:
             raise CommandError(b"the database was dropped or replaced", ErrorKind.CONFLICT)
+
+    def _check(self, database: StoredDatabase) -> None:
+        """Raise CommandError unless the sweep of a database may continue after a wait."""
+        self._check_database(database)
         now = self._clock.seconds()
         if self._is_restoring() or any(end > now for end in self._holds.values()):
             raise CommandError(b"a backup or a restore is running", ErrorKind.CONFLICT)
@@ -257,14 +320,16 @@ class Sweeper(NodePart):
                 self._check(database)
                 removed = self._update(database, file_ids, sweep.grace)
                 if removed and sweep.is_owner:
-                    await self._commit()
-                    for file_id, size in removed.items():
-                        self._check_primary()
-                        await self._files.in_thread(
-                            self._files.store.delete, database.name, file_id
-                        )
-                        sweep.deleted += 1
-                        sweep.size += size
+                    await self._delete(database, removed, sweep)
+
+    async def _delete(self, database: StoredDatabase, removed: dict[str, int], sweep: Pass) -> None:
+        """Delete the objects whose records were just removed, given their sizes by their ids."""
+        await self._commit()
+        for file_id, size in removed.items():
+            self._check_primary()
+            await self._files.in_thread(self._files.store.delete, database.name, file_id)
+            sweep.deleted += 1
+            sweep.size += size
 
     def _update(self, database: StoredDatabase, file_ids: list[str], grace: int) -> dict[str, int]:
         """Update or remove records; return the sizes of the removed ones by their ids."""

@@ -15,7 +15,7 @@ from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import CHECKSUM_PENDING, FileRecord
+from nuntwist.database.files import CANCELLED, CHECKSUM_PENDING, FileRecord
 from nuntwist.errors import CommandError, Error, ErrorKind, StorageUnavailable, storage_unavailable
 from nuntwist.files.signatures import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
@@ -61,6 +61,13 @@ class FileTransfers(NodePart):
         """Run a blocking call for the node itself, which takes turns like one more address."""
         return self.threads.run("", partial(function, *args))
 
+    def room(self) -> int | None:
+        """Return how many more bytes fit, or None for no limit; raise CommandError on failure."""
+        try:
+            return self.store.room()
+        except StorageUnavailable as error:
+            raise self._report(error) from None
+
     def check_room(self, size: int) -> None:
         """Raise CommandError if the store has no room for ``size`` more bytes."""
         try:
@@ -83,7 +90,12 @@ class FileTransfers(NodePart):
             size = _record(database, file_id).size
             if not 0 <= offset <= size - len(data):
                 raise CommandError(b"the chunk exceeds the declared size of %d bytes" % size)
-            append = partial(self.store.append, database.name, file_id, offset, data, size)
+
+            def append() -> int:
+                # The upload may have been cancelled while the chunk waited for its turn.
+                _record(database, file_id)
+                return self.store.append(database.name, file_id, offset, data, size)
+
             next_offset = await self._run(address, append)
             self._counters.file_bytes_received += len(data)
             if next_offset != size:
@@ -156,7 +168,7 @@ class FileTransfers(NodePart):
         if isinstance(cause, NoRoom):
             self._counters.file_space_refusals += 1
             error = Error(ErrorKind.TOO_LARGE, b"the node has too little disk space for this file")
-            remedy = "free some space, run nun-db files purge, or move NUN_FILES"
+            remedy = "free some space, run nun-db files purge --unfinished, or move NUN_FILES"
         elif isinstance(cause, _DamagedObject):
             self._counters.file_store_failures += 1
             error = Error(ErrorKind.NOT_FOUND, b"the content of this file is damaged")
@@ -181,6 +193,6 @@ class FileTransfers(NodePart):
 
 def _record(database: StoredDatabase, file_id: str) -> FileRecord:
     record = database.files.records.get(file_id)
-    if record is None:
+    if record is None or record.expires == CANCELLED:
         raise CommandError(NO_SUCH_FILE)
     return record

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import hmac
+import mimetypes
 import re
-from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import PurePosixPath
 from secrets import token_hex
 from typing import Final, NoReturn
 from urllib.parse import quote
@@ -19,10 +21,12 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import CHECKSUM_PENDING, MIN_CHARGE, FileRecord, record_key
+from nuntwist.database.files import CHECKSUM_PENDING, MIN_CHARGE, FileRecord, network_of, record_key
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signatures import ticket_of, url_signature
+from nuntwist.files.transfers import FileTransfers
+from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.operations.common import selected
 from nuntwist.operations.writes.attachments import check_file
 from nuntwist.operations.writes.growth import Cost
@@ -42,6 +46,11 @@ URL_SECONDS: Final = 3_600
 MAX_NAME: Final = 255
 """A file's name is shortened to this many bytes."""
 _MAX_EXTENSION: Final = 16
+DISK_SHARES: Final = 4
+"""One address may use one of this many shares of the room that others have left on the disk."""
+QUOTAS_PER_NETWORK: Final = 2
+"""The unfinished uploads of an IPv6 /48 may reserve the quotas of this many addresses."""
+_TICKET_URL: Final = re.compile(rb"/([0-9a-f]{32})\?ticket=([0-9a-f]{32})\Z")
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,32}/[\w.+-]{1,96}", re.ASCII)
 _NOT_IN_NAMES: Final = re.compile(r"[\x00-\x1f\x7f-\x9f/\\\u202a-\u202e\u2066-\u2069]|^\.+$")
 """Matches what could make a name a path, or disguise its extension by reversing the text."""
@@ -50,13 +59,11 @@ _logger = Logger()
 
 @dataclass(eq=False)
 class FileOperations:
-    """The operations on the file of a key.
-
-    :param check_room: raises CommandError if the file store has no room for so many bytes.
-    """
+    """The operations on the file of a key."""
 
     writer: Writer
-    check_room: Callable[[int], None]
+    files: FileTransfers
+    uploads: UnfinishedUploads
     _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
 
     @operation(Needs.DATABASE, writes=True)
@@ -81,7 +88,7 @@ class FileOperations:
         record = FileRecord(
             key=key.decode(),
             size=size,
-            type=_media_type(media_type.decode()),
+            type=_media_type(media_type.decode() or _guess_type(name.decode())),
             name=_safe_name(name.decode()),
             created=now,
             expires=now + TICKET_SECONDS * 1000,
@@ -93,13 +100,29 @@ class FileOperations:
             self._check_visitor(author, database, rules, rule, value)
         if value:
             value_checks.check(rule, to_text(value), "write", author.principal.is_visitor)
-        self._check_quotas(database, rules, rule, record)
-        self.check_room(size)
+        freed = self.uploads.free_disk(size)
+        self.files.check_room(size - freed)
+        if record.address:
+            self._check_address(database, rules, rule, record, freed)
+        self._check_database(database, rule, size)
         self._charge_memory(author, database, rules, record)
         file_id = token_hex(16)
         self.writer.decide(database, record_key(file_id), record.encode())
         url = f"{_path(database, file_id)}?ticket={ticket_of(database, file_id)}"
         return Written(None, (json.encode({"url": url, "chunk_bytes": CHUNK_BYTES}).decode(),))
+
+    @operation(Needs.DATABASE, writes=True)
+    def cancel_upload(self, session: Session, url: bytes) -> None:
+        """Free the room of the upload with this ticket, unless its receipt has been used."""
+        database = selected(session)
+        if (match := _TICKET_URL.search(url)) is None:
+            raise wrong_parameters("`url` must be the one that `upload` has returned")
+        file_id = match[1].decode()
+        if (record := database.files.unfinished.get(file_id)) is None:
+            return
+        if not hmac.compare_digest(match[2], ticket_of(database, file_id).encode()):
+            raise CommandError(b"the signature of the URL is wrong", ErrorKind.FORBIDDEN)
+        self.writer.decide(database, record_key(file_id), record.cancelled().encode())
 
     @operation(Needs.DATABASE, Action.READ)
     def file_url(self, session: Session, key: bytes) -> FileUrl:
@@ -152,23 +175,49 @@ class FileOperations:
             raise CommandError(refusal)
         self.writer.growth.charge(cost)
 
-    def _check_quotas(
-        self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord
-    ) -> None:
+    def _check_database(self, database: StoredDatabase, rule: KeyRule, size: int) -> None:
         limit = self.writer.limits.file_bytes
-        if limit and database.files.size + record.size > limit:
+
+        def is_short() -> bool:
+            return 0 < limit < database.files.size + size
+
+        self.uploads.cancel_idle(database, is_short)
+        if is_short():
             reason = f"the files of a database may have {limit:,} bytes"
-            self._refuse(
-                database, rule, reason, "run nun-db files purge, or raise NUN_MAX_FILES_SIZE"
-            )
-        used = database.files.by_address.get(record.address, 0)
-        if record.address and used + max(record.size, MIN_CHARGE) > rules.file_quota:
-            reason = f"the visitors of one address may upload {rules.file_quota:,} bytes a day"
+            remedy = "run nun-db files purge --unfinished, or raise NUN_MAX_FILES_SIZE"
+            self._refuse(database, rule, reason, remedy)
+
+    def _check_address(
+        self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord, freed: int
+    ) -> None:
+        """Check the limits of the uploader's address, while ``freed`` bytes are being deleted."""
+        files = database.files
+        network = network_of(record.address)
+        room = self.files.room()
+        share = rules.file_quota
+        if room is not None:
+            share = (room + freed + files.by_address.get(record.address, 0)) // DISK_SHARES
+
+        def exceeded() -> tuple[str, str] | None:
+            needed = files.by_address.get(record.address, 0) + max(record.size, MIN_CHARGE)
+            raise_quota = "raise [auth] file_quota in the rules"
+            if needed > rules.file_quota:
+                return f"address may upload {rules.file_quota:,} bytes a day", raise_quota
+            if needed > share:
+                return f"address may fill 1/{DISK_SHARES} of the free disk a day", "add disk space"
+            limit = QUOTAS_PER_NETWORK * rules.file_quota
+            if files.reserved.get(network, 0) + record.size > limit:
+                return f"network may have {limit:,} bytes of unfinished uploads", raise_quota
+            return None
+
+        self.uploads.cancel_idle(database, lambda: exceeded() is not None, network)
+        if (refusal := exceeded()) is not None:
+            reason, alternative = refusal
             remedy = (
                 f"if {record.address} is your proxy, add it to NUN_TRUSTED_PROXIES; otherwise block"
-                " it, or raise [auth] file_quota in the rules"
+                f" it, or {alternative}"
             )
-            self._refuse(database, rule, reason, remedy)
+            self._refuse(database, rule, f"the visitors of one {reason}", remedy)
 
     def _refuse(
         self, database: StoredDatabase, rule: KeyRule, reason: str, remedy: str
@@ -186,6 +235,12 @@ class FileOperations:
 
 def _path(database: StoredDatabase, file_id: str) -> str:
     return f"/v1/files/{quote(database.name, safe='')}/{file_id}"
+
+
+def _guess_type(name: str) -> str:
+    """Return the media type of a name's extension; empty if it is unknown."""
+    media_type, compression = mimetypes.guess_type("/file" + PurePosixPath(name).suffix)
+    return "" if compression else media_type or ""
 
 
 def _media_type(declared: str) -> str:

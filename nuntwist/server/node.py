@@ -41,6 +41,7 @@ from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.files.stores import FileStore, MemoryStore
 from nuntwist.files.sweep import Sweeper
 from nuntwist.files.transfers import FileTransfers
+from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.interfaces import (
     IApplication,
     IChangeListener,
@@ -216,6 +217,7 @@ class Node:
             # An aborted restore starts a recount, which the rules then cancel.
             self.archives,
             self.sweeper,
+            self.uploads,
             self.expiry,
             self.response_expiry,
             self.rules,
@@ -371,6 +373,7 @@ class Node:
             self.clock,
             restores.is_active,
         )
+        self.uploads = UnfinishedUploads(self.files, self.pipeline, self.sweeper)
         self.registry.add(Objects(self.catalogue, self.files, self.sweeper, restores))
 
     def _add_local_access(
@@ -457,7 +460,7 @@ class Node:
             self.presence,
             self.rules,
             watches,
-            FileOperations(self.writer, self.files.check_room),
+            FileOperations(self.writer, self.files, self.uploads),
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             Connection(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),

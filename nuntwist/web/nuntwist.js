@@ -9,7 +9,7 @@ import { checkHost } from "./host.js";
 import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Session } from "./session.js";
-import { uploadFile } from "./uploads.js";
+import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, checkOperation, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
@@ -150,6 +150,7 @@ export class Database {
   #canStore;
   #users;
   #session;
+  #uploads = new Uploads();
   #watches = new Watches(() => {
     if (this.#session.state.isCurrent) this.#session.requests.settle();
   });
@@ -392,6 +393,7 @@ export class Database {
 
   /** Upload a file, and set a key to `options.value` plus the field `file`; returns its version.
    * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
+   * It fails as `conflict` if this client uploads to the key again, or removes it, meanwhile.
    * @param {string} key @param {Blob} file @param {UploadOptions} [options]
    * @returns {Promise<string>} */
   async upload(key, file, options) {
@@ -400,9 +402,12 @@ export class Database {
       throw invalid("file", "must be a File or a Blob");
     const { value } = copyOf({ value: options?.value ?? {} });
     if (!isObject(value)) throw invalid("value", "must be an object");
-    if (this.status === "connecting") await this.ready;
-    if (this.status === "offline") throw failure("unavailable", "an upload needs a connection");
-    return uploadFile(this.#session, key, file, { ...options, value });
+    const whenOnline = async () => {
+      if (this.status === "connecting") await this.ready;
+      if (this.status === "offline") throw failure("unavailable", "an upload needs a connection");
+      return this.#session;
+    };
+    return this.#uploads.run(whenOnline, key, file, { ...options, value });
   }
 
   /** A URL of a key's file, which works for one to two hours. Without a file, it fails as
@@ -658,6 +663,7 @@ export class Database {
         if (this.user !== undefined && status === "offline") settle();
         this.#setStatus(status);
       },
+      onCall: (call) => this.#uploads.onCall(call),
       onPending: () => this.#showPending(this.#session.pending.size),
       onChanges: (changes) => safely(() => this.onchanges(changes)),
       onError: (error, call) => this.#report(error, call),

@@ -95,6 +95,7 @@ export class Requests {
   #connection;
   #outbox;
   #beforeSending;
+  #onCall;
   /** The timer that ends the pause after a rate limit. @type {any} */
   #pause;
   /** The requests that were sent during a rate-limit pause on this socket, ahead of the paused
@@ -114,11 +115,12 @@ export class Requests {
 
   /** @param {Connection} connection @param {Outbox} outbox
    * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
-   */
-  constructor(connection, outbox, beforeSending) {
+   * @param {(call: Call) => void} onCall Called before a call is queued. */
+  constructor(connection, outbox, beforeSending, onCall) {
     this.#connection = connection;
     this.#outbox = outbox;
     this.#beforeSending = beforeSending;
+    this.#onCall = onCall;
   }
 
   /** Send a request, with retries. Its promise settles in the first `settle()` after the response.
@@ -128,6 +130,7 @@ export class Requests {
       if (signal?.aborted) throw abortReason(signal);
       if (this.#connection.ended) throw this.#connection.ended;
       checkRoom(this.waiting.size);
+      this.#onCall(call);
       const request = this.#newRequest(call, resolve, reject);
       request.isBacklog = !isRead(call) && this.#joinBacklog(call);
       request.stamp = call.stamp ?? this.nextStamp();

@@ -27,6 +27,7 @@ import { State } from "./state.js";
  * @property {() => void} onTaken Another page has adopted the writes, so the session must end.
  * @property {(error: NuntwistError, isRefused: boolean) => void} onEnd
  * @property {(status: Status) => void} onStatus
+ * @property {(call: Call) => void} onCall A call is about to be queued.
  * @property {() => void} onPending A pending write was added, changed or removed.
  * @property {(changes: any[]) => void} onChanges The node has sent changes.
  * @property {(error: NuntwistError, call: Call) => void} onError An adopted write has failed.
@@ -74,7 +75,12 @@ export class Session {
       onFailure: events.onStorageFailure,
     });
     /** @type {Requests} */
-    this.requests = new Requests(this.connection, this.outbox, () => this.presence.renew());
+    this.requests = new Requests(
+      this.connection,
+      this.outbox,
+      () => this.presence.renew(),
+      events.onCall,
+    );
     /** @type {Presence} */
     this.presence = new Presence(this.connection, this.requests);
     /** @type {State} */

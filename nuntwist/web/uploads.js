@@ -1,10 +1,12 @@
 // Uploads a file: asks for a ticket, sends the bytes in chunks, and stores the value with the receipt.
 
 import { abortReason, failure, NuntwistError, safely } from "./errors.js";
-import { copyOf } from "./values.js";
+import { operationsOf } from "./requests.js";
+import { copyOf, matches } from "./values.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { UploadOptions } from "./nuntwist.js" */
+/** @import { Call } from "./requests.js" */
 /** @import { Session } from "./session.js" */
 
 /** An upload fails after this many attempts without progress, which take about two minutes. */
@@ -95,17 +97,75 @@ async function sendChunks(connection, ticket, file, { onprogress, signal }) {
   }
 }
 
-/** Upload a file, set its key, and return the key's version. All steps belong to one session, so a
- * change of user ends the upload. The write is neither stored nor shown while it is pending.
- * @param {Session} session @param {string} key @param {Blob & {name?: string}} file
- * @param {UploadOptions} options @returns {Promise<string>} */
-export async function uploadFile({ connection, requests }, key, file, options) {
-  const { value, name, type, onprogress, signal, ...conditions } = options;
-  const request = (/** @type {string} */ method, /** @type {object} */ params) =>
-    requests.call({ method, params: copyOf({ key, ...params }) }, signal);
-  const described = { size: file.size, name: name ?? file.name, type: type ?? file.type };
-  const ticket = await request("upload", { ...described, value });
-  const receipt = await sendChunks(connection, ticket, file, { onprogress, signal });
-  const written = await request("set", { ...conditions, value: { ...value, file: { receipt } } });
-  return written.version;
+/** The uploads that have not yet written their keys. A later call that replaces or removes a key's
+ * file supersedes its upload, which would otherwise undo that call. */
+export class Uploads {
+  /** The function that fails the upload of each key. @type {Map<string, (error: any) => void>} */
+  #running = new Map();
+
+  /** Supersede the uploads whose keys or files a call removes. @param {Call} call */
+  onCall(call) {
+    if (!this.#running.size) return;
+    for (const { op, key, pattern, value } of /** @type {any[]} */ (operationsOf(call))) {
+      if (op !== "remove" && (op !== "merge" || value?.file !== null)) continue;
+      for (const other of this.#running.keys()) {
+        if (pattern ? matches(pattern, other) : key === other) this.#supersede(other);
+      }
+    }
+  }
+
+  /** @param {string} key */
+  #supersede(key) {
+    const reason = `the upload to ${key} was superseded by a later upload or removal`;
+    this.#running.get(key)?.(failure("conflict", reason));
+  }
+
+  /** Upload a file, write its key, and return the key's version. All steps belong to one session,
+   * so a change of user ends the upload. The write is neither stored nor shown while it is pending.
+   * @param {() => Promise<Session>} whenOnline @param {string} key
+   * @param {Blob & {name?: string}} file @param {UploadOptions} options @returns {Promise<string>} */
+  run(whenOnline, key, file, options) {
+    const { value, name, type, onprogress, signal, ...conditions } = options;
+    if (signal?.aborted) throw abortReason(signal);
+    const transfer = new AbortController();
+    let freeRoom = () => {};
+    return new Promise((resolve, reject) => {
+      const abort = () => signal && fail(abortReason(signal));
+      const leave = () => {
+        signal?.removeEventListener("abort", abort);
+        if (this.#running.get(key) === fail) this.#running.delete(key);
+      };
+      const fail = (/** @type {any} */ error) => {
+        leave();
+        transfer.abort();
+        freeRoom();
+        freeRoom = () => {};
+        reject(error);
+      };
+      const upload = async () => {
+        const { connection, requests } = await whenOnline();
+        if (transfer.signal.aborted) return;
+        /** @param {string} method @param {object} params @param {AbortSignal} [signal] */
+        const request = (method, params, signal) =>
+          requests.call({ method, params: copyOf({ key, ...params }) }, signal);
+        const described = { size: file.size, name: name ?? file.name, type: type ?? file.type };
+        // This request is never aborted, because only its response allows freeing the room.
+        const ticket = await request("upload", { ...described, value });
+        const cancel = { method: "cancel_upload", params: { url: ticket.url }, isUnnumbered: true };
+        // If this request fails, the node treats the upload as idle.
+        freeRoom = () => requests.call(cancel).catch(() => {});
+        const chunkOptions = { onprogress, signal: transfer.signal };
+        const receipt = await sendChunks(connection, ticket, file, chunkOptions);
+        if (transfer.signal.aborted) return;
+        // From here on, the session keeps later calls behind this one.
+        leave();
+        const write = { ...conditions, value: { ...value, file: { receipt } } };
+        resolve((await request("set", write, signal)).version);
+      };
+      this.#supersede(key);
+      this.#running.set(key, fail);
+      signal?.addEventListener("abort", abort);
+      upload().catch(fail);
+    });
+  }
 }

@@ -19,15 +19,20 @@ _PURGED: Final = re.compile(r"purged ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 
 @click.command()
 @click.option("--db", "-d", "name", type=word, required=True, help="Name of the database")
+@click.option("--unfinished", is_flag=True, help="Also cancel all uploads in progress")
 @click.pass_obj
-def purge(node: RemoteNode, name: str) -> None:
+def purge(node: RemoteNode, name: str, unfinished: bool) -> None:
     """Delete the files that no key has, without waiting seven days.
 
-    Afterwards only a backup can bring them back. Uploads in progress are not affected.
+    Afterwards only a backup can bring them back.
     """
     if node.step_timeout == STEP_SECONDS:
         node = replace(node, step_timeout=PURGE_SECONDS)
     with interruptible("Interrupted; the node continues the purge."):
+        if unfinished:
+            cancelled = node.expect(f"files-cancel {name}", _PURGED)
+            uploads = counted(int(cancelled[1]), "upload")
+            say(f"cancelled {uploads}, {counted(int(cancelled[2]), 'reserved byte')}")
         purged = node.expect(f"files-purge {name}", _PURGED)
     say(f"deleted {counted(int(purged[1]), 'file')}, {counted(int(purged[2]), 'byte')}")
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from typing import Final, Unpack
 
@@ -11,12 +11,14 @@ from msgspec import Raw, json
 
 from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import Timed, WriteOptions, params_of, require_object
-from nuntwist.client.driver import Caller
-from nuntwist.client.errors import Invalid
+from nuntwist.client.connection import GiveUp
+from nuntwist.client.driver import Caller, Driver
+from nuntwist.client.errors import Invalid, NuntwistError, Timeout
 from nuntwist.client.files.reader import AsyncFile, Location, StoredFile
 from nuntwist.client.files.source import Source
 from nuntwist.client.files.transfer import Transfer
-from nuntwist.client.requests import Kind
+from nuntwist.client.files.uploads import Upload
+from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.values import decode, encode
 
 RESUME_SECONDS: Final = 60.0
@@ -26,6 +28,10 @@ RESUME_SECONDS: Final = 60.0
 @checked_methods
 class FileCalls(Caller):
     """Uploads and downloads files. ``timeout`` applies to each request and to each chunk."""
+
+    def __init__(self, driver: Driver) -> None:
+        super().__init__(driver)
+        self._uploads: dict[str, Upload] = {}
 
     async def upload(
         self,
@@ -47,6 +53,7 @@ class FileCalls(Caller):
         :param name: the name for downloads; by default that of the path or of the file object.
         :param type: the media type; by default it is guessed from the name.
         :param on_progress: called after each chunk with the bytes that the node has, and the size.
+        :raise Conflict: if this client uploads to the key again, or removes it, meanwhile.
         :raise OSError: if the local file cannot be read.
         """
         if options.get("ephemeral"):
@@ -54,18 +61,50 @@ class FileCalls(Caller):
             raise Invalid("an upload cannot be ephemeral: use ttl_ms")
         text = encode({} if value is None else value)
         require_object("value", value, text)
-        fields = json.decode(text, type=dict[str, Raw])
-        fields.pop("file", None)
-        timeout = self._transfer_timeout(options)
-        with closing(await self._driver.offload(partial(Source, data, name, type))) as source:
-            described = params_of({"type": source.type, "name": source.name or None})
-            params = {"key": key, "size": source.size, "value": fields, **described}
-            ticket = await self._call("upload", params, options)
-            transfer = Transfer(self._driver, timeout, ticket.chunk_bytes)
-            receipt = await transfer.upload(ticket.url, source, on_progress)
-        text = encode({**fields, "file": {"receipt": receipt}})
-        params = {"key": key, "value": text, **params_of(options)}
-        return (await self._call("set", params, {"timeout": timeout})).version or ""
+        async with self._upload_to(key) as upload:
+            fields = json.decode(text, type=dict[str, Raw])
+            fields.pop("file", None)
+            timeout = self._transfer_timeout(options)
+            with closing(await self._driver.offload(partial(Source, data, name, type))) as source:
+                described = params_of({"type": source.type, "name": source.name or None})
+                params = {"key": key, "size": source.size, "value": fields, **described}
+                request = partial(upload.request_ticket, params)
+                ticket = await self._driver.wait(request, self._timeout(options))
+                transfer = Transfer(self._driver, timeout, ticket.chunk_bytes, upload.check)
+                receipt = await transfer.upload(ticket.url, source, on_progress)
+            text = encode({**fields, "file": {"receipt": receipt}})
+            params = {"key": key, "value": text, **params_of(options)}
+            written = await self._driver.wait(partial(upload.write, params), timeout)
+            return written.version or ""
+
+    @asynccontextmanager
+    async def _upload_to(self, key: str) -> AsyncIterator[Upload]:
+        upload = Upload(self._driver, self._uploads, key)
+        try:
+            await self._in_backend(upload.begin)
+            yield upload
+        except GeneratorExit:
+            # A coroutine that is being destroyed cannot wait.
+            raise
+        except BaseException:
+            with suppress(NuntwistError):
+                await self._in_backend(upload.cancel)
+            raise
+
+    async def _in_backend(self, action: Callable[[], None]) -> None:
+        def start(reply: Reply) -> GiveUp:
+            action()
+            reply(None)
+            return partial(Timeout, "")
+
+        await self._driver.wait(start, None)
+
+    def _submit(self, request: Request) -> GiveUp:
+        if self._uploads:
+            for upload in tuple(self._uploads.values()):
+                if any(map(upload.is_superseded_by, request.operations)):
+                    upload.cancel()
+        return self._backend.submit(request)
 
     async def open_file(self, key: str, **options: Unpack[Timed]) -> AsyncFile:
         """Open the file of a key for reading. Its bytes are downloaded as they are read.

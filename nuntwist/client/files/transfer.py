@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from nuntwist.client.driver import Driver
-from nuntwist.client.errors import TEMPORARY, Timeout, Unavailable
+from nuntwist.client.errors import TEMPORARY, NuntwistError, Timeout, Unavailable
 from nuntwist.client.files.source import Source
 from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
 
@@ -29,12 +29,18 @@ class Transfer:
 
     :param timeout: the seconds for all attempts at one chunk; None for no limit.
     :param chunk_bytes: the size of the largest chunk that the node accepts.
+    :param check: is called before each attempt, and raises an exception to end the transfer.
     """
 
     def __init__(
-        self, driver: Driver, timeout: float | None, chunk_bytes: int = MAX_CHUNK_BYTES
+        self,
+        driver: Driver,
+        timeout: float | None,
+        chunk_bytes: int = MAX_CHUNK_BYTES,
+        check: Callable[[], None] = lambda: None,
     ) -> None:
         self._driver = driver
+        self._check = check
         self._timeout = math.inf if timeout is None else timeout
         self._chunk_bytes = chunk_bytes
 
@@ -69,6 +75,7 @@ class Transfer:
         deadline = backend.seconds() + self._timeout
         failures = 0
         while True:
+            self._check()
             data = request.data and request.data[: self._chunk_bytes]
             request = request._replace(data=data, length=min(request.length, self._chunk_bytes))
             start = partial(backend.transfer, request)
@@ -76,7 +83,11 @@ class Transfer:
             try:
                 response: ChunkResponse = await self._driver.wait(start, seconds)
                 return response
-            except TEMPORARY as error:
+            except NuntwistError as error:
+                # The node refuses the chunk of a superseded upload, but does not know the reason.
+                self._check()
+                if not isinstance(error, TEMPORARY):
+                    raise
                 if isinstance(error, Timeout) and self._chunk_bytes > MIN_CHUNK_BYTES:
                     self._chunk_bytes //= 4
                 delay = max(_back_off(failures), error.data.get("retry_after_ms", 0) / 1000)

@@ -60,6 +60,9 @@ class FileStore(Protocol):
     def delete(self, database: bytes, file_id: str) -> None:
         """Delete whatever exists of an object, complete or not."""
 
+    def progress(self, database: bytes) -> dict[str, float]:
+        """Return, by the id of each incomplete object, a number that changes as chunks arrive."""
+
     def remove_unfinished(self, database: bytes, before_seconds: float) -> None:
         """Delete what unfinished uploads have written before a time, in seconds since 1970."""
 
@@ -68,6 +71,9 @@ class FileStore(Protocol):
 
     def write_marker(self, name: str, data: bytes) -> None:
         """Replace a marker atomically and durably."""
+
+    def room(self) -> int | None:
+        """Return how many more bytes fit; None for no limit. The reactor may call this."""
 
     def check_room(self, size: int) -> None:
         """Raise NoRoom if ``size`` more bytes do not fit. This is fast enough for the reactor."""

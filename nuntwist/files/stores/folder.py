@@ -128,6 +128,15 @@ class FolderStore:
             (self._root / unfinished_name(database, file_id)).unlink(missing_ok=True)
             (self._root / object_name(database, file_id)).unlink(missing_ok=True)
 
+    def progress(self, database: bytes) -> dict[str, float]:
+        folder = self._root / folder_name(database) / UNFINISHED
+        sizes: dict[str, float] = {}
+        with self._errors():
+            for file_id in _ids_in(folder):
+                with suppress(FileNotFoundError):
+                    sizes[file_id] = (folder / file_id).stat().st_size
+        return sizes
+
     def remove_unfinished(self, database: bytes, before_seconds: float) -> None:
         folder = self._root / folder_name(database) / UNFINISHED
         with self._errors():
@@ -146,15 +155,15 @@ class FolderStore:
             _make_folder(self._root)
             replace_durably(DiskFiles(self.location, create=False), marker_name(name), data)
 
-    def check_room(self, size: int) -> None:
+    def room(self) -> int:
         with self._errors():
             existing = next(path for path in (self._root, *self._root.parents) if path.exists())
             disk = shutil.disk_usage(existing)
-        floor = min(MIN_FREE_BYTES, disk.total // 4)
-        if disk.free - size < floor:
-            raise NoRoom(
-                f"{size:,} more bytes in {self.location} would leave less than {floor:,} bytes free"
-            )
+        return disk.free - min(MIN_FREE_BYTES, disk.total // 4)
+
+    def check_room(self, size: int) -> None:
+        if size > (room := self.room()):
+            raise NoRoom(f"{self.location} has room for {max(room, 0):,} more bytes, not {size:,}")
 
     def close(self) -> None:
         """Do nothing, because no file stays open between calls."""

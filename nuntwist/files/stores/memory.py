@@ -50,6 +50,10 @@ class MemoryStore:
         self.objects.pop((database, file_id), None)
         self.unfinished.pop((database, file_id), None)
 
+    def progress(self, database: bytes) -> dict[str, float]:
+        uploads = self.unfinished.items()
+        return {file_id: len(data) for (name, file_id), data in uploads if name == database}
+
     def remove_unfinished(self, database: bytes, before_seconds: float) -> None:
         """Remove nothing, because this store has no clock."""
 
@@ -58,6 +62,9 @@ class MemoryStore:
 
     def write_marker(self, name: str, data: bytes) -> None:
         self._markers[name] = data
+
+    def room(self) -> int | None:
+        return None
 
     def check_room(self, size: int) -> None:
         """Accept any size."""

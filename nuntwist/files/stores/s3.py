@@ -187,6 +187,13 @@ class S3Store(Prefix):
         self._discard([name for name, _ in self._listing(unfinished_name(database, file_id))])
         self.remove([object_name(database, file_id)])
 
+    def progress(self, database: bytes) -> dict[str, float]:
+        latest: dict[str, float] = {}
+        for name, modified in self._listing(f"{folder_name(database)}/{UNFINISHED}/"):
+            if match := FILE_ID.match(name.rpartition("/")[2]):
+                latest[match[0]] = max(modified, latest.get(match[0], 0.0))
+        return latest
+
     def remove_unfinished(self, database: bytes, before_seconds: float) -> None:
         listing = self._listing(f"{folder_name(database)}/{UNFINISHED}/")
         self._discard([name for name, modified in listing if modified < before_seconds])
@@ -206,6 +213,9 @@ class S3Store(Prefix):
 
     def write_marker(self, name: str, data: bytes) -> None:
         self.put(marker_name(name), BytesIO(data))
+
+    def room(self) -> int | None:
+        return None
 
     def check_room(self, size: int) -> None:
         """Accept any size, because a bucket does not share a disk with the log."""

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.files import FILE_ID
 from nuntwist.errors import CommandError, StorageUnavailable, storage_unavailable
-from nuntwist.files.sweep import Sweeper
+from nuntwist.files.sweep import Pass, Sweeper
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.operations.common import named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
@@ -40,7 +40,14 @@ class Objects:
     def files_purge(self, session: Session, name: bytes) -> Deferred[Written]:
         """Delete the unreferenced objects of a database; return their number and their bytes."""
         purged = _start(self.sweeper.purge(named(self.catalogue, name)))
-        return purged.addCallback(lambda done: Written(None, (str(done.deleted), str(done.size))))
+        return purged.addCallback(_deleted)
+
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def files_cancel(self, session: Session, name: bytes) -> Deferred[Written]:
+        """Delete the unfinished uploads of a database; return their number and declared bytes."""
+        database = named(self.catalogue, name)
+        discarded = _start(self.sweeper.discard(database, list(database.files.unfinished)))
+        return discarded.addCallback(_deleted)
 
     @operation(Needs.ADMIN, writes=True, waits=True)
     def files_adopt(self, session: Session) -> Deferred[None]:
@@ -149,6 +156,10 @@ class Objects:
             return reached
 
         return _start(store())
+
+
+def _deleted(sweep: Pass) -> Written:
+    return Written(None, (str(sweep.deleted), str(sweep.size)))
 
 
 def _checked_id(name: bytes, file: bytes) -> str:

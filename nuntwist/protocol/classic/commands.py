@@ -298,6 +298,10 @@ TABLE: tuple[Command, ...] = (
         "files-purge DB", "Deletes the files that no key has; use nun-db files purge.",
         show=messages.purged,
     ),
+    command(
+        "files-cancel DB", "Deletes unfinished uploads; use nun-db files purge --unfinished.",
+        show=messages.purged,
+    ),
     command("files-adopt", "Takes over the file store; use nun-db files adopt."),
     command(
         "replay DB-ID STAMP VERSION KEY64 [VALUE64] [LIFETIME64]",

@@ -185,6 +185,12 @@ class UploadParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     value: Raw = MISSING
 
 
+class TicketParams(Struct, forbid_unknown_fields=True):
+    """The parameters of ``cancel_upload``: the URL that ``upload`` has returned."""
+
+    url: Annotated[str, Meta(max_length=4_096)]
+
+
 class GetParams(QueryParams):
     """The parameters of ``get``, which reads a key or runs a query."""
 
@@ -448,6 +454,10 @@ def _upload(params: UploadParams) -> Call:
     return Call("upload", arguments, "json-file", _ticket, numbering=numbering_of(params))
 
 
+def _cancel_upload(params: TicketParams) -> Call:
+    return Call("cancel_upload", (params.url.encode(),), "json-file")
+
+
 def _file_url(params: KeyParams) -> Call:
     return Call("file_url", (key_of(params.key),), "json-file", _struct)
 
@@ -610,6 +620,10 @@ METHODS: Final = {
     "upload": Method(
         UploadParams, _upload, "key size [type] [name] [value]", "url chunk_bytes",
         "Returns a ticket for the upload of a key's file.", over_http=True,
+    ),
+    "cancel_upload": Method(
+        TicketParams, _cancel_upload, "url", "",
+        "Cancels an upload whose receipt is unused, and frees its room.", over_http=True,
     ),
     "file_url": Method(
         KeyParams, _file_url, "key", "url expires file checksum",

@@ -144,6 +144,24 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
 /** The URL of a file works for at least an hour. */
 const RENEW_URL_MS = 55 * 60_000;
 
+/** Make the players of a URL continue where they are, because a new `src` resets them.
+ * @param {string} oldUrl @param {string} newUrl */
+function keepPlayback(oldUrl, newUrl) {
+  const players = globalThis.document?.querySelectorAll("audio, video") ?? [];
+  for (const player of /** @type {HTMLMediaElement[]} */ (Array.from(players))) {
+    if (player.src !== new URL(oldUrl).href) continue;
+    const { currentTime, playbackRate, paused } = player;
+    const resume = () => {
+      if (player.src !== new URL(newUrl).href) return;
+      Object.assign(player, { currentTime, playbackRate });
+      // Pausing overrides `autoplay`. A browser that refuses to play still keeps the position.
+      if (paused) player.pause();
+      else player.play().catch(() => {});
+    };
+    player.addEventListener("loadstart", resume, { once: true });
+  }
+}
+
 /**
  * Report the URL of a key's file whenever it changes; undefined if there is no file. Returns a
  * function that ends the watch.
@@ -154,13 +172,21 @@ export function watchFileUrl(db, key, show, onError) {
   /** The id of the file; null without a file, and undefined while that is unknown. @type {any} */
   let fileId;
   let request = new AbortController();
+  /** The last URL of the current file; empty if there is none yet. */
+  let shownUrl = "";
+  /** @param {string} url */
+  function onUrl(url) {
+    if (shownUrl && url !== shownUrl) keepPlayback(shownUrl, url);
+    shownUrl = url;
+    show(url);
+  }
   function renew() {
     request.abort();
     if (!fileId) return;
     request = new AbortController();
     const { signal } = request;
     db.fileUrl(key, { signal }).then(
-      (url) => signal.aborted || show(url),
+      (url) => signal.aborted || onUrl(url),
       (error) => signal.aborted || onError(error),
     );
   }
@@ -169,6 +195,7 @@ export function watchFileUrl(db, key, show, onError) {
     const id = value?.file?.id ?? null;
     if (id === fileId) return;
     fileId = id;
+    shownUrl = "";
     renew();
     if (!id) show(undefined);
   }

@@ -241,6 +241,7 @@ export declare class Database {
     watchCall<T = any>(name: string, args: object, callback: OnResult<T>, onError?: OnCallError): () => void;
     /** Upload a file, and set a key to `options.value` plus the field `file`; returns its version.
      * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
+     * It fails as `conflict` if this client uploads to the key again, or removes it, meanwhile.
      * @param {string} key @param {Blob} file @param {UploadOptions} [options]
      * @returns {Promise<string>} */
     upload(key: string, file: Blob, options?: UploadOptions): Promise<string>;

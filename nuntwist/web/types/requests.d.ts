@@ -88,8 +88,8 @@ export declare class Requests {
     waiting: Map<number, Request>;
     /** @param {Connection} connection @param {Outbox} outbox
      * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
-     */
-    constructor(connection: Connection, outbox: Outbox, beforeSending: () => void);
+     * @param {(call: Call) => void} onCall Called before a call is queued. */
+    constructor(connection: Connection, outbox: Outbox, beforeSending: () => void, onCall: (call: Call) => void);
     /** Send a request, with retries. Its promise settles in the first `settle()` after the response.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     call(call: Call, signal?: AbortSignal): Promise<any>;

@@ -36,6 +36,10 @@ export type SessionEvents = {
     onEnd: (error: NuntwistError, isRefused: boolean) => void;
     onStatus: (status: Status) => void;
     /**
+     * A call is about to be queued.
+     */
+    onCall: (call: Call) => void;
+    /**
      * A pending write was added, changed or removed.
      */
     onPending: () => void;

@@ -41,13 +41,66 @@ let progress;
 await db.upload(key, photo, { onprogress: (latest) => (progress = latest) });
 return [failures.length, progress.loaded / progress.total, await isEqual(await db.fileUrl(key))];
 """
+SUPERSEDED = """
+const small = new File(["a"], "b.png");
+const outcomes = [];
+for (const later of [(key) => db.upload(key, small), (key) => db.remove(key)]) {
+  for (const isMidway of [false, true]) {
+    const key = db.newKey("clips/");
+    let second;
+    const first = db.upload(key, photo, { onprogress: () => (second ??= later(key)) });
+    if (!isMidway) second = later(key);
+    const kind = await first.catch((error) => error.kind);
+    await second;
+    outcomes.push([kind, (await db.get(key))?.file.type ?? null]);
+  }
+}
+return outcomes;
+"""
+CANCELLED = """
+// Three of these exceed the quota of an address.
+const large = { size: 400 << 20, slice: () => new Blob(["a"]) };
+const names = [];
+for (let attempt = 0; attempt < 6; attempt++) {
+  const controller = new AbortController();
+  const abort = () => controller.abort();
+  const upload = db.upload("clips/large", large, { signal: controller.signal, onprogress: abort });
+  // Abort every other upload while it waits for its ticket.
+  if (attempt % 2) queueMicrotask(abort);
+  names.push(await upload.catch((error) => error.kind ?? error.name));
+  await db.get("clips/large");
+}
+return names;
+"""
+PLAY = """
+const { watchFileUrl } = await import("/watching.js");
+const size = 8000 * 120;
+const words = (...numbers) => new Uint32Array(numbers);
+const format = words(16, 0x10001, 8000, 8000, 0x80001);
+const wave = ["RIFF", words(size + 36), "WAVEfmt ", format, "data", words(size)];
+await db.upload("clips/song", new File([...wave, new Uint8Array(size)], "a.wav"));
+const { fileUrl } = db;
+let renewals = 0;
+db.fileUrl = async (key) => `${await fileUrl(key)}&renewal=${renewals++}`;
+window.audio = document.body.appendChild(document.createElement("video"));
+audio.muted = true;
+const loaded = () => new Promise((resolve) => (audio.onloadedmetadata = resolve));
+watchFileUrl(db, "clips/song", (url) => (audio.src = url), console.error);
+await loaded();
+audio.currentTime = 60;
+if (args[0]) await audio.play();
+db.onstatus("online");
+await loaded();
+return [audio.currentTime >= 60, !audio.paused];
+"""
+CLIPS = 'keys."clips/{id}" = { list = "anyone", write = "anyone", file.max_bytes = "1GiB" }\n'
 MISTAKES = """
 const key = db.newKey("photos/refused/");
 const aborted = new AbortController();
 const attempts = [
   db.upload(key, "text"),
   db.upload(key, photo, { onProgress() {} }),
-  db.upload(key, photo, { type: "text/html" }),
+  db.upload(`${key}-html`, photo, { type: "text/html" }),
   db.upload(key, photo, { signal: aborted.signal, onprogress: () => aborted.abort() }),
 ];
 const errors = (await Promise.allSettled(attempts)).map(({ reason }) => reason);
@@ -63,7 +116,9 @@ return errors.map((error) => error.kind ?? error.name);
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     with Process(tmp_path_factory.mktemp("uploads")) as node:
-        create_with_rules(node, "app", 'auth.anonymous = "99/hour"\n' + blocks(GUIDE, "toml")[0])
+        create_with_rules(
+            node, "app", CLIPS + 'auth.anonymous = "99/hour"\n' + blocks(GUIDE, "toml")[0]
+        )
         yield node
 
 
@@ -71,6 +126,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 def tab(any_browser: Browser, node: Process) -> Tab:
     files = {
         "page.html": "<!doctype html><input type=file><img>",
+        "watching.js": (ROOT / "nuntwist/web/bindings/watching.js").read_text(),
         "nuntwist.js": module_response(b"/nuntwist.js")[0].decode(),
     }
     tab = any_browser.open(f"{any_browser.serve(files)}/page.html")
@@ -89,3 +145,16 @@ def test_an_upload_resumes_after_failed_chunks(tab: Tab) -> None:
 
 def test_an_upload_that_cannot_succeed_fails_and_stores_nothing(tab: Tab) -> None:
     assert tab.run(MISTAKES) == [*["invalid"] * 3, "AbortError", "not_found", "unavailable"]
+
+
+def test_a_later_call_supersedes_an_upload(tab: Tab) -> None:
+    assert tab.run(SUPERSEDED) == [["conflict", "image/png"]] * 2 + [["conflict", None]] * 2
+
+
+def test_a_cancelled_upload_frees_its_room(tab: Tab) -> None:
+    assert tab.run(CANCELLED) == ["AbortError"] * 6
+
+
+@pytest.mark.parametrize("is_playing", [False, True])
+def test_a_player_continues_when_its_url_is_renewed(tab: Tab, is_playing: bool) -> None:
+    assert tab.run(PLAY, is_playing) == [True, is_playing]

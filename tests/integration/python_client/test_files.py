@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from io import BytesIO
 from pathlib import Path
@@ -10,11 +11,13 @@ from urllib.request import urlopen
 import pytest
 from PIL import Image
 
-from nuntwist.client import Admin, NuntwistError, connect
+from nuntwist.client import Admin, Conflict, NuntwistError, connect
+from nuntwist.client.asyncio import connect as connect_async
 from nuntwist.client.testing import TemporaryNode
 from tests.support.documents import blocks
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
+from tests.support.processes.wire import create_with_rules
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
 RULES = "\n".join(blocks(GUIDE, "toml"))
@@ -79,3 +82,25 @@ def test_an_upload_resumes_at_another_url_after_the_node_is_killed(tmp_path: Pat
             db.upload("photos/a/1", CONTENT, type="image/png", on_progress=restart_once)
             assert db.file_url("photos/a/1").startswith(urls[1])
             assert db.open_file("photos/a/1").read() == CONTENT
+
+
+def test_a_cancelled_task_frees_its_room_and_a_later_upload_wins(tmp_path: Path) -> None:
+    async def scenario(url: str) -> None:
+        async def cancelled_upload() -> None:
+            task = asyncio.current_task()
+            assert task is not None
+            async with connect_async(url, "d", token="d-token") as db:
+                await db.upload("a", CONTENT, on_progress=lambda *_: task.cancel())
+
+        for _ in range(3):
+            with pytest.raises(asyncio.CancelledError):
+                await asyncio.create_task(cancelled_upload())
+        async with connect_async(url, "d", token="d-token") as db:
+            uploads = db.upload("a", CONTENT), db.upload("a", b"small")
+            first, _version = await asyncio.gather(*uploads, return_exceptions=True)
+            assert isinstance(first, Conflict)
+            assert await (await db.open_file("a")).read() == b"small"
+
+    with Process(tmp_path, variables={"NUN_MAX_FILES_SIZE": "6MiB"}) as node:
+        create_with_rules(node, "d", "keys.a.file = {}")
+        asyncio.run(scenario(f"http://127.0.0.1:{node.address('HTTP')[1]}"))

@@ -88,6 +88,13 @@ class FileStoreTests:
         store.remove_unfinished(b"d", time.time() - age)
         assert store.append(b"d", ID, offset, DATA[offset:], len(DATA)) == expected
 
+    def test_only_incomplete_objects_have_progress(self, store: FileStore) -> None:
+        assert store.progress(b"d") == {}
+        offset = store.append(b"d", ID, 0, DATA[:MIB], len(DATA))
+        assert store.progress(b"d")[ID] > 0
+        fill(store, DATA, offset)
+        assert store.progress(b"d") == {}
+
     def test_markers(self, store: FileStore) -> None:
         assert store.read_marker("owner") is None
         for content in (b"a", b"b"):

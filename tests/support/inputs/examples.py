@@ -78,6 +78,7 @@ _MORE_METHODS: Final[tuple[tuple[str, dict[str, Any]], ...]] = (
     ("call", {"name": "count_up", "once": 1}),
     ("read_call", {"name": "first"}),
     ("watch", {"call": {"name": "first"}}),
+    ("cancel_upload", {"url": f"/v1/files/d/{'1' * 32}?ticket={'1' * 32}"}),
     ("file_url", {"key": "photo"}),
     ("set_rules", {"text": None}),
     ("command", {"text": f"get {KEY}"}),

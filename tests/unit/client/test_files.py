@@ -6,12 +6,13 @@ import io
 import os
 import random
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from werkzeug.datastructures import FileStorage
 
 from nuntwist import client
@@ -179,6 +180,54 @@ def test_a_transfer_leaves_a_frozen_node_but_not_a_slow_one(
     checked.clear()
     db.driver.run(20)
     assert checked == []
+
+
+@pytest.mark.parametrize("content", [CONTENT, b"one chunk"], ids=["midway", "at the end"])
+@pytest.mark.parametrize(
+    ("method", "arguments"),
+    [
+        ("upload", ("photo", b"a")),
+        ("remove", ("photo",)),
+        ("remove_matching", ("ph*",)),
+        ("merge", ("photo", {"file": None})),
+        ("transaction", ([{"op": "remove", "key": "photo"}],)),
+    ],
+)
+def test_a_later_call_supersedes_an_upload(
+    node: MemoryNode, db: MemoryDatabase, content: bytes, method: str, arguments: Any
+) -> None:
+    db.set("photo", {})
+    with pytest.raises(client.Conflict, match="superseded"):
+        db.upload("photo", content, on_progress=lambda *_: getattr(db, method)(*arguments))
+    assert node.node.catalogue.by_name[b"board"].files.size == (method == "upload")
+
+
+def test_other_writes_leave_an_upload_running(db: MemoryDatabase) -> None:
+    db.set("photo", {})
+    db.upload("photo", CONTENT, on_progress=lambda *_: (db.merge("photo", {}), db.remove("other")))
+    assert db.open_file("photo").read() == CONTENT
+
+
+def test_an_interrupted_upload_frees_its_room(node: MemoryNode, db: MemoryDatabase) -> None:
+    def interrupt(sent: int, size: int) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        db.upload("photo", CONTENT, on_progress=interrupt)
+    assert not node.node.catalogue.by_name[b"board"].files.records
+    assert not node.node.files.store.progress(b"board")
+
+
+def test_a_cancelled_deferred_gives_its_ticket_back(node: MemoryNode) -> None:
+    db = LocalDatabase("board", lambda: node.node.local_requests, node.clock)
+    upload = db.upload("photo", CONTENT)
+    cancel_once = cache(lambda: node.clock.callLater(0, upload.cancel))
+    node.node.state.feed.of_keys.append((b"$$file_", lambda *_: cancel_once()))
+    failures: list[Any] = []
+    upload.addErrback(failures.append)
+    node.settle()
+    assert failures[0].check(CancelledError)
+    assert not node.node.catalogue.by_name[b"board"].files.records
 
 
 def test_closing_the_database_ends_an_upload(db: MemoryDatabase) -> None:

@@ -103,6 +103,17 @@ def test_an_upload_resumes_and_never_changes_a_complete_object(site: Site) -> No
     assert send(site, attach(site, done["receipt"])).body == b"abcdef"
 
 
+def test_the_file_of_an_expired_key_is_not_served_while_the_key_awaits_removal(site: Site) -> None:
+    url = upload(site)
+    site.admin.call("merge", key="f/1", value={"a": 1}, ttl_ms=1_000)
+    assert send(site, url).status == 200
+    site.node.node.expiry.stop()
+    site.node.clock.advance(2)
+    assert send(site, url).status == 404
+    assert site.admin.call("file_url", key="f/1")["data"]["kind"] == "not_found"
+    assert site.node.node.catalogue.by_name[b"d"].file_of(b"f/1")
+
+
 def test_bad_chunks_are_refused(site: Site, tmp_path: Path) -> None:
     url = ticket(site, 2)
     for offset, data in [(0, b"abc"), (2, b"a"), (0, b""), (-1, b"a"), ("", b"a")]:

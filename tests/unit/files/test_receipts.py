@@ -138,6 +138,12 @@ def test_a_name_is_safe_to_save(site: Site, given: str, stored: str) -> None:
     assert site.value("photos/1")["file"]["name"] == stored
 
 
+def test_a_file_without_a_type_gets_that_of_its_extension(site: Site) -> None:
+    site.set({"photos/1": uploaded(site.admin, name="a.PNG", type="")})
+    assert site.value("photos/1")["file"]["type"] == "image/png"
+    assert "not application/" in ask(site.admin, name="a.png.gz", type="")["message"]
+
+
 def test_a_url_needs_the_right_to_read_and_is_stable_for_an_hour(site: Site) -> None:
     def url_for(user: str, key: str = "photos/1") -> Any:
         return site.visitor(user).call("file_url", key=key)

@@ -6,10 +6,12 @@ import random
 from pathlib import Path
 
 import pytest
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.files import sweep
-from nuntwist.files.stores import FolderStore
+from nuntwist.files.stores import FolderStore, MemoryStore
 from nuntwist.files.sweep import DAY_SECONDS, HOLD_SECONDS, SWEEP_SECONDS
 from nuntwist.operations.files import TICKET_SECONDS
 from nuntwist.storage.files import MemoryFiles
@@ -125,6 +127,45 @@ def test_nobody_deletes_from_a_store_to_which_two_deployments_upload(node: Memor
     node.admin("files-adopt")
     wait(staging, DAY_SECONDS)
     assert purge(node).startswith("purged 1 4")
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "re-elected", "uncommitted"])
+def test_an_object_stays_until_the_removal_of_its_record_is_flushed_and_committed(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch, meanwhile: str
+) -> None:
+    attach(node, "photos/1")
+    node.admin("use-db d t", "remove photos/1")
+    journal = node.node.journal
+    records = node.node.catalogue.by_name[b"d"].files.records
+    flushed: Deferred[None] = Deferred()
+    sync = journal.oplog.sync
+    monkeypatch.setattr(journal.oplog, "sync", lambda: sync() if records else flushed)
+    wait(node, 8 * DAY_SECONDS)
+    assert not records
+    assert objects(node)
+    if meanwhile == "re-elected":
+        journal.epoch = journal.epoch._replace(number=journal.epoch.number + 1)
+    elif meanwhile == "uncommitted":
+        # The wait for the commit also ends when the node briefly stops being the primary.
+        monkeypatch.setattr(journal, "when", lambda holds: succeed(None))
+        journal.committed -= 1
+    flushed.callback(None)
+    node.settle()
+    assert bool(objects(node)) == (meanwhile != "nothing")
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_a_starting_node_reports_a_store_without_its_files(
+    node: MemoryNode, has_moved: bool
+) -> None:
+    attach(node, "photos/1")
+    node.page("d", "t").call("upload", key="photos/2", size=1)
+    if has_moved:
+        node.node.files.store = MemoryStore()
+    with capturedLogs() as events:
+        node.node.sweeper.start()
+        wait(node, DAY_SECONDS)
+    assert sum("if NUN_FILES has changed" in formatEvent(event) for event in events) == has_moved
 
 
 def test_a_copied_directory_is_remembered_across_restarts() -> None:

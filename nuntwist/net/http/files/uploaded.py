@@ -141,7 +141,9 @@ class FileRequest:
     async def _upload(self, ticket: bytes, offset: int, data: bytes) -> None:
         database, record = await self._when_current(partial(self._find, ticket, ticket_of))
         if record.expires <= self._files.clock.wall() * 1000:
-            raise CommandError(b"the ticket has expired, or was used", ErrorKind.FORBIDDEN)
+            raise CommandError(
+                b"the ticket has expired, or was used or cancelled", ErrorKind.FORBIDDEN
+            )
         if not data and offset != record.size:
             raise CommandError(b"the chunk is empty")
         offset, receipt = await self._files.receive(
