@@ -242,6 +242,13 @@ class StoredDatabase:
             return None
         return file_id
 
+    def key_with_file(self, file_id: str) -> bytes | None:
+        """Return the key that has a file; None if no key has it."""
+        if (record := self.files.records.get(file_id)) is None:
+            return None
+        key = record.key.encode()
+        return key if self.file_of(key) == file_id else None
+
     def store(self, entry: LogEntry) -> LogEntry | None:
         """Apply a SET or REMOVE log entry.
 

@@ -1,7 +1,7 @@
 """The records of a database's files. The bytes are in a file store (:mod:`nuntwist.files`).
 
 Each object has a record in an internal key, from its upload ticket until its deletion. Only the
-node writes records, so a value cannot claim an object that was not uploaded for its key.
+node writes records, so a value cannot claim an object that belongs to another key.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from msgspec import MsgspecError, Struct, json, structs
+from msgspec import MsgspecError, Raw, Struct, json, structs
 
 from nuntwist.database.prefixes import adjust_count
 
@@ -25,12 +25,17 @@ MIN_CHARGE: Final = 64 << 10
 of records that one address can cause."""
 CANCELLED: Final = 1
 """The ``expires`` of a cancelled upload, which release 1.4.0 treats as an expired one."""
+MAX_NAME: Final = 255
+"""A file's name is shortened to this many bytes."""
+_MAX_EXTENSION: Final = 16
+_NOT_IN_NAMES: Final = re.compile(r"[\x00-\x1f\x7f-\x9f/\\\u202a-\u202e\u2066-\u2069]|^\.+$")
+"""Matches what could make a name a path, or disguise its extension by reversing the text."""
 
 
 class FileRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     """One object. All times are in milliseconds since 1970.
 
-    :ivar key: the only key whose value may refer to it.
+    :ivar key: the only key whose value may refer to it. A move changes it.
     :ivar type: its media type, as the uploader has declared it.
     :ivar created: when its ticket was issued.
     :ivar expires: when its ticket and its receipt expire; 0 once the receipt has been used.
@@ -80,6 +85,21 @@ def named_file(text: bytes) -> str:
         return _decode_value(text).file.id
     except (MsgspecError, ValueError, RecursionError):
         return ""
+
+
+def with_file(text: bytes, field: object) -> bytes:
+    """Return the text of a JSON object with another field ``file``."""
+    return json.encode({**json.decode(text, type=dict[str, Raw]), FILE_FIELD: field})
+
+
+def safe_name(declared: str) -> str:
+    """Return a name under which a file can be saved. An end user has chosen the declared name, so
+    refusing it would not help the application."""
+    name = _NOT_IN_NAMES.sub("_", declared).encode() or b"file"
+    if len(name) <= MAX_NAME:
+        return name.decode()
+    parts = name[: MAX_NAME - _MAX_EXTENSION], name[-_MAX_EXTENSION:]
+    return "".join(part.decode(errors="ignore") for part in parts)
 
 
 def record_key(file_id: str) -> bytes:

@@ -21,14 +21,21 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import CHECKSUM_PENDING, MIN_CHARGE, FileRecord, network_of, record_key
-from nuntwist.database.json_values import to_text
+from nuntwist.database.files import (
+    CHECKSUM_PENDING,
+    MIN_CHARGE,
+    FileRecord,
+    network_of,
+    record_key,
+    safe_name,
+)
+from nuntwist.database.json_values import merge, to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signatures import ticket_of, url_signature
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.operations.common import selected
-from nuntwist.operations.writes.attachments import check_file
+from nuntwist.operations.writes.attachments import check_file, value_to_keep
 from nuntwist.operations.writes.growth import Cost
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
@@ -43,17 +50,12 @@ TICKET_SECONDS: Final = 6 * 3_600
 """The time in which an upload must be finished, and its receipt be used."""
 URL_SECONDS: Final = 3_600
 """A download URL stays the same for this long, and works for as long again."""
-MAX_NAME: Final = 255
-"""A file's name is shortened to this many bytes."""
-_MAX_EXTENSION: Final = 16
 DISK_SHARES: Final = 4
 """One address may use one of this many shares of the room that others have left on the disk."""
 QUOTAS_PER_NETWORK: Final = 2
 """The unfinished uploads of an IPv6 /48 may reserve the quotas of this many addresses."""
 _TICKET_URL: Final = re.compile(rb"/([0-9a-f]{32})\?ticket=([0-9a-f]{32})\Z")
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,32}/[\w.+-]{1,96}", re.ASCII)
-_NOT_IN_NAMES: Final = re.compile(r"[\x00-\x1f\x7f-\x9f/\\\u202a-\u202e\u2066-\u2069]|^\.+$")
-"""Matches what could make a name a path, or disguise its extension by reversing the text."""
 _logger = Logger()
 
 
@@ -72,7 +74,7 @@ class FileOperations:
     ) -> Written:
         """Check the rules and the quotas, reserve a new object, and return its ticket.
 
-        :param value: the JSON text that will be stored with the file; empty if it is not known.
+        :param value: the JSON text that will be merged into the key; empty if it is not known.
         """
         database = selected(session)
         author = Author.of(session)
@@ -89,17 +91,20 @@ class FileOperations:
             key=key.decode(),
             size=size,
             type=_media_type(media_type.decode() or _guess_type(name.decode())),
-            name=_safe_name(name.decode()),
+            name=safe_name(name.decode()),
             created=now,
             expires=now + TICKET_SECONDS * 1000,
             address=author.charged_address,
             checksum=CHECKSUM_PENDING,
         )
         check_file(rule, size, record.type)
+        held = value_to_keep(author, database, key)
         if author.principal.is_visitor:
+            value_checks.Meter().add(rule, value, "write", held)
             self._check_visitor(author, database, rules, rule, value)
         if value:
-            value_checks.check(rule, to_text(value), "write", author.principal.is_visitor)
+            text = to_text(value) if held is None else merge(held, to_text(value))
+            value_checks.check(rule, text, "write", author.principal.is_visitor)
         freed = self.uploads.free_disk(size)
         self.files.check_room(size - freed)
         if record.address:
@@ -145,7 +150,6 @@ class FileOperations:
         self, author: Author, database: StoredDatabase, rules: Rules, rule: KeyRule, value: bytes
     ) -> None:
         """Check the limits that the later write must meet, and charge the ticket to a rate."""
-        value_checks.Meter().add(rule, value, "write")
         buckets = self.writer.buckets
         writes = [(rule, len(value))]
         buckets.spend_writes(database, rules, author.principal, writes, dry_run=True)
@@ -249,13 +253,3 @@ def _media_type(declared: str) -> str:
     if not _MEDIA_TYPE.fullmatch(media_type):
         raise wrong_parameters("`type` must be a media type, such as image/png")
     return media_type
-
-
-def _safe_name(declared: str) -> str:
-    """Return a name under which a file can be saved. An end user has chosen the declared name, so
-    refusing it would not help the application."""
-    name = _NOT_IN_NAMES.sub("_", declared).encode() or b"file"
-    if len(name) <= MAX_NAME:
-        return name.decode()
-    parts = name[: MAX_NAME - _MAX_EXTENSION], name[-_MAX_EXTENSION:]
-    return "".join(part.decode(errors="ignore") for part in parts)

@@ -67,14 +67,15 @@ class Core(Protocol):
 def fast_database(pipeline: Core, session: Session) -> StoredDatabase | None:
     """Return the database of a session if it may use a fast path there; else None.
 
-    The fast paths are off in ``$admin``, in a database with rules, validators or links, for a
-    session with its own read or write concern, and until the node has caught up after its start.
+    The fast paths are off in ``$admin``, in a database with rules, validators, links or files,
+    for a session with its own read or write concern, and until the node has caught up after its
+    start.
     """
     database = session.identity.database
     validated = pipeline.validated
     if database is None or database.number == ADMIN_ID or session.has_concern:
         return None
-    if database.rules is not None or database.links is not None:
+    if database.rules is not None or database.links is not None or database.files.records:
         return None
     if validated and (b"" in validated or database.name in validated):
         return None

@@ -391,7 +391,7 @@ export class Database {
     return this.#watches.watchCall(name, args, callback, onError);
   }
 
-  /** Upload a file, and set a key to `options.value` plus the field `file`; returns its version.
+  /** Upload a file, and merge `options.value` and the field `file` into a key; returns its version.
    * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
    * It fails as `conflict` if this client uploads to the key again, or removes it, meanwhile.
    * @param {string} key @param {Blob} file @param {UploadOptions} [options]

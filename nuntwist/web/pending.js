@@ -241,11 +241,23 @@ export class Pending {
       const given = fields.settable?.includes(name) && fieldAt(value, name);
       if (isTime ? Number.isInteger(given) : typeof given === "string") continue;
       const old = fieldAt(before, name);
-      const field = old !== undefined ? old : isTime ? operation.time : initial;
+      const kept = old !== undefined ? old : isTime ? operation.time : initial;
+      const field = name === "file" ? fileAfter(kept, operation) : kept;
       written = withField(written, name.split("."), field);
     }
     return written;
   }
+}
+
+/** Predict the field `file` after an operation that may remove, rename or move a file.
+ * @param {any} current @param {Operation} operation */
+function fileAfter(current, { op, value }) {
+  const given = value?.file;
+  if (given === null && op === "merge") return null;
+  if (!isObject(given) || "receipt" in given) return current;
+  if (!current) return given.id ? given : current;
+  const isRenamed = "name" in given && (given.id ?? current.id) === current.id;
+  return isRenamed ? { ...current, name: given.name } : current;
 }
 
 /** The unfinished updates of one key. `last` is fulfilled when the last of them finishes.

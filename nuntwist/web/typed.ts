@@ -116,16 +116,20 @@ export type WatchedValue<S, K, Missing = undefined> = K extends `${string}*`
 
 type TypedOperation<S, K> = Omit<Options, "signal"> & { key: KnownKey<S, K> } & (
     | { op?: "set"; value: Accepted<S, K> }
-    | { op: "merge"; value: StrictPatch<Accepted<S, K>> }
+    | { op: "merge"; value: KeyPatch<S, K> }
     | { op: "increment"; key: CounterKey<S, K>; by?: number }
     | { op: "remove" | "check" }
   );
 
 /** `K`, if the values of such keys have a file. */
 export type FileKey<S, K> = "file" extends keyof StoredValue<S, K> ? KnownKey<S, K> : never;
-type UploadArguments<Value> = {} extends Value
-  ? [options?: Omit<UploadOptions, "value"> & { value?: Value }]
-  : [options: Omit<UploadOptions, "value"> & { value: Value }];
+/** A merge patch for the key `K`, which may also remove, rename or move a file. */
+type KeyPatch<S, K> = "file" extends keyof StoredValue<S, K>
+  ? StrictPatch<Accepted<S, K>> &
+      ("file" extends keyof Accepted<S, K>
+        ? unknown
+        : { file?: { id?: string; name?: string } | null })
+  : StrictPatch<Accepted<S, K>>;
 
 type Abortable = Pick<Options, "signal">;
 type Signature<S, Name> = Part<Part<S, "functions">, Name>;
@@ -168,14 +172,14 @@ interface TypedMethods<S> {
    * version. */
   merge<K extends string>(
     key: KnownKey<S, K>,
-    value: StrictPatch<Accepted<S, K>>,
+    value: KeyPatch<S, K>,
     options?: Options,
   ): Promise<string>;
-  /** Upload a file, and set its key; returns the key's version. */
+  /** Upload a file, and merge `value` into its key; returns the key's version. */
   upload<K extends string>(
     key: FileKey<S, K>,
     file: Blob,
-    ...rest: UploadArguments<Accepted<S, K>>
+    options?: Omit<UploadOptions, "value"> & { value?: StrictPatch<Accepted<S, K>> },
   ): Promise<string>;
   /** A URL of a key's file, which works for one to two hours. */
   fileUrl<K extends string>(key: FileKey<S, K>, options?: Abortable): Promise<string>;

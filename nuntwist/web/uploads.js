@@ -159,7 +159,7 @@ export class Uploads {
         if (transfer.signal.aborted) return;
         // From here on, the session keeps later calls behind this one.
         leave();
-        const write = { ...conditions, value: { ...value, file: { receipt } } };
+        const write = { ...conditions, value: { ...value, file: { receipt, merge: true } } };
         resolve((await request("set", write, signal)).version);
       };
       this.#supersede(key);

@@ -147,7 +147,7 @@ class Context(ReadContext):
         compute = KINDS["merge"].compute
         assert compute is not None
         merged = compute(self._read(name), Write("json", "merge", name, bytes(patch)))
-        self._set(name, merged, options, keep_ttl=True)
+        self._set(name, merged, options, keep_ttl=True, patch=bytes(patch))
 
     def remove(self, key: str, **options: Unpack[Conditions]) -> None:
         """Remove a key, if it exists."""
@@ -299,7 +299,14 @@ class Context(ReadContext):
             if entry is None or version_of(entry).decode() != options["if_version"]:
                 raise CommandError(NOT_MET)
 
-    def _set(self, key: bytes, text: bytes, options: WriteOptions, keep_ttl: bool) -> None:
+    def _set(
+        self,
+        key: bytes,
+        text: bytes,
+        options: WriteOptions,
+        keep_ttl: bool,
+        patch: bytes | None = None,
+    ) -> None:
         if keep_ttl and self._policy.allows(Action.READ, key):
             keep_ttl = self._exists(key)
         write = StagedSet(
@@ -311,6 +318,7 @@ class Context(ReadContext):
             ephemeral=bool(options.get("ephemeral")),
             keep_ttl=keep_ttl,
             owner=options.get("owner"),
+            patch=patch,
         )
         self._stage(write)
 

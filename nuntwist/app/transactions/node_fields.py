@@ -6,6 +6,7 @@ writes of the key would have if they were made one by one.
 
 from __future__ import annotations
 
+from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.field_paths import first_obstacle, with_paths
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
@@ -13,6 +14,7 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.files import FILE_FIELD
 from nuntwist.database.json_values import parsed, plain_field
 from nuntwist.errors import CommandError, ErrorKind, UsageError
+from nuntwist.operations.writes.attachments import file_field
 from nuntwist.operations.writes.plan import Author
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
@@ -29,11 +31,14 @@ def carry_node_fields(
     rule = None if rules is None else rules.of_key(write.key)
     if write.owner is not None and (rule is None or rule.owner is None):
         raise UsageError("the option `owner` needs a template with `owner`", write.key.decode())
-    if rule is None or not rule.node_fields:
-        return
     stored = database.value(write.key)
     if earlier is not None and stored is not None:
         write.recreates = not isinstance(earlier, StagedSet) or earlier.recreates
+    if (rule and rule.file) or (database.files.records and database.file_of(write.key)):
+        is_readable = author.policy.allows(Action.READ, write.key)
+        _carry_file(write, earlier, stored if is_readable else None)
+    if rule is None or not rule.node_fields:
+        return
     is_limited = isinstance(author.policy, VisitorPolicy)
     if is_limited and (write.recreates or write.owner is not None):
         # The rules see only an update, which must not let a visitor take over the key.
@@ -52,15 +57,36 @@ def carry_node_fields(
         write.value = with_paths(text, fields)
 
 
+def _carry_file(write: StagedSet, earlier: Write | None, stored: bytes | None) -> None:
+    """Put the key's file into the staged value, so that the call can read it back and move it."""
+    text = write.value or b""
+    value = parsed(text)
+    if not isinstance(value, dict):
+        return
+    write.drops_file = isinstance(earlier, StagedSet) and earlier.drops_file
+    patch = {} if write.patch is None else parsed(write.patch)
+    before = file_field(stored if earlier is None else earlier.value)
+    if FILE_FIELD in patch:
+        file = patch[FILE_FIELD]
+        write.drops_file |= file is None
+        # Another file inherits nothing from the one that it replaces.
+        if (
+            isinstance(file, dict)
+            and isinstance(before, dict)
+            and not file.keys() & {"id", "receipt"}
+        ):
+            file = before | file
+        write.value = with_paths(text, {FILE_FIELD: file})
+    elif FILE_FIELD not in value and before is not None:
+        write.value = with_paths(text, {FILE_FIELD: before})
+
+
 def _omitted_fields(rule: KeyRule, before: bytes, text: bytes) -> dict[str, object]:
-    """Return the creation time and the file of the value ``before``, if ``text`` lacks them."""
-    fields: dict[str, object] = {}
-    if rule.created is not None and plain_field(text, rule.created) is None:
-        fields[rule.created] = plain_field(before, rule.created)
-    if rule.file is not None and FILE_FIELD not in parsed(text):
-        value = parsed(before)
-        fields[FILE_FIELD] = value.get(FILE_FIELD) if isinstance(value, dict) else None
-    return {path: field for path, field in fields.items() if field is not None}
+    """Return the creation time of the value ``before``, if ``text`` lacks it."""
+    if rule.created is None or plain_field(text, rule.created) is not None:
+        return {}
+    created = plain_field(before, rule.created)
+    return {} if created is None else {rule.created: created}
 
 
 def _owner(author: Author, rule: KeyRule, before: bytes | None, text: bytes) -> str | None:

@@ -22,7 +22,7 @@ from nuntwist.client.files.transfer import MAX_CHUNK_BYTES
 @database_option
 @token_option
 @json_option
-@click.option("--value", default="{}", help="The other fields of the value, as a JSON object")
+@click.option("--value", default="{}", help="Fields to merge into the value, as a JSON object")
 @click.option("--name", "file_name", help="The name for downloads, instead of that of FILE")
 @click.option("--type", "media_type", help="The media type, instead of a guess from the name")
 @click.option("--ttl-ms", type=click.IntRange(1), help="Remove the key after this time")
@@ -41,7 +41,7 @@ def upload(
     key: str,
     file: str,
 ) -> None:
-    """Upload FILE, or standard input for -, and set KEY to a value that has it."""
+    """Upload FILE, or standard input for -, as the file of KEY."""
     if not value.lstrip().startswith("{"):
         raise CliError("""--value must be a JSON object, such as '{"caption":"Rex"}'.""")
     fields = json_value(value)

@@ -13,13 +13,14 @@ from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import Timed, WriteOptions, params_of, require_object
 from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Caller, Driver
-from nuntwist.client.errors import Invalid, NuntwistError, Timeout
+from nuntwist.client.errors import Forbidden, Invalid, NuntwistError, Timeout
 from nuntwist.client.files.reader import AsyncFile, Location, StoredFile
 from nuntwist.client.files.source import Source
 from nuntwist.client.files.transfer import Transfer
 from nuntwist.client.files.uploads import Upload
 from nuntwist.client.requests import Kind, Reply, Request
 from nuntwist.client.values import decode, encode
+from nuntwist.client.values.unset import encode_patch
 
 RESUME_SECONDS: Final = 60.0
 """The least default timeout once a transfer has begun, so that it outlasts a restart."""
@@ -44,12 +45,13 @@ class FileCalls(Caller):
         on_progress: Callable[[int, int], object] | None = None,
         **options: Unpack[WriteOptions],
     ) -> str:
-        """Upload a file, then set a key to a value whose field ``file`` describes it. Return the
-        key's version. The upload resumes after a restart or a failover.
+        """Upload a file, then store it in the field ``file`` of a key, which keeps its other
+        fields. Return the key's version. The upload resumes after a restart or a failover.
 
         :param data: bytes, a ``pathlib.Path`` or a binary file object. A seekable file is sent from
             its beginning; any other is first copied to a temporary file.
-        :param value: the other fields of the value, as a dict or a model.
+        :param value: fields to merge into the value, as a dict or a model. They replace the value
+            if a visitor may not read the key.
         :param name: the name for downloads; by default that of the path or of the file object.
         :param type: the media type; by default it is guessed from the name.
         :param on_progress: called after each chunk with the bytes that the node has, and the size.
@@ -62,6 +64,11 @@ class FileCalls(Caller):
         text = encode({} if value is None else value)
         require_object("value", value, text)
         async with self._upload_to(key) as upload:
+            if value is not None and (patch := encode_patch(value)) != text:
+                # A new key needs the defaults of a model, but they must not replace stored fields.
+                with suppress(Forbidden):
+                    if (await self._call("get", {"key": key}, options, Kind.READ)).version:
+                        text = patch
             fields = json.decode(text, type=dict[str, Raw])
             fields.pop("file", None)
             timeout = self._transfer_timeout(options)
@@ -72,7 +79,7 @@ class FileCalls(Caller):
                 ticket = await self._driver.wait(request, self._timeout(options))
                 transfer = Transfer(self._driver, timeout, ticket.chunk_bytes, upload.check)
                 receipt = await transfer.upload(ticket.url, source, on_progress)
-            text = encode({**fields, "file": {"receipt": receipt}})
+            text = encode({**fields, "file": {"receipt": receipt, "merge": True}})
             params = {"key": key, "value": text, **params_of(options)}
             written = await self._driver.wait(partial(upload.write, params), timeout)
             return written.version or ""

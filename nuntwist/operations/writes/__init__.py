@@ -8,7 +8,7 @@
 - ``write_kinds``  ``set``, ``merge``, ``increment``, ``remove``: their rights and new values
 - ``conventions``  where the dialects differ on purpose
 - ``rule_checks``  the checks that the rules of a database add
-- ``attachments``  the field ``file``, which changes only by a receipt
+- ``attachments``  the field ``file``, and the moves of files between keys
 - ``growth``       limits the data that the end users at one IP address can add
 - ``validators``   the checks that plugins add
 - ``write_calls``  the operations that call the writer, and ``publish``

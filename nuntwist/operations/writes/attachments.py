@@ -1,30 +1,53 @@
-"""Decides the field ``file`` of a written value, for a key whose rule has the setting ``file``.
+"""Decides the field ``file`` of a written value.
 
-The field changes only if the write has ``file: {"receipt": ...}``. This holds for every author,
-because a function or a back end may store what a visitor has sent.
+A key gets a file by a receipt, or by a *move*: one request takes the file from its key and names it
+in another. A merge of null removes the file, and a new name renames it. Everything else in the
+field comes from the file's record. This holds for every author, because a function or a back end
+may store what a visitor has sent.
 """
 
 from __future__ import annotations
 
 import hmac
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
-from msgspec import structs
+from msgspec import MsgspecError, Struct, json, structs
 
+from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule
-from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FILE_FIELD, FileRecord
+from nuntwist.database.files import FILE_FIELD, FileRecord, named_file, safe_name
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.files.signatures import receipt_of
+from nuntwist.operations.writes.plan import Author, Plan
+from nuntwist.protocol.calls.requests import StagedSet, Write
+
+_HOW_TO_REMOVE: Final = 'to remove the file, `merge` {"file": null}'
+_FOREIGN: Final = (
+    "a file belongs to one key: upload it, or move it with a transaction that also takes it from"
+    " its key, which you must be allowed to read"
+)
+
+
+class _Receipt(Struct):
+    receipt: str
+    merge: bool
+
+
+class _Upload(Struct):
+    file: _Receipt
+
+
+_decode_upload: Final = json.Decoder(_Upload).decode
 
 
 class Attachment(NamedTuple):
     """The file of a planned value.
 
     :ivar field: what to store in the field ``file``.
-    :ivar used: if the write uses a receipt, the id of its object and the record to store.
+    :ivar used: if the file's record changes, the id of its object and the record to store.
     """
 
     field: object = None
@@ -47,47 +70,185 @@ def check_file(rule: KeyRule, size: int, media_type: str) -> None:
     raise CommandError(rule_error(rule, "write", reason, kind))
 
 
+def value_to_keep(author: Author, database: StoredDatabase, key: bytes) -> bytes | None:
+    """Return the stored object into which an upload merges; None if the upload sets the key."""
+    # The errors of a merge could reveal the stored fields.
+    if _is_hidden(author, key):
+        return None
+    held = database.value(key)
+    return held if held and isinstance(parsed(held), dict) else None
+
+
+def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Write:
+    """Convert the ``set`` that ends an upload to a ``merge``, if there are fields to keep.
+
+    The client cannot choose, because the key may be created or removed while it sends the bytes.
+    """
+    text = write.value or b""
+    is_plain_set = type(write) is Write and write.source == "json" and write.kind == "set"
+    if not is_plain_set or b'"receipt"' not in text:
+        return write
+    try:
+        file = _decode_upload(text).file
+    except (MsgspecError, ValueError, RecursionError):
+        return write
+    record = database.files.records.get(file.receipt.partition(".")[0])
+    is_upload = file.merge and record is not None and record.key.encode() == write.key
+    if is_upload and value_to_keep(author, database, write.key) is not None:
+        return structs.replace(write, kind="merge")
+    return write
+
+
 def attachment_of(
+    author: Author,
     database: StoredDatabase,
-    rule: KeyRule,
-    key: bytes,
+    plan: Plan,
+    write: Write,
     held: bytes | None,
     value: bytes,
     now: float,
-    recreates: bool,
-) -> Attachment:
-    """Return the file that a key has after a write.
+) -> Attachment | None:
+    """Return the file that a key has after a write; None if its field ``file`` is plain data. A
+    move is provisional until :func:`check_moves` has seen the whole request.
 
     :param held: the key's stored text; None if it has none.
     :param value: the text that the write would store.
     :param now: wall time in seconds since 1970.
-    :param recreates: whether the same call has removed the key first.
-    :raise CommandError: if the value has an invalid receipt, or names a file of another key.
+    :raise CommandError: if the value has an invalid receipt or name, names a file of another key,
+        or would lose the key's file by accident.
     """
-    current = _file_field(held)
-    given = _file_field(value)
-    if given is None and recreates:
+    key = write.key
+    rule = plan.key_rules.get(key)
+    current_id = database.file_of(key) if held and database.files.records else None
+    allows_files = rule is not None and rule.file is not None
+    if not (allows_files or current_id or _names_own_file(database, key, value)):
+        return None
+    is_merge = write.kind == "merge"
+    fields = parsed(write.value or b"") if is_merge else parsed(value)
+    if not isinstance(fields, dict):
+        if allows_files:
+            return Attachment()  # The rule refuses this value.
+        raise _refusal(rule, f"the value of a key with a file is an object; {_HOW_TO_REMOVE}")
+    is_dropped = isinstance(write, StagedSet) and (write.recreates or write.drops_file)
+    kept = Attachment(None if is_dropped else file_field(held))
+    if FILE_FIELD not in fields:
+        return kept
+    given = fields[FILE_FIELD]
+    if given is None:
+        if current_id and not (is_merge or is_dropped):
+            if _is_hidden(author, key):
+                # As for an unmet condition, the refusal comes last and gives no reason.
+                plan.allowed[key] = False
+                return kept
+            reason = f"the key has a file: to keep it, omit the field `file`; {_HOW_TO_REMOVE}"
+            raise _refusal(rule, reason)
         return Attachment()
-    if given is None or given == current:
-        return Attachment(current)
-    if isinstance(given, dict) and "receipt" in given:
-        return _redeem(database, rule, key, str(given["receipt"]), now)
-    # A client may send back a value that it has read before the file was replaced.
-    record = database.files.records.get(str(given.get("id"))) if isinstance(given, dict) else None
-    if held is None or record is None or record.expires or record.key.encode() != key:
-        reason = "the field `file` changes only by an upload, and a file belongs to one key"
-        raise CommandError(rule_error(rule, "write", reason, ErrorKind.INVALID, path="/file"))
-    return Attachment(current)
+    if isinstance(given, dict):
+        if "receipt" in given and rule is not None:
+            return _redeem(database, rule, key, given, now)
+        can_rename = current_id and not is_dropped and not _is_hidden(author, key)
+        if "id" not in given and not can_rename and given != kept.field:
+            raise _refusal(rule, "the key has no file that you may read: upload one")
+        file_id = str(given.get("id", current_id))
+        if file_id == current_id or _may_take(author, database, plan, file_id, now):
+            stored = database.files.records[file_id]
+            record = structs.replace(_renamed(rule, stored, given), key=key.decode())
+            return Attachment(
+                record.field(file_id), None if record == stored else (file_id, record)
+            )
+        # A client may send back a value that it has read before the file was replaced.
+        if held is not None and _names_own_file(database, key, value):
+            return kept
+    if given != kept.field:
+        raise _refusal(rule, _FOREIGN)
+    return kept
 
 
-def _file_field(text: bytes | None) -> object:
+def check_moves(database: StoredDatabase, plan: Plan) -> None:
+    """Check that each file that moves has left its key, for one key whose template allows it.
+
+    :raise CommandError: if not. ``plan.position`` is then that of the write which names the file.
+    """
+    positions = {key: position for position, key in enumerate(plan.allowed)}
+    named = {key: named_file(change.value or b"") for key, change in plan.changes.items()}
+    released = {
+        file_id for key in named if (file_id := database.file_of(key)) and file_id != named[key]
+    }
+    accepted = []
+    for file_id, record in plan.files:
+        key = record.key.encode()
+        if record.key != database.files.records[file_id].key:
+            plan.position = positions[key]
+            rule = plan.key_rules.get(key)
+            if file_id not in released:
+                if named_file(database.value(key) or b"") == file_id:
+                    continue  # This copy is from before the template allowed files, and stays one.
+                raise _refusal(rule, _FOREIGN)
+            _check_destination(rule, record)
+            released.remove(file_id)
+        accepted.append((file_id, record))
+    plan.files = accepted
+    # Where the field is plain data, a new mention of a file that no key keeps was meant as a move.
+    for key, file_id in named.items():
+        if file_id in released and named_file(database.value(key) or b"") != file_id:
+            plan.position = positions[key]
+            _check_destination(plan.key_rules.get(key), database.files.records[file_id])
+
+
+def file_field(text: bytes | None) -> object:
+    """Return the field ``file`` of a stored value; None if it has none."""
     value = parsed(text) if text else None
     return value.get(FILE_FIELD) if isinstance(value, dict) else None
 
 
+def _is_hidden(author: Author, key: bytes) -> bool:
+    return isinstance(author.policy, VisitorPolicy) and not author.policy.allows(Action.READ, key)
+
+
+def _check_destination(rule: KeyRule | None, record: FileRecord) -> None:
+    if rule is None:
+        raise _refusal(rule, "a file can move only to a key whose rules have the setting `file`")
+    check_file(rule, record.size, record.type)
+
+
+def _names_own_file(database: StoredDatabase, key: bytes, value: bytes) -> bool:
+    """Whether a value names a file that its key has, or was the last to have."""
+    records = database.files.records
+    record = records.get(named_file(value)) if records else None
+    return record is not None and not record.expires and record.key.encode() == key
+
+
+def _may_take(
+    author: Author, database: StoredDatabase, plan: Plan, file_id: str, now: float
+) -> bool:
+    """Whether a file belongs to a key of this request that the author may read."""
+    source = database.key_with_file(file_id)
+    if source is None or source not in plan.allowed or database.is_overdue(source, now):
+        return False
+    return author.policy.allows(Action.READ, source)
+
+
+def _renamed(rule: KeyRule | None, record: FileRecord, given: dict[str, Any]) -> FileRecord:
+    """Return a record with the name in the field ``given``, if that has one."""
+    name = given.get("name", record.name)
+    if not isinstance(name, str):
+        raise _refusal(rule, "`file.name` must be a string")
+    if unknown := given.keys() - {*record.field(""), "receipt", "merge"}:
+        reason = f"`file` has no field `{min(unknown):.40}`: store it beside `file`"
+        raise _refusal(rule, reason)
+    return structs.replace(record, name=safe_name(name))
+
+
+def _refusal(rule: KeyRule | None, reason: str) -> CommandError:
+    if rule is None:
+        return CommandError(reason.encode(), ErrorKind.INVALID)
+    return CommandError(rule_error(rule, "write", reason, ErrorKind.INVALID, path="/file"))
+
+
 def _redeem(
-    database: StoredDatabase, rule: KeyRule, key: bytes, receipt: str, now: float
+    database: StoredDatabase, rule: KeyRule, key: bytes, given: dict[str, Any], now: float
 ) -> Attachment:
+    receipt = str(given["receipt"])
     claim = receipt.rpartition(".")[0]
     file_id, _, checksum = claim.partition(".")
     record = database.files.records.get(file_id)
@@ -103,6 +264,8 @@ def _redeem(
         # The rules may have changed since the ticket was issued.
         check_file(rule, record.size, record.type)
         used = structs.replace(record, expires=0, checksum=checksum)
-        return Attachment(record.field(file_id), (file_id, used))
-    reason = f"the receipt {problem}: upload the file again"
-    raise CommandError(rule_error(rule, "write", reason, ErrorKind.INVALID, path="/file"))
+        # Beside an id, the name is that of the file which is being replaced.
+        if "id" not in given:
+            used = _renamed(rule, used, given)
+        return Attachment(used.field(file_id), (file_id, used))
+    raise _refusal(rule, f"the receipt {problem}: upload the file again")

@@ -86,7 +86,7 @@ class Plan(Struct, gc=False):
     :ivar allowed: for each key, False if its write is refused but the error is reported last, so as
         not to reveal whether an unreadable key exists.
     :ivar sizes: for each key, the value bytes to charge to a visitor's ``upload`` limit.
-    :ivar files: the id and the new record of each object whose receipt the writes use.
+    :ivar files: the id and the new record of each object that the writes attach, rename or move.
     :ivar is_counted: whether the writes have been charged to the visitor's rate limits.
     :ivar read: the total size of the old values that merges and increments have read.
     :ivar position: the position in the request of the write being checked, which an error reports;
@@ -99,7 +99,7 @@ class Plan(Struct, gc=False):
     allowed: dict[bytes, bool] = {}
     changes: dict[bytes, Change] = {}
     sizes: dict[bytes, int] = {}
-    files: tuple[tuple[str, FileRecord], ...] = ()
+    files: list[tuple[str, FileRecord]] = []
     read: int = 0
     is_counted: bool = False
     position: int | None = None

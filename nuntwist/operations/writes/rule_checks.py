@@ -23,7 +23,9 @@ from nuntwist.access.rules.visitor_policy import (
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.files import FILE_FIELD
+from nuntwist.database.json_values import parsed
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
+from nuntwist.operations.writes.attachments import Attachment
 from nuntwist.operations.writes.plan import Author, Plan
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import StagedSet, Write
@@ -112,15 +114,22 @@ def apply_rule(
     old: LogEntry | None,
     value: bytes | None,
     now: float,
-    file: object = None,
+    file: Attachment | None = None,
 ) -> bytes | None:
     """Check a value against its key's rule; return it with the fields that the node fills in: the
     owner, the creation time and counts.
 
     :param now: wall time in seconds since 1970.
-    :param file: the field ``file``, if the rule has that setting.
+    :param file: the key's file; None if the field ``file`` is plain data.
     :raise CommandError: if the value violates the rule.
     """
+    if file is not None and value is not None and (rule is None or rule.file is None):
+        # The file is from earlier rules, so the schema and the size limit do not expect its field.
+        if not isinstance(parsed(value), dict):
+            raise CommandError(b"the value of a key with a file is an object")
+        value = without_paths(value, [FILE_FIELD])
+        value = apply_rule(author, database, rule, write, old, value, now) or value
+        return value if file.field is None else with_paths(value, {FILE_FIELD: file.field})
     if rule is None or value is None:
         return value
     key = write.key
@@ -141,7 +150,7 @@ def apply_rule(
             rule, database, key, value, old, user, now, is_back_end=not is_limited
         )
         if rule.file is not None:
-            value = with_paths(value, {FILE_FIELD: file})
+            value = with_paths(value, {FILE_FIELD: None if file is None else file.field})
     if rule.array_filters and (error := value_checks.oversized_array(rule, key, value)):
         raise CommandError(error)
     return value

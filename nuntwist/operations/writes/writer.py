@@ -60,7 +60,7 @@ from nuntwist.database.versions import ANY_VERSION, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.links.registry import Sites
 from nuntwist.operations.writes import rule_checks
-from nuntwist.operations.writes.attachments import attachment_of
+from nuntwist.operations.writes.attachments import attachment_of, check_moves, resolve_upload
 from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
@@ -127,6 +127,8 @@ class Writer:
             return self._write(author, database, writes, Plan())
         if not database.key_index.is_complete:
             rule_checks.refuse_unsorted(author, rules, writes)
+        if database.files.records:
+            writes = [resolve_upload(author, database, write) for write in writes]
         key_rules = {write.key: rules.of_key(write.key) for write in writes}
         plan = Plan(rules, key_rules, is_counted=is_counted)
         result = self._write(author, database, writes, plan)
@@ -200,6 +202,8 @@ class Writer:
             plan.position = position
             if (conflict := self._plan(author, database, write, plan)) is not None:
                 return conflict
+        if len(writes) > 1 and database.files.records:
+            check_moves(database, plan)
         return None
 
     def _visitor_refusal(
@@ -266,9 +270,10 @@ class Writer:
             recreates = isinstance(write, StagedSet) and write.recreates
             kept = None if recreates else old
             file = None
-            if rule is not None and rule.file is not None and value is not None:
-                file, used = attachment_of(database, rule, key, held, value, now, recreates)
-                plan.files += (used,) if used else ()
+            if value is not None and (database.files.records or (rule and rule.file)):
+                file = attachment_of(author, database, plan, write, held, value, now)
+                if file is not None and file.used is not None:
+                    plan.files.append(file.used)
             checked = rule_checks.apply_rule(author, database, rule, write, kept, value, now, file)
             value = self.validators.run(author.principal, database, write, held, checked)
             if value is not checked:
@@ -281,7 +286,7 @@ class Writer:
         # author.
         if version is None:
             if plan.files:
-                return Error(ErrorKind.CONFLICT, b"a write with a receipt cannot go to an arbiter")
+                return Error(ErrorKind.CONFLICT, b"a change of a file cannot go to an arbiter")
             if old is None:  # The conflict creates the key with an empty value.
                 rule_checks.apply_rule(author, database, rule, write, old=None, value=b"", now=now)
                 self.validators.run(author.principal, database, write, None, b"")

@@ -68,10 +68,14 @@ class StagedSet(Write, gc=False):
 
     :ivar recreates: whether the call has removed the key first, so that nothing of it is kept.
     :ivar owner: the user for the field that the rules name with ``owner``; None for the usual one.
+    :ivar patch: the patch, if the call's last write of the key is a merge.
+    :ivar drops_file: whether a merge of the call has removed the key's stored file.
     """
 
     recreates: bool = False
     owner: str | None = None
+    patch: bytes | None = None
+    drops_file: bool = False
 
 
 class Transaction(Struct, array_like=True, tag=True):

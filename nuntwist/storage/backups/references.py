@@ -9,16 +9,16 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import IO, NamedTuple
 
-from msgspec import MsgspecError, Raw, json, structs
+from msgspec import MsgspecError, json, structs
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.files import (
-    FILE_FIELD,
     FILE_ID,
     FILE_PREFIX,
     FileRecord,
     named_file,
     record_key,
+    with_file,
 )
 from nuntwist.storage.backups import entries
 from nuntwist.storage.backups.format import DatabaseHead, Head, Piece, archive_of
@@ -112,8 +112,7 @@ def with_records_first(
         for entry in reading.entries(name):
             value = entry[VALUE] or b""
             if entry[KEY] in lost and named_file(value) == lost[entry[KEY]]:
-                fields = json.decode(value, type=dict[str, Raw])
-                yield (json.encode({**fields, FILE_FIELD: None}), *entry[1:])
+                yield (with_file(value, None), *entry[1:])
             elif not entry[KEY].startswith(FILE_PREFIX):
                 yield entry
 

@@ -83,6 +83,7 @@ from nuntwist.storage.backups.entries import (
     printable,
 )
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.backups.merged_files import MergedFiles
 from nuntwist.storage.backups.references import portable_record
 
 NEW = b"new"
@@ -203,6 +204,7 @@ class Restore:
         self._in_resolution: list[tuple[StoredDatabase, bytes]] = []
         self._lifetimes: list[tuple[StoredDatabase, LogEntry]] = []
         # For each merged key whose version had to be raised: its archived and its new version.
+        self._merged_files = MergedFiles(self._state)
         self._renumbered: dict[StoredDatabase, dict[bytes, tuple[int, int]]] = {}
         self._skipped_conflicts = 0
         self._target: StoredDatabase | None = None
@@ -384,7 +386,10 @@ class Restore:
             text = b"the file %b of %b is not stored, or has another size"
             raise CommandError(text % (file_id.encode(), printable(record.key.encode())))
         self._check_room(database, entry)
-        self._state.change(database, SET, entry[KEY], record.encode())
+        if database.name in self._catalogue.by_name:
+            self._merged_files.add_record(database, file_id, record)
+        else:
+            self._state.change(database, SET, entry[KEY], record.encode())
 
     def _check_room(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Raise CommandError if storing an entry would exceed the memory limit."""
@@ -423,7 +428,9 @@ class Restore:
             # An import may contain a key twice, so discard any version mapping from its first
             # occurrence.
             renumbered.pop(key, None)
-        self._state.change(database, SET, key, entry[VALUE], max(version, held + 1))
+        version = max(version, held + 1)
+        value = self._merged_files.value_for(database, key, entry[VALUE], version)
+        self._state.change(database, SET, key, value, version)
 
     def _set_if_missing(self, database: StoredDatabase, entry: LogEntry) -> None:
         key = entry[KEY]
@@ -447,9 +454,11 @@ class Restore:
             self.left_out.ended += 1
         else:
             self._check_room(database, entry)
+            version = max(entry[VERSION], 0)
+            value = self._merged_files.value_for(database, key, entry[VALUE], version)
             # Set the TTL together with the key. If the merge were interrupted in between, a second
             # merge would skip the existing key, which would then never expire.
-            changed = self._state.change(database, SET, key, entry[VALUE], max(entry[VERSION], 0))
+            changed = self._state.change(database, SET, key, value, version)
             expires = 0 if lifetime is None else lifetime.expires
             self._state.set_lifetime(database, changed, expires=expires, owner=b"")
             self._count += 1
@@ -491,6 +500,8 @@ class Restore:
         """
         with self._step():
             self._reader.finish()
+            if self._merged_files.is_waiting:
+                await self._scheduler.work(self._merged_files.finish(self._catalogue.by_id))
             # Restore expiry times only after all keys. Otherwise one that has already passed would
             # be processed before its key exists, and the key would never expire.
             if self._lifetimes:

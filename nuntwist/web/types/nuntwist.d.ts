@@ -239,7 +239,7 @@ export declare class Database {
      * @param {string} name @param {object} args @param {OnResult<T>} callback
      * @param {OnCallError} [onError] @returns {() => void} */
     watchCall<T = any>(name: string, args: object, callback: OnResult<T>, onError?: OnCallError): () => void;
-    /** Upload a file, and set a key to `options.value` plus the field `file`; returns its version.
+    /** Upload a file, and merge `options.value` and the field `file` into a key; returns its version.
      * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
      * It fails as `conflict` if this client uploads to the key again, or removes it, meanwhile.
      * @param {string} key @param {Blob} file @param {UploadOptions} [options]

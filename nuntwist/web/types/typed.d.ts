@@ -68,7 +68,7 @@ type TypedOperation<S, K> = Omit<Options, "signal"> & {
     value: Accepted<S, K>;
 } | {
     op: "merge";
-    value: StrictPatch<Accepted<S, K>>;
+    value: KeyPatch<S, K>;
 } | {
     op: "increment";
     key: CounterKey<S, K>;
@@ -78,11 +78,13 @@ type TypedOperation<S, K> = Omit<Options, "signal"> & {
 });
 /** `K`, if the values of such keys have a file. */
 export type FileKey<S, K> = "file" extends keyof StoredValue<S, K> ? KnownKey<S, K> : never;
-type UploadArguments<Value> = {} extends Value ? [options?: Omit<UploadOptions, "value"> & {
-    value?: Value;
-}] : [options: Omit<UploadOptions, "value"> & {
-    value: Value;
-}];
+/** A merge patch for the key `K`, which may also remove, rename or move a file. */
+type KeyPatch<S, K> = "file" extends keyof StoredValue<S, K> ? StrictPatch<Accepted<S, K>> & ("file" extends keyof Accepted<S, K> ? unknown : {
+    file?: {
+        id?: string;
+        name?: string;
+    } | null;
+}) : StrictPatch<Accepted<S, K>>;
 type Abortable = Pick<Options, "signal">;
 type Signature<S, Name> = Part<Part<S, "functions">, Name>;
 /** The names of the query functions. A schema without any has no `queries`. */
@@ -108,9 +110,11 @@ interface TypedMethods<S> {
     set<K extends string>(key: KnownKey<S, K>, value: Accepted<S, K>, options?: Options): Promise<string>;
     /** Merge fields into the object stored at a key, and keep its other fields; returns the key's new
      * version. */
-    merge<K extends string>(key: KnownKey<S, K>, value: StrictPatch<Accepted<S, K>>, options?: Options): Promise<string>;
-    /** Upload a file, and set its key; returns the key's version. */
-    upload<K extends string>(key: FileKey<S, K>, file: Blob, ...rest: UploadArguments<Accepted<S, K>>): Promise<string>;
+    merge<K extends string>(key: KnownKey<S, K>, value: KeyPatch<S, K>, options?: Options): Promise<string>;
+    /** Upload a file, and merge `value` into its key; returns the key's version. */
+    upload<K extends string>(key: FileKey<S, K>, file: Blob, options?: Omit<UploadOptions, "value"> & {
+        value?: StrictPatch<Accepted<S, K>>;
+    }): Promise<string>;
     /** A URL of a key's file, which works for one to two hours. */
     fileUrl<K extends string>(key: FileKey<S, K>, options?: Abortable): Promise<string>;
     /** Add to a whole number; returns the sum. */

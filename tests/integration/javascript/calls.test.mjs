@@ -170,3 +170,19 @@ test("useFileUrl follows the file of a key", async (t) => {
   await until(() => last().data === undefined);
   assert.deepEqual([sent("file_url").length, last().error], [2, undefined]);
 });
+
+test("an upload keeps the other fields, and a pending merge shows its file", async (t) => {
+  const { db } = await open(t);
+  await db.set("receipts/2", { note: "kept" });
+  await db.upload("receipts/2", new Blob(["a"]), { value: { total: 1 } });
+  let shown;
+  db.watch("receipts/*", (receipts) => (shown = receipts.get("receipts/2")));
+  await until(() => shown);
+  assert.deepEqual([shown.note, shown.total], ["kept", 1]);
+  for (const file of [{ name: "a.txt" }, null]) {
+    const merged = db.merge("receipts/2", { file });
+    await Promise.resolve();
+    assert.equal(shown.file?.name, file?.name);
+    await merged;
+  }
+});

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 from io import BytesIO
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import pytest
 from PIL import Image
@@ -21,6 +23,7 @@ from tests.support.processes.wire import create_with_rules
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
 RULES = "\n".join(blocks(GUIDE, "toml"))
+FUNCTIONS = "\n".join(blocks(GUIDE, "python"))
 CONTENT = random.Random(1).randbytes(3_000_000)
 COPIES = """
 from nuntwist.app import Response
@@ -41,7 +44,7 @@ async def copy_again(db) -> None:
 def test_the_guide_makes_a_thumbnail_and_routes_and_async_jobs_copy_files(tmp_path: Path) -> None:
     app = tmp_path / "app"
     app.mkdir()
-    (app / "functions.py").write_text(blocks(GUIDE, "python")[-1] + COPIES)
+    (app / "functions.py").write_text(FUNCTIONS + COPIES)
     (app / "rules.toml").write_text(RULES)
     photo = BytesIO()
     Image.frombytes("RGB", (1_000, 500), CONTENT).save(photo, "PNG")
@@ -104,3 +107,44 @@ def test_a_cancelled_task_frees_its_room_and_a_later_upload_wins(tmp_path: Path)
     with Process(tmp_path, variables={"NUN_MAX_FILES_SIZE": "6MiB"}) as node:
         create_with_rules(node, "d", "keys.a.file = {}")
         asyncio.run(scenario(f"http://127.0.0.1:{node.address('HTTP')[1]}"))
+
+
+def test_the_guide_has_a_trash_folder_attachments_and_shared_documents(tmp_path: Path) -> None:
+    app = tmp_path / "app"
+    app.mkdir()
+    (app / "functions.py").write_text(FUNCTIONS)
+    (app / "rules.toml").write_text(RULES)
+    node = TemporaryNode(tmp_path, app)
+    try:
+        with node.database("app") as db:
+            db.set_rules(RULES)
+            ann = db.visitor("ann")
+            path = f"{ann.user}/1"
+            ann.upload(
+                f"documents/{path}", b"text", value={"shared_with": [db.visitor("bob").user]}
+            )
+            ann.call("discard", {"id": "1"})
+            assert ann.get(f"documents/{path}") is None
+            assert ann.open_file(f"trash/{path}").read() == b"text"
+            ann.call("put_back", {"id": "1"})
+
+            def download_as(name: str) -> bytes:
+                headers = {"Authorization": f"Bearer {db.visitor_token(name)}"}
+                with urlopen(Request(f"{db.url}/shared/{path}", headers=headers)) as response:
+                    url = json.load(response)["url"]
+                with urlopen(db.url + url) as response:
+                    return bytes(response.read())
+
+            assert download_as("bob") == b"text"
+            with pytest.raises(HTTPError, match="403") as refusal:
+                download_as("cem")
+            refusal.value.close()
+
+            ann.set(f"reports/{path}", {})
+            for name in "ab":
+                ann.upload(f"attachments/{path}/{name}", b"text")
+            assert ann.get(f"reports/{path}") == {"attachments": 2}
+            ann.call("delete_report", {"id": "1"})
+            assert ann.get(f"attachments/{path}/a") is None
+    finally:
+        node.stop()

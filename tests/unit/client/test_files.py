@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from pydantic import BaseModel
 from twisted.internet.defer import CancelledError, Deferred
 from werkzeug.datastructures import FileStorage
 
@@ -67,6 +68,20 @@ def intercept(db: MemoryDatabase, *responses: bytes) -> None:
         return lambda: None
 
     driver.open_http = open_intercepted
+
+
+def test_an_upload_keeps_the_other_fields_even_if_a_model_has_defaults(db: MemoryDatabase) -> None:
+    class Post(BaseModel):
+        caption: str
+        likes: int = 0
+
+    db.upload("photo", b"a", value=Post(caption="first"))
+    assert db.get("photo")["likes"] == 0
+    db.merge("photo", {"likes": 3})
+    db.upload("photo", b"ab", value=Post(caption="second"))
+    db.upload("photo", b"abc")
+    stored = db.get("photo")
+    assert (stored["caption"], stored["likes"], stored["file"]["size"]) == ("second", 3, 3)
 
 
 def test_a_path_is_uploaded_and_read_at_any_position(db: MemoryDatabase, tmp_path: Path) -> None:

@@ -80,7 +80,8 @@ def test_the_field_changes_only_by_a_receipt(site: Site, way: str) -> None:
     assert file == {"id": file["id"], "size": 5, "type": "image/png", "name": "é.png"}
     assert "has been used" in write(site, way, "photos/1", value)
     assert "belongs to one key" in write(site, way, "photos/2", {"file": file})
-    for caption, fields in enumerate([{}, {"file": None}, {"file": file | {"type": "text/html"}}]):
+    assert "`merge`" in write(site, way, "photos/1", {"file": None})
+    for caption, fields in enumerate([{}, {"file": file | {"type": "text/html"}}]):
         write(site, way, "photos/1", {"caption": caption, **fields})
         stored = site.value("photos/1")
         assert (stored["caption"], stored["file"]) == (caption, file)
@@ -215,5 +216,5 @@ def test_a_second_field_cannot_bring_a_replaced_file_back(site: Site, name: str)
     site.set({"locked/1": uploaded(site.admin, key="locked/1")})
     replaced = json.dumps(site.value("locked/1")["file"])
     site.set({"locked/1": uploaded(site.admin, key="locked/1")})
-    command = f'set locked/1 {{"{name}":{replaced},"file":null}}'
+    command = f'set locked/1 {{"{name}":{replaced},"file":{replaced}}}'
     assert "a field twice" in site.node.admin("use-db d t").ask(command)
