@@ -23,7 +23,8 @@ from tests.support.processes.wire import create_with_rules
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
 RULES = "\n".join(blocks(GUIDE, "toml"))
-FUNCTIONS = "\n".join(blocks(GUIDE, "python"))
+FIRST_EXAMPLE, *OTHER_EXAMPLES = blocks(GUIDE, "python")
+FUNCTIONS = FIRST_EXAMPLE + "\n".join(OTHER_EXAMPLES).replace("app = App()", "")
 CONTENT = random.Random(1).randbytes(3_000_000)
 COPIES = """
 from nuntwist.app import Response
