@@ -234,3 +234,14 @@ def test_keys_and_files_follow_the_model(world: World, run: Run) -> None:
         else:
             rng.choice([world.swap, world.change_rules, world.fail_over])()
         world.compare()
+
+
+@pytest.mark.parametrize("world", [0], indirect=True)
+def test_a_merge_gives_back_a_file_that_a_later_key_releases(world: World, run: Run) -> None:
+    world.upload(KEYS[0])
+    world.upload(KEYS[1])
+    world.back_up(run)
+    world.swap()
+    succeed(run, "restore -d d --merge saved")
+    world.fields, world.files = world.saved
+    world.compare()
