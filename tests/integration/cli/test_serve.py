@@ -169,6 +169,25 @@ def test_serve_restarts_its_processes_and_only_warns_of_unfit_values(folder: Pat
         assert ann.photo() == "sunrise"
 
 
+def test_one_command_restores_keys_files_and_accounts_on_a_new_volume(folder: Path) -> None:
+    log = folder.with_name("log")
+    data = folder.with_name("data")
+    (port,) = free_ports(1)
+    ann = Visitor(port)
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", folder)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(data)}
+    nun_db = ("env", *map("=".join, variables.items()), *NUN_DB)
+    with served(Mail) as mail, serving(log, *command, **variables, ACCOUNTS_MAIL=f"smtp://{mail}"):
+        ann.sign_in()
+        ann.photo(upload="sunrise")
+        run(*nun_db, "backup-app", data / "backup")
+    lost = data.rename(folder.with_name("lost"))
+    shutil.copytree(lost / "backup", data / "backup")
+    with serving(log, *command, **variables, ACCOUNTS_MAIL="smtp://mail.test"):
+        run(*nun_db, "restore-app", "--force", data / "backup")
+        assert ann.photo() == "sunrise"
+
+
 @pytest.fixture
 def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, ...]]:
     """The command of a Podman with its own storage, where Debian stands in for Python's image."""

@@ -52,6 +52,16 @@ def test_a_backup_has_the_committed_data(run: Run, server: sqlite3.Connection) -
     assert restored() == ("s3cret", [("ann",), ("ben",)])
 
 
+@pytest.mark.usefixtures("server")
+def test_a_backup_needs_no_temporary_directory(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    before = set(os.listdir("data"))
+    with monkeypatch.context() as patch:
+        patch.setattr("tempfile.tempdir", None)
+        patch.setattr("tempfile._candidate_tempdir_list", list)
+        assert run("accounts", "backup", "new.zip", ACCOUNTS_DATA="data").status == 0
+    assert set(os.listdir("data")) == before
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
 @pytest.mark.usefixtures("server")
 def test_root_restores_for_the_owner_of_the_directory(run: Run) -> None:
