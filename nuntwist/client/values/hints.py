@@ -209,11 +209,6 @@ class Survey:
             self._visit_metadata(field.metadata, place)
             self._visit(field.annotation, place)
             self._visit_default(field.default, place)
-            # SQLModel passes this option of Pydantic 1 on to Pydantic 2, which only records it.
-            has_regex = getattr(field, "_attributes_set", {}).get("regex")
-            if has_regex and not any(getattr(item, "pattern", None) for item in field.metadata):
-                advice = "use Annotated[str, StringConstraints(pattern=...)]"
-                self._unenforced.append(f"`regex`{place}; {advice}")
 
     def _visit_configuration(self, kind: Any) -> None:
         decorators = getattr(kind, "__pydantic_decorators__", None)

@@ -2,10 +2,9 @@
 
 import json
 from datetime import date
-from typing import Annotated, Any
+from typing import Any
 
 import pytest
-from pydantic import StringConstraints
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from nuntwist.app import App, Context, Id
@@ -82,16 +81,3 @@ def test_a_model_with_a_cycle_of_relationships_is_passed_to_a_job() -> None:
     team = Team(players=[Player(name="ann")])
     text = Function(enrol, is_job=True).arguments.encode({"player": team.players[0]})
     assert json.loads(text) == {"player": {"name": "ann"}}
-
-
-def test_the_regex_that_sqlmodel_ignores_is_refused_with_a_remedy() -> None:
-    class Unchecked(SQLModel):
-        code: str = Field(regex="^a$")
-
-    class Checked(SQLModel):
-        code: Annotated[str, StringConstraints(pattern="^a$")] = Field(index=True)
-
-    with pytest.raises(TypeError, match=r"`regex` in Unchecked\.code.*StringConstraints"):
-        decode("key", encode({"code": "b"}), Unchecked)
-    with pytest.raises(Invalid, match="should match pattern"):
-        decode("key", encode({"code": "b"}), Checked)
