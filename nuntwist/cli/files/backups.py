@@ -19,7 +19,7 @@ from typing import Final
 
 from nuntwist.base.checksum import Checksum
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
-from nuntwist.cli.files.backup_folder import BackupFolder, is_intact
+from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intact
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NuntwistError, counted
 from nuntwist.storage.backups.references import Reference, References
@@ -155,8 +155,8 @@ class FileRestore:
         if missing and not self.allow_missing:
             raise CliError(
                 f"Neither the node nor the backup has {counted(len(missing), 'file')} intact, so no"
-                " key was changed. Name the backup's folder with --files, or add"
-                " --allow-missing-files."
+                f" key was changed. Put an intact {FOLDER_NAME} beside the archive, name one with"
+                " `restore --files`, or add --allow-missing-files."
             )
         if missing:
             remark("These keys get no file: their field file is set to null.")

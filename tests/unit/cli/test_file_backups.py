@@ -105,6 +105,8 @@ def test_a_missing_object_is_named_and_stops_a_restore(
         result = run(*command)
         assert result.status == 1
         assert f"missing: file {file_id} of photos/1 in d" in result.err
+    # The advice must also suit restore-app, which has no option --files.
+    assert "intact nun-backup-files beside" in run(*B, "restore", "x").err
     assert "is not stored" in restore(fresh.admin(), backup(node))[0]
     assert b"d" not in fresh.node.catalogue.by_name
     assert run(*B, "restore", "--allow-missing-files", "x").status == 0
