@@ -98,6 +98,7 @@ NOT_ADMIN: Final = Error(ErrorKind.FORBIDDEN, b"Not auth")
 DENIED: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "denied")
 SECURE_KEY: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "secure_key")
 INTERNAL: Final = Error(ErrorKind.INTERNAL, b"internal error: see the log of the node")
+NOT_MET: Final = Error(ErrorKind.CONFLICT, b"the key does not meet the condition of the write")
 NO_PRIMARY: Final = Error(ErrorKind.UNAVAILABLE, b"no primary", retry=True)
 NOT_PRIMARY: Final = Error(ErrorKind.UNAVAILABLE, b"not primary", retry=True)
 NOT_CAUGHT_UP: Final = Error(

@@ -17,14 +17,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from twisted.internet.defer import Deferred
 from twisted.plugin import getPlugins
 from zope.interface import Attribute, Interface
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch, LogEntry, Position
 from nuntwist.errors import StartError
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 An *application* is the server code of one database. docs/guide/functions.md has examples.
 
 - ``application``    ``App``, whose decorators declare the functions
+- ``loading``        imports ``functions.py``
 - ``signatures/``    checks arguments and filters results by a function's type hints
 - ``transactions/``  functions that clients call, and their ``Context``
 - ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
@@ -12,16 +13,34 @@ An *application* is the server code of one database. docs/guide/functions.md has
 - ``plugins/``       the commands and the change listeners of plugins
 
 Read ``application`` first, then ``transactions/``.
+
+The application process imports this package too. To keep that process small, the exported classes
+import the node's sessions and operations only for type checking.
 """
 
+from typing import TYPE_CHECKING
+
 from nuntwist.app.application import App
-from nuntwist.app.execution.database import Database, JobDatabase
+from nuntwist.app.execution.database import Database
 from nuntwist.app.queries.context import QueryContext
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.app.signatures.arguments import Id
 from nuntwist.app.transactions.context import Context
 from nuntwist.app.transactions.read_context import ReadContext
 from nuntwist.operations.plugin_types import Refused
+
+if TYPE_CHECKING:
+    from nuntwist.app.execution.async_database import JobDatabase
+else:
+
+    def __getattr__(name: str) -> object:
+        # This class loads Autobahn and OpenSSL, which most application processes do not need.
+        if name != "JobDatabase":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from nuntwist.app.execution.async_database import JobDatabase
+
+        return JobDatabase
+
 
 __all__ = [
     "App",

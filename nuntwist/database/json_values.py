@@ -18,9 +18,10 @@ from typing import Annotated, Any, Final, TypedDict
 
 from msgspec import Meta, MsgspecError, Raw, Struct, defstruct, json
 
+from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, LogEntry
 from nuntwist.database.database import CONNECTIONS_KEY, is_secret
-from nuntwist.errors import CommandError
+from nuntwist.errors import CommandError, ErrorKind
 
 EMPTY: Final = b"<Empty>"
 """What the classic dialect shows for a missing key. A string with this text is stored quoted."""
@@ -313,3 +314,9 @@ def version_of(entry: LogEntry) -> bytes:
         # `$connections` is local to each node and not logged, so its value serves as its version.
         return b"0-%b" % (entry[VALUE] or b"")
     return b"%d-%x" % (entry[INDEX], entry[STAMP] or entry[VERSION])
+
+
+def check_length(limits: Limits, pattern: bytes) -> None:
+    """Raise CommandError if a key or a pattern is too long."""
+    if len(pattern) > limits.key:
+        raise CommandError(b"key too long: the limit is %d bytes" % limits.key, ErrorKind.TOO_LARGE)

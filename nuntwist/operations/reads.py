@@ -14,7 +14,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, is_secret
-from nuntwist.database.json_values import HIDDEN
+from nuntwist.database.json_values import HIDDEN, check_length
 from nuntwist.database.queries.field_index import MAX_STRING, sort_key
 from nuntwist.database.queries.listing import Listing
 from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
@@ -127,12 +127,6 @@ class Reads:
                 size += _EACH + len(entry[KEY]) + len(entry[VALUE] or b"")
         last = names[taken - 1] if taken < len(names) else None
         return Entries(entries, levels, last, position)
-
-
-def check_length(limits: Limits, pattern: bytes) -> None:
-    """Raise CommandError if a key or a pattern is too long."""
-    if len(pattern) > limits.key:
-        raise CommandError(b"key too long: the limit is %d bytes" % limits.key, ErrorKind.TOO_LARGE)
 
 
 def check_pattern(limits: Limits, session: Session, pattern: bytes) -> None:

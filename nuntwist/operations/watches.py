@@ -20,6 +20,7 @@ from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.limits import Limits
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.json_values import check_length
 from nuntwist.database.queries.query import Query
 from nuntwist.database.ranges import intersection
 from nuntwist.errors import (
@@ -32,13 +33,7 @@ from nuntwist.errors import (
     shorten,
 )
 from nuntwist.operations.common import selected
-from nuntwist.operations.reads import (
-    ban_keys,
-    check_length,
-    check_pattern,
-    check_query,
-    has_had_rights,
-)
+from nuntwist.operations.reads import ban_keys, check_pattern, check_query, has_had_rights
 from nuntwist.pipeline.batches import Batches
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Watching

@@ -16,10 +16,11 @@ A start that fails raises StartError with one sentence for the operator.
 In reading order:
 
 - ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
-- ``process`` keeps an application's threads and forks from delaying name resolution and the exit.
+- ``process`` keeps an application's threads and forks from delaying the exit, and ``resolver``
+  from delaying name resolution.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
-- ``application`` loads the functions of an application's folder.
+- ``application`` turns an application's folder into a plugin.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to
   ``nun-db dev`` or to a pytest fixture.

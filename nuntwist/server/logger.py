@@ -33,7 +33,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.logger import (
     FilteringLogObserver,
@@ -48,9 +48,11 @@ from twisted.logger import (
 from twisted.python.failure import Failure
 from zope.interface import implementer, provider
 
-from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import LogThrottle
-from nuntwist.config import NodeConfig
+
+if TYPE_CHECKING:
+    from nuntwist.base.clock import IClock
+    from nuntwist.config import NodeConfig
 
 AUDIT = "nuntwist.audit"
 """The namespace of audit events: logins and what admins do (:mod:`nuntwist.sessions.audit`)."""

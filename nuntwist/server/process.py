@@ -1,5 +1,5 @@
 """Process-wide setup for a node that runs as its own program. It keeps an application's threads and
-child processes from blocking DNS look-ups, the node's exit, or its restart."""
+child processes from blocking the node's exit or its restart."""
 
 from __future__ import annotations
 
@@ -11,28 +11,12 @@ import signal
 import sys
 import threading
 import time
-from functools import cache, partial
+from functools import cache
 from typing import Any, Final, NoReturn
 
-# Twisted has no public name for its default resolver.
-from twisted.internet._resolver import GAIResolver
-from twisted.python.threadpool import ThreadPool
-
-RESOLVER_THREADS: Final = 10
+CHANNEL: Final = 3
+"""The file descriptor of a child's connection to its parent. Further ones follow it."""
 PARENT_CHECK_SECONDS: Final = 0.1
-
-
-def resolve_in_own_threads(reactor: Any) -> None:
-    """Run DNS look-ups in their own thread pool, because an application can fill the reactor's pool
-    with ``deferToThread``."""
-    if not isinstance(getattr(reactor, "nameResolver", None), GAIResolver):
-        return
-    pool: Any = ThreadPool(0, RESOLVER_THREADS, "resolving")
-    # Use daemon threads and never stop the pool, because stopping it could hang on a name server
-    # that does not respond.
-    pool.threadFactory = partial(threading.Thread, daemon=True)
-    pool.start()
-    reactor.installNameResolver(GAIResolver(reactor, lambda: pool))
 
 
 @cache

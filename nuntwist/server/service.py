@@ -81,7 +81,7 @@ from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.logger import AuditFile
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
-from nuntwist.server.process import end_forks_with_their_parent, exit_now, resolve_in_own_threads
+from nuntwist.server.process import end_forks_with_their_parent, exit_now
 from nuntwist.server.ready_notice import ReadyNotice
 from nuntwist.server.replicas import (
     WORKER_TIMEOUT_MS,
@@ -91,6 +91,7 @@ from nuntwist.server.replicas import (
     World,
     real_world,
 )
+from nuntwist.server.resolver import resolve_in_own_threads
 from nuntwist.server.slow_steps import SlowSteps
 from nuntwist.server.workers.cleaning import clean_workers_too
 from nuntwist.server.workers.fresh_sessions import FreshSessions

@@ -213,3 +213,23 @@ sys.exit(" ".join({"allauth", "django", "waitress"} & set(sys.modules)) or None)
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout.count("Usage:") == 2
+
+
+def test_the_application_process_imports_no_networking_and_no_operations_of_the_node() -> None:
+    """These modules would raise the memory of each application process by more than half."""
+    code = "import sys, nuntwist.server.app_process.child; print(*sys.modules)"
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True)
+    unwanted = {
+        "OpenSSL",
+        "autobahn",
+        "cryptography",
+        "jwt",
+        "twisted.internet.defer",
+        "nuntwist.commit",
+        "nuntwist.config",
+        "nuntwist.operations.reads",
+        "nuntwist.pipeline",
+        "nuntwist.sessions",
+        "nuntwist.storage",
+    }
+    assert unwanted.intersection(output.split()) == set()

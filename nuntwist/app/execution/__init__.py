@@ -1,6 +1,7 @@
 """Runs the code that may wait: the jobs and the routes of an application.
 
 - ``database``         the ``db`` that a job or a route gets
+- ``async_database``   the ``db`` of an ``async`` job
 - ``queue``            chooses the job or the request that starts next
 - ``scheduling``       ``db.schedule`` and ``db.cancel``
 - ``executor``         the interface for running plain ``def`` functions

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.app.execution.database import Database
-from nuntwist.operations.in_process.local_driver import LocalDriver
+
+if TYPE_CHECKING:
+    from nuntwist.operations.in_process.local_driver import LocalDriver
 
 MAX_ABANDONED: Final = 64
 """A function is not started while this many of its threads have outlived their runs."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.app.execution.database import JobDatabase
+from nuntwist.app.execution.async_database import JobDatabase
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed, Task
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job

@@ -5,21 +5,23 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from twisted.internet.defer import Deferred
-
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules.lookups import Lookup
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.app.transactions.read_context import ReadContext
-from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.database.json_values import key_of, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END, NEXT, clip, common_prefix, range_of
 from nuntwist.errors import SORTING, CommandError, ErrorKind, UsageError
-from nuntwist.operations.reads import Reads
-from nuntwist.sessions.changes.query_results import ReadSet
-from nuntwist.sessions.session import Session
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+    from nuntwist.operations.reads import Reads
+    from nuntwist.sessions.changes.query_results import ReadSet
+    from nuntwist.sessions.session import Session
 
 MAX_INDEX_WORK: Final = 5_000
 """How much one run may spend on building small indexes, in the units of ``IndexCache.total_work``;
@@ -132,7 +134,7 @@ class QueryContext(ReadContext):
                 raise
             self._recording.is_temporary = True
             self._staged.abort(error.error)
-        if isinstance(selection, Deferred):
+        if not isinstance(selection, Selection):
             self._recording.index_built = selection
             self._staged.abort(SORTING)
         return selection

@@ -5,16 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 from secrets import token_hex
-from typing import Any, Final, TypedDict, Unpack
-
-from twisted.internet.defer import Deferred
+from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 
 from nuntwist.access.policy import Action, Principal
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.transactions.generated_keys import GENERATOR
 from nuntwist.app.transactions.read_context import MAX_READS, ReadContext
-from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.calls.options import require_object
 from nuntwist.client.values import encode
@@ -22,12 +19,14 @@ from nuntwist.client.values.unset import encode_patch
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, version_of
 from nuntwist.database.queries.query import Selection
-from nuntwist.errors import CommandError, Error, ErrorKind, UsageError
-from nuntwist.operations.reads import Reads
-from nuntwist.operations.writes.conditions import NOT_MET
+from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Write
-from nuntwist.sessions.session import Session
+
+if TYPE_CHECKING:
+    from nuntwist.app.transactions.staged_writes import StagedWrites
+    from nuntwist.operations.reads import Reads
+    from nuntwist.sessions.session import Session
 
 REPEAT_MS: Final = 100
 """The milliseconds after which a client should retry a call that failed because an index was still
@@ -276,7 +275,7 @@ class Context(ReadContext):
 
     def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
         selection = self._find_index(pattern, params, keys_at_once=MAX_READS)
-        if isinstance(selection, Deferred):
+        if not isinstance(selection, Selection):
             # The index is built in the background. Ignore the failure of a build that exceeds a
             # limit, because the retry of this call gets the same error.
             selection.addErrback(lambda failure: failure.trap(CommandError))

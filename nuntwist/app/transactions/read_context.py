@@ -5,27 +5,29 @@ from __future__ import annotations
 import builtins
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, Final, NoReturn, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Unpack, overload
 
 from msgspec import Raw, json
-from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules.parser import rules_of
-from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.client.calls.options import Query, Range, params_of
 from nuntwist.client.database import Entries
 from nuntwist.client.values import decode
 from nuntwist.client.watches import T
-from nuntwist.database.json_values import key_of, parsed, to_json
+from nuntwist.database.json_values import check_length, key_of, parsed, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import Error, ErrorKind, UsageError
-from nuntwist.operations.common import selected
-from nuntwist.operations.reads import Reads, check_length
 from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
-from nuntwist.sessions.session import Session
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+    from nuntwist.operations.reads import Reads
+    from nuntwist.sessions.session import Session
 
 MAX_READS: Final = 10_000
 """The maximum number of keys that one call may read. If a query needs an index that does not exist
@@ -47,7 +49,7 @@ class ReadContext:
     def __init__(self, reads: Reads, session: Session, staged: StagedWrites) -> None:
         self._reads = reads
         self._session = session
-        self._database = selected(session)
+        self._database = staged.database
         self._staged = staged
         self._policy = staged.author.policy
         self._read_keys = 0

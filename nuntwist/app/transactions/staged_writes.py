@@ -36,6 +36,7 @@ class StagedWrites:
     """Buffers the writes of one call until it returns. Reads within the call see these writes.
 
     :param may_write: False for a command that only reads.
+    :ivar database: the database of the call.
     :ivar author: the identity and the rights with which the call writes, which may exceed those of
         the session.
     :ivar job_run: the run of a job that has made the call, if one has.
@@ -51,6 +52,7 @@ class StagedWrites:
         self._may_write = may_write
         self._reads = reads
         self._session = session
+        self.database = selected(session)
         self.author = author
         self.job_run = session.identity.job_run
 
@@ -75,7 +77,7 @@ class StagedWrites:
             raise TypeError("a command with the right r cannot write")
         earlier = self.writes.get(write.key)
         if isinstance(write, StagedSet):
-            carry_node_fields(self.author, selected(self._session), write, earlier)
+            carry_node_fields(self.author, self.database, write, earlier)
         if write.keep_ttl and earlier is not None:
             write.keep_ttl = earlier.keep_ttl
             write.ephemeral |= earlier.ephemeral
@@ -94,7 +96,7 @@ class StagedWrites:
         # The response may reveal whether the key exists. Reading the key holds the response back
         # until the key's last write can no longer be lost.
         self._reads.get(self._session, name)
-        exists = selected(self._session).value(name) is not None
+        exists = self.database.value(name) is not None
         is_allowed = action != ("create" if exists else "update")
         if not is_allowed and policy.allows(Action.READ, name):
             if exists:
@@ -127,7 +129,7 @@ class StagedWrites:
             return self.failure
         writer.check_size(returned)
         writes = list(self.writes.values())
-        result = writer.write(self.author, selected(self._session), writes, is_counted)
+        result = writer.write(self.author, self.database, writes, is_counted)
         if isinstance(result, Error):
             if result.index is not None:
                 result = self._without_hidden_fields(result, writes[result.index].key)

@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-import random
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from msgspec import json
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 
 from nuntwist.base.clock import IClock
-from nuntwist.client.connection import GiveUp, NewKeys, Start, Status, wait_for
-from nuntwist.client.errors import Closed, Invalid, Timeout, WriteTimeout, error_of
+from nuntwist.client.connection import GiveUp, Start, wait_for
+from nuntwist.client.errors import Closed, Invalid, error_of
 from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
-from nuntwist.client.requests import Kind, Reply, Request
-from nuntwist.client.state import Subscription
+from nuntwist.client.requests import Reply, Request
 from nuntwist.client.values import Body
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import NOT_RUNNING, CommandError, Error
+from nuntwist.operations.in_process.local_backend import (
+    CHUNK_TIMEOUT,
+    LocalBackend,
+    encode_params,
+    timeout_of,
+)
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.plugin_types import REFUSED
 from nuntwist.protocol.calls.call import Call
@@ -30,65 +34,7 @@ from nuntwist.sessions.identity import JobRun
 
 CallFromThread: TypeAlias = Callable[[Callable[[], object]], object]
 """A thread-safe function that calls its argument in the reactor's thread."""
-CHUNK_TIMEOUT: Final = partial(Timeout, "the file store has not responded in time")
 _Result = TypeVar("_Result")
-
-
-class LocalBackend:
-    """The parts of the client's back end that are the same in a node and its application process.
-
-    :param wall: returns the seconds since 1970.
-    """
-
-    id = ""
-    user: str | None = None
-    roles: tuple[str, ...] = ()
-    anonymous_token: str | None = None
-    timeout: float | None = None
-    has_backlog = False
-    position = ""
-    base_url = ""
-
-    def __init__(self, wall: Callable[[], float]) -> None:
-        self.status: Status = "online"
-        self._wall = wall
-        # Use a lambda, because a bound method would create a reference cycle, and a cycle is never
-        # collected after gc.freeze.
-        self._new_keys = NewKeys(lambda: int(wall() * 1000), random.SystemRandom())
-
-    def seconds(self) -> float:
-        """Return the wall time."""
-        return float(self._wall())
-
-    def now(self) -> int:
-        """Return the wall time in milliseconds."""
-        return int(self.seconds() * 1000)
-
-    def new_key(self, prefix: str) -> str:
-        """Generate a unique key with the given prefix. Such keys sort by their time of creation."""
-        return self._new_keys.next(prefix)
-
-    def subscribe(self, subscription: Subscription) -> None:
-        """Fail a subscription with an error, because code inside the node cannot watch keys through
-        this API."""
-        subscription.error = Invalid("code inside the node cannot watch or listen")
-        subscription.wake()
-
-    def unsubscribe(self, subscription: Subscription) -> None:
-        """Do nothing, because :meth:`subscribe` never starts a subscription."""
-
-
-def encode_params(request: Request) -> bytes:
-    """Return the parameters of a request as JSON, after generating its key if it needs one."""
-    if request.make_key is not None:
-        request.params["key"] = request.make_key()
-    return json.encode(request.params)
-
-
-def timeout_of(request: Request) -> GiveUp:
-    """Return the function that creates the error for a request that has timed out."""
-    error = Timeout if request.kind is Kind.READ else WriteTimeout
-    return partial(error, "the call got no response in time")
 
 
 class LocalDriver(LocalBackend):

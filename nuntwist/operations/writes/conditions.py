@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec import structs
 
 from nuntwist.access.policy import Action
@@ -11,12 +9,10 @@ from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.database import json_values
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.errors import NOT_MET, CommandError, ErrorKind
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
 from nuntwist.protocol.calls.requests import Write
-
-NOT_MET: Final = Error(ErrorKind.CONFLICT, b"the key does not meet the condition of the write")
 
 
 def check_condition(

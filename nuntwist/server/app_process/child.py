@@ -20,6 +20,7 @@ from zope.interface import provider
 
 from nuntwist.app import App, Database, Refused
 from nuntwist.app.execution.executor import Task
+from nuntwist.app.loading import load_app
 from nuntwist.base.error_reports import report_exception
 from nuntwist.errors import StartError
 from nuntwist.server.app_process.messages import (
@@ -30,10 +31,8 @@ from nuntwist.server.app_process.messages import (
     encode,
 )
 from nuntwist.server.app_process.relay import RelayDriver
-from nuntwist.server.application import load_app
-from nuntwist.server.children.supervision import CHANNEL
 from nuntwist.server.logger import record_of, write_unbuffered
-from nuntwist.server.process import end_forks_with_their_parent, exit_now
+from nuntwist.server.process import CHANNEL, end_forks_with_their_parent, exit_now
 from nuntwist.server.python_logging import capture_python_logging
 
 COLLECTION_SHARE: Final = 0.05

@@ -17,7 +17,7 @@ from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import Reply, Request
 from nuntwist.client.values import Body
-from nuntwist.operations.in_process.local_driver import (
+from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
     LocalBackend,
     encode_params,

@@ -21,8 +21,6 @@ from twisted.python.failure import Failure
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.server.children.watchdog import Watchdog
 
-CHANNEL: Final = 3
-"""The file descriptor of a child's connection to its parent. Further ones follow it."""
 FIRST_DELAY: Final = 0.25
 """Seconds until a child that has exited is started again. The delay doubles with each failure."""
 MAX_DELAY: Final = 30.0

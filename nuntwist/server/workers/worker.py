@@ -18,10 +18,10 @@ from zope.interface import provider
 
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
-from nuntwist.server.children.supervision import CHANNEL, adopt_socket
+from nuntwist.server.children.supervision import adopt_socket
 from nuntwist.server.children.watchdog import Watchdog
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
-from nuntwist.server.process import exit_without_waiting_for_threads
+from nuntwist.server.process import CHANNEL, exit_without_waiting_for_threads
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.server.replicas import World
 from nuntwist.server.service import NodeService, exit_with_failure

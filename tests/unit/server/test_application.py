@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.app.loading import load_app
 from nuntwist.cli.app.dev import source_files
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import ConfigError, StartError
-from nuntwist.server.application import app_plugins, load_app
+from nuntwist.server.application import app_plugins
 
 
 @pytest.mark.parametrize(

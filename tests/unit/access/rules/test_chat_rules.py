@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from nuntwist.app.loading import load_app
 from nuntwist.cli.app.types import declarations
-from nuntwist.server.application import load_app
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.documents import ROOT
 from tests.support.memory_nodes.rules import Site
