@@ -96,7 +96,7 @@ test("writes, watches, messages and signals need no other global", async () => {
   assert.equal(JSON.stringify(value), '{"list":[1,2]}');
   const sender = launch()(settings);
   await sender.get(key);
-  sender.publish("news", "hello");
+  await sender.publish("news", "hello");
   assert.equal(await heard, "hello");
   const start = () => [page.set("a", 1, { signal }), page.update("b", () => 1, { signal })];
   const early = start();

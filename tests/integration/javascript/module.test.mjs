@@ -83,7 +83,7 @@ test("a published message carries the id of the client that sent it", async () =
   const ids = senders.map((page) => page.id);
   listener.listen("from/*", (key, value, from) => heard.set(value, from));
   await online(listener);
-  senders.forEach((page, at) => online(page).then(() => page.publish("from/" + at, at)));
+  await Promise.all(senders.map((page, at) => page.publish("from/" + at, at)));
   await until(() => heard.size === ids.length);
   assert.deepEqual(ids.map((_, at) => heard.get(at)), ids);
 });

@@ -178,8 +178,9 @@ test("published values are copies", async () => {
   const point = { x: 1 };
   sender.publish("point", point);
   point.x = 2;
-  sender.publish("point", point);
+  const sent = sender.publish("point", point);
   point.x = 3;
+  await sent;
   await until(() => heard.length === 2);
   equal(heard, [1, 2]);
 });
