@@ -99,6 +99,15 @@ class Origins:
         self._allowed = frozenset(full_origin(origin) for origin in allowed if origin != NULL)
         self._names = frozenset(filter(None, map(_host_name, set(allowed) - {NULL})))
 
+    def is_listed(self, origin: str | None) -> bool:
+        """Whether NUN_ALLOWED_ORIGINS names an origin."""
+        if origin == NULL:
+            return self._null
+        try:
+            return origin is not None and full_origin(origin) in self._allowed
+        except ValueError:
+            return False
+
     def admit_host(self, host: str | None, has_tls: bool = False) -> bool:
         """Whether the name in a ``Host`` header is acceptable; a guard against DNS rebinding.
 

@@ -1,6 +1,7 @@
 """Passes an HTTP request to a route of an application, and sends its response.
 
-Routes are public, so the origin of the request is not checked.
+Routes are public, so the origin of the request is not checked. But only the pages of the origins in
+NUN_ALLOWED_ORIGINS get the CORS headers that let them read a response.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import PLAIN_TEXT, send_response
 from nuntwist.net.http.rest_session import HttpExchange, Problem
 from nuntwist.net.http.server import HttpRequest
+from nuntwist.net.origins import FOREIGN_ORIGIN, Origins, sent_origin
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc import methods
 
@@ -46,7 +48,11 @@ def report_misdirected(routes: Routes, request: HttpRequest, peer: str) -> None:
 
 
 def serve_route(
-    routes: Routes, endpoints: Mapping[str, Endpoint], request: HttpRequest, peer: str
+    routes: Routes,
+    endpoints: Mapping[str, Endpoint],
+    request: HttpRequest,
+    peer: str,
+    origins: Origins,
 ) -> int:
     """Call the application's handler for an HTTP request, and send the response when it returns.
 
@@ -54,6 +60,20 @@ def serve_route(
     :return: the value that ``render`` must return.
     """
     method = request.method.decode("latin-1")
+    origin = sent_origin(request.requestHeaders.getRawHeaders(b"origin", []))
+    is_preflight = method == "OPTIONS" and bool(request.getHeader(b"access-control-request-method"))
+    request.setHeader(b"vary", b"origin")
+    if origin is not None and origins.is_listed(origin):
+        request.setHeader(b"access-control-allow-origin", origin)
+        request.setHeader(b"access-control-expose-headers", b"*")
+        if is_preflight:
+            _allow_request(request, endpoints)
+    if is_preflight and method not in endpoints:
+        if origins.is_listed(origin):
+            return send_response(request, 200, b"")
+        sender = f"{peer}, of the origin {origin!s:.100}"
+        request.channel.site.policy.report("pages_refused", sender, FOREIGN_ORIGIN)
+        return send_response(request, 403, FOREIGN_ORIGIN.encode() + b"\n")
     if method not in endpoints:
         report_misdirected(routes, request, peer)
         allowed = ", ".join(endpoints).encode()
@@ -97,6 +117,17 @@ def serve_route(
     else:
         run_as(Principal())
     return NOT_DONE_YET
+
+
+def _allow_request(request: HttpRequest, endpoints: Mapping[str, Endpoint]) -> None:
+    """Set the headers of the response to a CORS preflight."""
+    asked = request.getHeader(b"access-control-request-headers") or b""
+    names = (name.strip() for name in asked.lower().split(b","))
+    # A browser on the machine of a trusted proxy could forge its address.
+    allowed = (name for name in names if not name.startswith(b"x-forwarded-"))
+    request.setHeader(b"access-control-allow-headers", b", ".join(allowed))
+    request.setHeader(b"access-control-allow-methods", ", ".join(endpoints))
+    request.setHeader(b"access-control-max-age", b"7200")
 
 
 class _Authentication(HttpExchange):
@@ -189,7 +220,8 @@ def _path_of(target: bytes) -> str:
 
 def _send(request: Any, response: Response) -> None:
     request.setResponseCode(response.status)
-    for name in {name for name, _ in response.headers}:
+    # The route's headers replace those of the node, but the response still varies by origin.
+    for name in {name.lower() for name, _ in response.headers} - {"vary"}:
         request.responseHeaders.removeHeader(name)
     for name, value in response.headers:
         request.responseHeaders.addRawHeader(name, value)

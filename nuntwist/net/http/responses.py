@@ -86,7 +86,7 @@ def send_file(request: Request, text: bytes, headers: Headers) -> int:
     if is_current(request, tag, text):
         respond(request, 304)
         return NOT_DONE_YET
-    if _negotiate(request, text):
+    if wants_gzip(request, len(text)):
         return send_response(request, 200, compressed, [_GZIP])
     return send_response(request, 200, text, [])
 
@@ -97,9 +97,9 @@ def _prepared(text: bytes) -> tuple[bytes, bytes]:
     return hashlib.sha256(text).hexdigest()[:32].encode(), gzipped(text, zlib.Z_BEST_COMPRESSION)
 
 
-def _negotiate(request: Request, body: bytes) -> bool:
+def wants_gzip(request: Request, size: int) -> bool:
     """Return whether to send a body with gzip. Set ``Vary`` if that depends on the request."""
-    if len(body) <= MAX_PLAIN:
+    if size <= MAX_PLAIN:
         return False
     varies = request.responseHeaders.getRawHeaders(b"vary", [])
     if not any(_VARY in header for header in varies):
@@ -109,7 +109,7 @@ def _negotiate(request: Request, body: bytes) -> bool:
 
 def encoded(request: Request, body: bytes) -> bytes:
     """Compress a long body if the client accepts gzip, and set the headers that say so."""
-    if not _negotiate(request, body):
+    if not wants_gzip(request, len(body)):
         return body
     request.setHeader(*_GZIP)
     return gzipped(body)
@@ -122,7 +122,7 @@ def is_current(request: Request, tag: bytes, body: bytes) -> bool:
     :param body: the uncompressed body. If it will be compressed, the ETag is marked as weak,
         because a strong ETag promises identical bytes.
     """
-    request.setHeader(b"etag", (b'W/"%b"' if _negotiate(request, body) else b'"%b"') % tag)
+    request.setHeader(b"etag", (b'W/"%b"' if wants_gzip(request, len(body)) else b'"%b"') % tag)
     return not {tag, b"*"}.isdisjoint(tags_in(request, b"if-none-match"))
 
 

@@ -92,7 +92,7 @@ class HttpResource(Resource):
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
-        self._files = None if public is None else PublicFiles(public)
+        self._files = None if public is None else PublicFiles(public, pipeline.scheduler)
         self._pipeline = pipeline
         self.origins = Origins(origins, local_only)
         self._others = others or {}
@@ -132,7 +132,7 @@ class HttpResource(Resource):
             behind, peer = _client_of(request)
             if not count_client(request, behind):
                 return _refuse(request, 429, TOO_MANY)
-            return serve_route(self._routes, endpoints, request, peer)
+            return serve_route(self._routes, endpoints, request, peer, self.origins)
         is_rest = path.startswith(b"/v1/") and path != OPENAPI
         if not self.origins.admit_host(asked, request.isSecure()):
             return _refuse_host(request, asked, is_rest)

@@ -12,22 +12,28 @@ during the download, the connection is aborted, so that no client receives a mix
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
+from twisted.internet.defer import CancelledError
 from twisted.web.server import Request
 
 from nuntwist.base.addresses import peer_name
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.files.downloads import Download, begin_download, respond_empty
+from nuntwist.net.http.files.gzip_cache import MAX_FILE_BYTES, GzipCache
+from nuntwist.net.http.responses import wants_gzip
 
 INDEX: Final = "index.html"
 FALLBACK: Final = "200.html"
+NOT_FOUND: Final = "404.html"
 WELL_KNOWN: Final = ".well-known"
 PIECE: Final = 64 << 10
 """The size of the chunks in which a file is read and sent, in bytes."""
@@ -92,6 +98,12 @@ TYPES: Final = {
 }
 """The content type of each file name extension. The table of ``mimetypes`` is not used, because it
 differs between versions of Python."""
+_COMPRESSIBLE: Final = re.compile(r"^text/|(json|xml|wasm|/[ot]tf)$")
+_HASHED_FOLDERS: Final = ("_app/immutable/", "_astro/", "_next/static/")
+_HASHED_ASSET: Final = re.compile(r"(?:assets|static)/.*[-.]([0-9a-f]{8,32}|[\w-]{8})\.\w+")
+_WORDS: Final = re.compile(
+    r"[0-9]*(?:[A-Z]?[a-z]{2,}+)*[0-9]*|[0-9]*[A-Z]*[0-9]*|[0-9]*[a-z][0-9]*"
+)
 _URL_CHARACTERS: Final = "%/?:@!$&'()*+,;="
 
 
@@ -113,18 +125,22 @@ class _File:
     :ivar size: its length in bytes.
     :ivar tag: its entity tag, without quotes.
     :ivar content_type: derived from the requested file name, not from a symbolic link's target.
+    :ivar compressed: the bytes to send in place of the file's own, if they are compressed.
     """
 
     path: Path
     size: int
     tag: bytes
     content_type: str
+    compressed: bytes | None = None
 
     def read(self, start: int, size: int) -> bytes:
         """Read ``size`` bytes from the offset ``start``.
 
         :raise OSError: if the file cannot be read, or has changed since the download began.
         """
+        if self.compressed is not None:
+            return self.compressed[start : start + size]
         # Use O_NONBLOCK: if a FIFO has replaced the file, opening it would wait for a writer.
         descriptor = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
         try:
@@ -146,10 +162,23 @@ def _type_of(name: str) -> str | None:
     return TYPES.get(os.path.splitext(name)[1].lower())
 
 
+def _is_hashed(names: Sequence[str]) -> bool:
+    """Whether a bundler has put a hash of the file's content into its name.
+
+    A browser would keep any other file for a year too, so a suffix that could be words or a date,
+    as in ``Roboto-SemiBold.ttf``, does not count.
+    """
+    path = "/".join(names)
+    if path.startswith(_HASHED_FOLDERS):
+        return True
+    match = _HASHED_ASSET.fullmatch(path)
+    return match is not None and not all(map(_WORDS.fullmatch, re.split("[-_]", match[1])))
+
+
 def _is_navigation(request: Request, names: Sequence[str]) -> bool:
     """Whether a browser is navigating to a page, rather than loading a missing file or API route.
 
-    Such a request falls back to ``200.html`` or ``index.html``, as single-page applications expect.
+    Such a request falls back to ``200.html``, ``404.html`` or ``index.html``.
     """
     is_reserved = bool(names) and (names[0] in ("v1", WELL_KNOWN) or bool(_type_of(names[-1])))
     return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
@@ -161,7 +190,8 @@ class PublicFiles:
     :param directory: its path. It may be missing, or be replaced while the node runs.
     """
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, scheduler: Scheduler) -> None:
+        self._compressed = GzipCache(scheduler)
         self._directory = directory
         self._queue = _DownloadQueue()
 
@@ -176,17 +206,38 @@ class PublicFiles:
             return False
         has_slash = request.path.endswith(b"/")
         file = None if has_slash else self._find(names)
+        is_hashed = file is not None and _is_hashed(names)
+        page = self._find([*names[:-1], names[-1] + ".html"]) if names and not file else None
+        if file is None and not has_slash:
+            file = page
         if file is None:
             file = self._find([*names, INDEX])
-            if file is not None and not has_slash:
-                self._add_slash(request)
+            has_other_url = (page and not file) if has_slash else file
+            if has_other_url:
+                self._toggle_slash(request)
                 return True
-        if file is None and _is_navigation(request, names):
-            file = self._find([FALLBACK]) or self._find([INDEX])
-            if file is not None:
-                request.setHeader(b"vary", b"accept")
+        if file is None:
+            return self._fall_back(request, names)
+        self._send(request, file, is_hashed)
+        return True
+
+    def _fall_back(self, request: Request, names: Sequence[str]) -> bool:
+        """Respond with the page for paths that have no file; return False if there is none."""
+        is_navigation = _is_navigation(request, names)
+        file = self._find([FALLBACK]) if is_navigation else None
+        if file is None and (not_found := self._find([NOT_FOUND])) is not None:
+            request.setResponseCode(404)
+            request.setHeader(b"cache-control", b"no-cache")
+            request.setHeader(b"content-type", not_found.content_type)
+            request.setHeader(b"content-length", b"%d" % not_found.size)
+            unsent = range(0 if request.method == b"HEAD" else not_found.size)
+            _Download(request, not_found, unsent, self._queue).send_piece()
+            return True
+        if file is None and is_navigation:
+            file = self._find([INDEX])
         if file is not None:
-            self._send(request, file)
+            request.setHeader(b"vary", b"accept")
+            self._send(request, file, is_hashed=False)
         return file is not None
 
     def _find(self, names: Sequence[str]) -> _File | None:
@@ -207,18 +258,34 @@ class PublicFiles:
             content_type += "; charset=utf-8"
         return _File(path, status.st_size, _tag_of(status), content_type)
 
-    def _add_slash(self, request: Request) -> None:
-        """Redirect to the path with a trailing slash, so that the page's relative URLs work."""
+    def _toggle_slash(self, request: Request) -> None:
+        """Redirect to the path with or without a trailing slash, so that relative URLs work."""
         path, mark, query = request.uri.partition(b"?")
         # A relative URL works behind a proxy that adds a prefix, and cannot point to another host.
-        location = b"./%b/%b%b" % (path.rpartition(b"/")[2], mark, query)
+        name = path.rstrip(b"/").rpartition(b"/")[2]
+        form = b"../%b%b%b" if path.endswith(b"/") else b"./%b/%b%b"
+        location = form % (name, mark, query)
         request.setHeader(b"location", quote_from_bytes(location, _URL_CHARACTERS))
         request.setHeader(b"cache-control", b"no-cache")
         respond_empty(request, 301)
 
-    def _send(self, request: Request, file: _File) -> None:
-        request.setHeader(b"cache-control", b"no-cache")
+    def _send(self, request: Request, file: _File, is_hashed: bool) -> None:
+        lifetime = b"public, max-age=31536000, immutable" if is_hashed else b"no-cache"
+        request.setHeader(b"cache-control", lifetime)
         request.setHeader(b"x-content-type-options", b"nosniff")
+        is_compressible = file.size <= MAX_FILE_BYTES and _COMPRESSIBLE.search(file.content_type)
+        if not (is_compressible and wants_gzip(request, file.size)) or request.getHeader(b"range"):
+            self._begin(request, file, None)
+            return
+        compressed = self._compressed.get(file.tag, file.size, file.read)
+        request.notifyFinish().addErrback(lambda _: compressed.cancel())
+        compressed.addCallback(lambda content: self._begin(request, file, content))
+        compressed.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def _begin(self, request: Request, file: _File, compressed: bytes | None) -> None:
+        if compressed is not None:
+            request.setHeader(b"content-encoding", b"gzip")
+            file = replace(file, size=len(compressed), tag=file.tag + b"z", compressed=compressed)
         unsent = begin_download(request, file.tag, file.size, file.content_type)
         if unsent is not None:
             _Download(request, file, unsent, self._queue).send_piece()
@@ -295,6 +362,7 @@ class _Download(Download):
         else:
             for name in (b"etag", b"content-range", b"content-type"):
                 request.responseHeaders.removeHeader(name)
+            request.setHeader(b"cache-control", b"no-cache")
             respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
 
     def pauseProducing(self) -> None:

@@ -368,3 +368,34 @@ def test_a_wrong_declaration_is_refused(
 ) -> None:
     with pytest.raises((TypeError, ValueError), match=message):
         App().route(path, **options)(function or (lambda db, request: Response()))
+
+
+def test_only_listed_origins_may_read_the_responses_and_refusals_of_routes() -> None:
+    app = new_app()
+
+    @app.route("/refusing", methods=["POST"])
+    def refusing(db: Database, request: Request) -> Response:
+        raise Refused("No.")
+
+    @app.route("/own")
+    def own(db: Database, request: Request) -> Response:
+        return Response(status=204, headers={"Access-Control-Allow-Origin": "*"})
+
+    node = MemoryNode(plugins=[app], origins=["https://a.example"])
+    node.admin("create-db shop tok")
+    listed = "Origin: https://a.example"
+    allowed = "access-control-allow-origin: https://a.example"
+    asking = (
+        "Access-Control-Request-Method: POST",
+        "Access-Control-Request-Headers: x-forwarded-for,authorization",
+    )
+    status, head, _ = Client(node, "OPTIONS /refusing", b"", listed, *asking).wait()
+    assert status == 200
+    assert allowed in head
+    assert "allow-headers: authorization" in head
+    assert "credentials" not in head
+    assert allowed in Client(node, "POST /refusing", b"", listed).wait()[1]
+    assert "a.example" not in Client(node, "GET /own", b"", listed).wait()[1]
+    for line in ("OPTIONS /refusing", "POST /refusing"):
+        _, head, _ = Client(node, line, b"", "Origin: http://localhost", *asking).wait()
+        assert "access-control" not in head

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from nuntwist.net.connection_limits import PolicySettings
+from nuntwist.net.http.files import gzip_cache
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.fuzz.target import nothing_fails
 
@@ -351,3 +353,66 @@ def test_the_fallback_page_is_served_only_for_unknown_paths(get: Get, public: Pa
     assert get("/room/7", NAVIGATION).body == b"fallback"
     assert get("/room/7", "Accept: */*").status == 404
     assert get("/", NAVIGATION).body == b"index.html"
+
+
+# -- the files of a site generator or a bundler --
+
+
+def test_a_page_needs_no_extension(get: Get, public: Path) -> None:
+    (public / "about.html").write_text("about")
+    assert get("/about", NAVIGATION).body == b"about"
+    assert get("/about/?a", NAVIGATION).headers["location"] == "../about?a"
+
+
+def test_the_page_for_404_precedes_the_index_but_not_the_fallback(get: Get, public: Path) -> None:
+    (public / "404.html").write_text("missing")
+    response = get("/nowhere", NAVIGATION, "Range: bytes=0-1", "If-None-Match: *")
+    assert (response.status, response.body) == (404, b"missing")
+    (public / "200.html").write_text("application")
+    assert get("/nowhere", NAVIGATION).body == b"application"
+    assert get("/nowhere.js").status == 404
+
+
+@pytest.mark.parametrize(
+    ("name", "is_kept"),
+    [
+        ("assets/index-B3x9_Pq1.js", True),
+        ("assets/index-DiwrgTdA.css", True),
+        ("assets/main.3f2a9c1b.js", True),
+        ("assets/Roboto-SemiBold.ttf", False),
+        ("assets/photo-20260101.jpg", False),
+        ("assets/app-logo-v2.png", False),
+        ("assets/icon-1024x768.png", False),
+        ("index-B3x9_Pq1.js", False),
+    ],
+)
+def test_only_a_hashed_asset_is_kept(get: Get, public: Path, name: str, is_kept: bool) -> None:
+    assert "immutable" not in get(f"/{name}", NAVIGATION).headers["cache-control"]
+    (public / name).touch()
+    assert ("immutable" in get(f"/{name}").headers["cache-control"]) == is_kept
+
+
+def test_each_version_of_a_bundle_is_compressed(get: Get, public: Path) -> None:
+    accepted = "Accept-Encoding: gzip"
+    for content in (LARGE, LARGE + b"new"):
+        (public / "app.js").write_bytes(content)
+        response = get("/app.js", accepted)
+        assert gzip.decompress(response.body) == content
+        assert response.headers["vary"] == "accept-encoding"
+    assert get("/app.js", accepted, "If-None-Match: " + response.headers["etag"]).status == 304
+    assert get("/app.js", accepted, "Range: bytes=-3").body == b"new"
+    assert get("/app.js").body == content
+
+
+def test_a_full_cache_compresses_nothing_until_it_is_reset(
+    get: Get, node: MemoryNode, public: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_compressed(name: str) -> bool:
+        return "content-encoding" in get(f"/{name}.js", "Accept-Encoding: gzip").headers
+
+    monkeypatch.setattr(gzip_cache, "CACHE_BYTES", 1)
+    for name in "ab":
+        (public / f"{name}.js").write_bytes(LARGE)
+    assert list(map(is_compressed, "aba")) == [True, False, True]
+    node.clock.advance(gzip_cache.RESET_SECONDS + 1)
+    assert is_compressed("b")
