@@ -56,8 +56,8 @@ FIRST_DELAY: Final = 0.25
 MAX_DELAY: Final = 15.0
 """The back-off between connection attempts starts at ``FIRST_DELAY`` seconds, and doubles after
 each failure, up to ``MAX_DELAY``."""
-RESTART_DELAY: Final = 5.0
-RESTART_ATTEMPTS: Final = 25
+RESTART_DELAY: Final = 1.0
+RESTART_ATTEMPTS: Final = 120
 """A node that cannot be reached is usually restarting, and an attempt costs it nothing. So the
 back-off stops at ``RESTART_DELAY`` seconds for this many attempts, which take about a minute."""
 MISSING_SECONDS: Final = 5.0

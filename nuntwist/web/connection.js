@@ -42,8 +42,8 @@ const LAST_RETRY_MS = 15_000;
 /** A node that cannot be reached is usually restarting, and connection attempts put no load on it.
  * So the back-off is capped at RESTART_RETRY_MS for the first RESTART_ATTEMPTS attempts, which take
  * about a minute. */
-const RESTART_RETRY_MS = 5_000;
-const RESTART_ATTEMPTS = 25;
+const RESTART_RETRY_MS = 1_000;
+const RESTART_ATTEMPTS = 120;
 /** This is added to the back-off while the database or its rules are missing. */
 const MISSING_MS = 5_000;
 /** Firefox delays new WebSockets to an address at which earlier ones have failed, until a minute

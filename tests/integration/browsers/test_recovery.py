@@ -69,7 +69,9 @@ def test_a_page_recovers_when_the_rules_are_corrected(node: Process, tab: Tab) -
         tab.wait_for(f"{HURRY} && db.status === 'online' && seen.cards.startsWith(args[0])", cards)
         tab.wait_for("seen.count > 0")
         assert tab.evaluate("[errors.splice(0), db.user]") == [[kind] * 3, user]
-    tab.wait_for("(window.other ??= visit()).publish('cards/news', 1, { throttle: true }), seen.message")
+    tab.wait_for(
+        "(window.other ??= visit()).publish('cards/news', 1, { throttle: true }), seen.message"
+    )
 
 
 def test_a_page_recovers_when_its_database_is_restored_on_an_empty_node(
