@@ -18,6 +18,7 @@ from nuntwist.net.http.console import console_paths
 from nuntwist.net.http.monitoring import ROUTES
 from nuntwist.net.http.nuntwist_js import MODULES
 from nuntwist.net.http.openapi import OPENAPI
+from nuntwist.net.origins import Origins
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.jobs import ask, new_app, schedule
@@ -381,8 +382,8 @@ def test_only_listed_origins_may_read_the_responses_and_refusals_of_routes() -> 
     def own(db: Database, request: Request) -> Response:
         return Response(status=204, headers={"Access-Control-Allow-Origin": "*"})
 
-    node = MemoryNode(plugins=[app], origins=["https://a.example"])
-    node.admin("create-db shop tok")
+    node = start(app)
+    node.site.resource.origins = Origins(["https://a.example"])
     listed = "Origin: https://a.example"
     allowed = "access-control-allow-origin: https://a.example"
     asking = (
