@@ -556,7 +556,7 @@ class NodeService(MultiService):
         theirs = replace(theirs, max_memory=node.limits.memory)
         self._workers = Workers(
             count=config.workers - 1,
-            plan=Plan(theirs, node.info.address, self._replicas.worker_key),
+            plan=Plan(theirs, node.info.address, self._replicas.worker_key, self._app.sources),
             sockets=[share_port(port) for port in self._shared_ports],
             run_operation=partial(run_relayed, node),
             summarize=partial(summarize, node),

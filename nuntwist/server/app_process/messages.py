@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
 from nuntwist.operations.plugin_types import Refused
+from nuntwist.server.children.sources import Sources
 
 LENGTH_BYTES: Final = 8
 LOG_DESCRIPTOR: Final = 4
@@ -42,11 +43,13 @@ class Plan(NamedTuple):
 
     :ivar folder: the application's folder, without symbolic links.
     :ivar python_path: the node's own ``PYTHONPATH``, for the programs that the application starts.
+    :ivar sources: the application's files as the node has imported them.
     """
 
     folder: str
     database: str
     python_path: str | None
+    sources: Sources = ()
 
 
 def encode(*message: object) -> bytes:

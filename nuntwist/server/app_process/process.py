@@ -27,6 +27,7 @@ from nuntwist.server.app_process.messages import (
     RemoteFailure,
     encode,
 )
+from nuntwist.server.children.sources import Sources, report_changed_sources
 from nuntwist.server.children.supervision import PIPE_SECONDS, ChildProcess, parse_log_line
 from nuntwist.server.children.watchdog import TICK_SECONDS
 
@@ -88,11 +89,13 @@ class AppProcess(ChildProcess):
         self._on_exit = on_exit
         self._channel = _Channel(self._on_message)
         self._numbers = count()
+        self._sources: Sources = ()
         self._group = 0
         self._has_exited = False
 
     def spawn(self, plan: Plan) -> None:
         """Start the process; raise OSError if that fails."""
+        self._sources = plan.sources
         self._spawn("nuntwist.server.app_process", plan, self._channel, ["r"])
         self._group = self.transport.pid
         self._channel.send("ping")
@@ -158,6 +161,7 @@ class AppProcess(ChildProcess):
         has_changed = not self.responds
         if not self.has_loaded:
             _logger.info("the application process {pid} has started", pid=self._group)
+            report_changed_sources(self._sources, "the application process")
             self.has_loaded = True
             for execution in self.executions.values():
                 execution.is_waiting = False

@@ -22,6 +22,7 @@ from nuntwist.server.app_process.environment import (
 from nuntwist.server.app_process.messages import Plan
 from nuntwist.server.app_process.supervisor import AppSupervisor
 from nuntwist.server.application import app_plugins
+from nuntwist.server.children.sources import Sources, imported_sources
 
 
 @dataclass
@@ -31,12 +32,14 @@ class AppSetup:
     :ivar config: the configuration from which that of workers is derived.
     :ivar apps: the application, if it has functions.
     :ivar supervisor: None if there is no application process.
+    :ivar sources: the application's files as the node has imported them.
     """
 
     config: NodeConfig
     apps: list[App]
     time_limit: TimeLimit = field(default_factory=TimeLimit)
     supervisor: AppSupervisor | None = None
+    sources: Sources = ()
 
     @property
     def executors(self) -> dict[bytes, AppSupervisor]:
@@ -63,11 +66,12 @@ def set_up_app(config: NodeConfig, counters: Counters, reactor: Any, clock: IClo
     config = with_real_paths(config)
     prepare_environment(config.app_data)
     setup = AppSetup(config, call_in_folder(config.app, app_plugins, config))
+    setup.sources = imported_sources(config.app)
     for app in setup.apps:
         setup.time_limit = StepsInFolder(config.app, {*app.queries, *app.transactions, *app.jobs})
         # Workers and other readers never become primary, so they run no jobs.
         runs_jobs = config.role != "reader" and not all(job.is_async for job in app.jobs.values())
         if app.routes or runs_jobs:
-            plan = Plan(config.app, app.name, os.environ.get("PYTHONPATH"))
+            plan = Plan(config.app, app.name, os.environ.get("PYTHONPATH"), setup.sources)
             setup.supervisor = AppSupervisor(plan, counters, reactor, clock)
     return setup

@@ -19,6 +19,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.protocol.calls.results import WorkerView
+from nuntwist.server.children.sources import Sources, report_changed_sources
 from nuntwist.server.children.supervision import (
     MAX_DELAY,
     ChildProcess,
@@ -47,11 +48,13 @@ class Plan:
     :ivar address: the name under which the replica set knows the worker.
     :ivar key: authenticates the worker to the main process of a standalone node; empty to use the
         cluster secret.
+    :ivar sources: the application's files as the node has imported them.
     """
 
     config: NodeConfig
     address: str
     key: bytes
+    sources: Sources = ()
 
 
 def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
@@ -165,6 +168,7 @@ class WorkerProcess(ChildProcess):
             worker=self.number,
             pid=self.transport.pid,
         )
+        report_changed_sources(self._plan.sources, f"worker {self.number}")
 
     def _on_line(self, descriptor: int, line: str) -> None:
         # A line that is not a log event was printed directly by the interpreter or a plugin.
@@ -223,7 +227,7 @@ class Workers(Service):
         for number in range(1, count + 1):
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))
             address = worker_address(plan.address, number)
-            own = Plan(replace(plan.config, dbs_dir=directory), address, plan.key)
+            own = Plan(replace(plan.config, dbs_dir=directory), address, plan.key, plan.sources)
             self._processes.append(
                 WorkerProcess(
                     number=number,

@@ -17,7 +17,7 @@ import pytest
 from nuntwist.client import Admin, Database, connect
 from tests.support.processes.command_line import fetch, url
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process, wait_until
-from tests.support.processes.workers import state_of
+from tests.support.processes.workers import state_of, worker_of
 
 FUNCTIONS = """
 import atexit, ctypes, logging, multiprocessing, os, re, resource, shutil, subprocess, sys, time
@@ -286,3 +286,16 @@ def test_readiness_waits_for_the_first_process_but_not_for_its_success(tmp_path:
         application_pid(node)
     finally:
         node.kill()
+
+
+def test_a_replacement_that_loads_edited_code_is_reported(tmp_path: Path) -> None:
+    folder = write_release(tmp_path / "app", "Hello")
+    with Process(tmp_path, "--app", "app", "--workers", "2") as node:
+        worker = worker_of(node)
+        child = logged_pid(node, "the application process")
+        assert "other code" not in node.log
+        (folder / "functions.py").write_text(FUNCTIONS + "PRICE = 2\n")
+        for name, pid in {"the application process": child, "worker 1": worker}.items():
+            os.kill(pid, signal.SIGKILL)
+            report = f"{name} runs other code than the node, because {folder}/functions.py"
+            wait_until(lambda report=report: report in node.log, report)
