@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import httpx
 import psutil
 import pytest
 
@@ -20,10 +19,10 @@ from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
+from tests.support.processes.visitor import ORIGIN, Visitor
 from tests.support.servers.debian import debian_root, require_containers, wheelhouse
 
 NUN_DB = (sys.executable, "-m", "nuntwist.cli")
-ORIGIN = "https://app.test"
 SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
 CLONE_NEWNET = 0x40000000
 RULES = """
@@ -46,15 +45,6 @@ def hook(db, request):
     db.set("event", request.json())
     return Response(json={"address": request.address, "uid": os.getuid()})
 """
-FILE_CLIENT = """
-import sys
-from nuntwist.client import connect
-url, token, content = sys.argv[1:]
-with connect(url, "app", token=token) as db:
-    if content:
-        db.upload("photo", content.encode(), type="text/plain")
-    print(db.file_url("photo"))
-"""
 
 
 def run(*command: str | Path) -> str:
@@ -74,49 +64,6 @@ def folder(tmp_path: Path) -> Path:
     append(folder / "rules.toml", RULES)
     append(folder / "functions.py", WEBHOOK)
     return folder
-
-
-class Visitor:
-    """A browser behind a proxy that terminates TLS."""
-
-    def __init__(self, port: int) -> None:
-        self.url = f"http://127.0.0.1:{port}"
-        self.cookies: dict[str, str] = {}
-        self.token = "none"
-
-    def send(self, method: str, path: str, body: str = "") -> httpx.Response:
-        headers = {
-            "Host": "app.test",
-            "Origin": ORIGIN,
-            "X-Forwarded-For": "203.0.113.7",
-            "X-Forwarded-Proto": "https",
-            "Authorization": f"Bearer {self.token}",
-            "Content-Type": "application/x-www-form-urlencoded",
-            "Cookie": "; ".join(map("=".join, self.cookies.items())),
-        }
-        with httpx.Client(trust_env=False, verify=False, timeout=LIMIT) as client:
-            response = client.request(method, self.url + path, headers=headers, content=body)
-        self.cookies.update(response.cookies)
-        return response
-
-    def submit(self, path: str, field: str) -> None:
-        self.send("GET", path).raise_for_status()
-        body = f"{field}&csrfmiddlewaretoken={self.cookies['csrftoken']}"
-        assert self.send("POST", path, body).status_code == 302
-
-    def sign_in(self) -> str:
-        """Sign in, and return the code."""
-        self.submit("/accounts/login/", "email=ann@example.com")
-        (code,) = re.findall(r"(?m)^([A-Z0-9-]{6,})\r$", Mail.last.pop("ann@example.com"))
-        self.submit("/accounts/login/code/", f"code={code}")
-        return str(code)
-
-    def photo(self, upload: str = "") -> str:
-        """Get a new token, optionally upload a file, and download the file."""
-        self.token = self.send("POST", "/accounts/token").json()["token"]
-        # The thread of a client in this process could be in another network namespace.
-        url = run(sys.executable, "-c", FILE_CLIENT, self.url, self.token, upload)
-        return self.send("GET", url.removeprefix(self.url)).text
 
 
 @contextmanager
