@@ -325,6 +325,11 @@ def _warnings(
             f"{sources['password']} is the well-known password of every node without one: choose"
             " another."
         )
+    if any(network.endswith("/0") for network in config.trusted_proxies):
+        yield (
+            f"{sources['trusted_proxies']} includes every address, so visitors count as proxies too"
+            " and share the rate limits of one address: name only the network of your proxy."
+        )
     if ";" in config.password:
         yield (
             f"{sources['password']} holds a semicolon, which ends a command over WebSocket and"

@@ -20,6 +20,7 @@ services:
     env_file: ../../nuntwist.env
     environment:
       NUN_APP: /app
+      NUN_DEPLOY_RULES: single-node
       NUN_ACCOUNTS_URL: http://accounts:3020
       NUN_WS_ADDR: "off"
       NUN_TCP_ADDR: "off"

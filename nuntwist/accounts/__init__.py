@@ -15,5 +15,5 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``sessions``   how long sessions last, and the deletion of expired data
 - ``limits``     counts events, running requests and log records; ``guards`` enforces the limits
 - ``appearance`` the application's name and style sheet
-- ``server``     runs the server
+- ``server``     runs the server; ``__main__`` runs it as a child of a node
 """

@@ -16,6 +16,8 @@ from urllib.parse import SplitResult, urlsplit
 from nuntwist.errors import NuntwistError
 
 THREADS = 32
+PENDING = "restored"
+"""The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "[::1]")
 MAIL_PORTS = {"smtp": 25, "smtps": 465, "smtp+starttls": 587}
 VARIABLES = (

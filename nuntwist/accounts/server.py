@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import socket
 import sys
 import threading
 import time
@@ -23,10 +24,11 @@ CLEAN_SECONDS = 60
 _logger = logging.getLogger(__name__)
 
 
-def serve(on_ready: Callable[[], None]) -> None:
+def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -> None:
     """Serve until the process gets SIGINT or SIGTERM. The environment has the settings.
 
     :param on_ready: called when the server accepts connections.
+    :param listener: a listening socket to use instead of ``ACCOUNTS_ADDRESS``.
     :raises StartError: a setting is invalid, or the data or the address cannot be used.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
@@ -40,7 +42,7 @@ def serve(on_ready: Callable[[], None]) -> None:
     # This module can be imported only after Django is set up.
     from nuntwist.accounts.guards import limit_requests
 
-    server = _listen(limit_requests(application), settings.CONFIG.address)
+    server = _listen(limit_requests(application), settings.CONFIG.address, listener)
     print(f"The accounts server listens on {_address_of(server)}.", flush=True)
     threading.Thread(target=_clean_forever, daemon=True).start()
     on_ready()
@@ -62,11 +64,12 @@ def _clean_forever() -> None:
         time.sleep(CLEAN_SECONDS)
 
 
-def _listen(application: Any, address: str) -> Any:
+def _listen(application: Any, address: str, listener: socket.socket | None) -> Any:
+    where: dict[str, Any] = {"listen": address} if listener is None else {"sockets": [listener]}
     try:
         return create_server(
             application,
-            listen=address,
+            **where,
             threads=THREADS,
             connection_limit=900,
             # Connections beyond this backlog, or beyond the kernel's own limit, are dropped.

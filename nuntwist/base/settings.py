@@ -356,6 +356,11 @@ class Settings:
         "Folder for the files that the application writes; by default `app-data` in the data"
         " directory",
     )
+    deploy_rules: str = setting(
+        "NUN_DEPLOY_RULES", one_of("single-node", "off"), "off",
+        "With `single-node`, a node outside a replica set stores a changed `rules.toml` of its"
+        " application before it serves; `nun-db serve` and the systemd unit set this",
+    )
     accounts_url: str = setting(
         "NUN_ACCOUNTS_URL", base_url, ACCOUNTS_URL,
         "Accounts server that signs the tokens for rules with `[auth.accounts]`",

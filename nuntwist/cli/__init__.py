@@ -4,7 +4,8 @@
 receives as click's context object. A subcommand's module is imported only when the subcommand is
 used, because importing the server code is slow. Read this module first, then the subcommands:
 
-- ``app/`` has ``init``, ``dev``, ``serve``, ``apply``, ``types``, ``pack``, ``jobs``,
+- ``serve/`` runs an application in production.
+- ``app/`` has ``init``, ``dev``, ``apply``, ``types``, ``pack``, ``jobs``,
   ``backup-app`` and ``restore-app``.
 - ``domain/`` writes the files for Caddy and systemd, and restores such a server.
 - ``start`` turns this process into a node.
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
 _SUBCOMMANDS: Final = {
     "init": ("app.init:init", "Create an application"),
     "dev": ("app.dev:dev", "Run an application, and reload it on changes"),
-    "serve": ("app.serve:serve", "Run an application in production, on one port"),
+    "serve": ("serve.command:serve", "Run an application in production, on one port"),
     "apply": ("app.apply:apply", "Store the rules of an application"),
     "domain": ("domain.command:domain", "Write the files that put an application on a domain"),
     "start": ("start:start", "Run a node"),
@@ -93,7 +94,7 @@ _NEED_UNIX: Final = (
     "oplog",
     "app.backup",
     "app.dev",
-    "app.serve",
+    "serve.command",
     "domain.restore",
 )
 """The modules that import the node's file handling, which works only on Unix."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import shlex
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
@@ -36,13 +35,11 @@ from nuntwist.cli.python_client import (
     sentence,
     yes_option,
 )
-from nuntwist.cli.rule_lines import error_with_line, line_of
+from nuntwist.cli.rule_lines import error_with_line, line_of, read_rules
 from nuntwist.client.values import MISSING
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import CommandError, counted
 
-MAX_RULES: Final = 1 << 19
-"""The maximum size of a rules file, in bytes. A node's own limit is lower."""
 State: TypeAlias = dict[str, Any]
 """The response of one node to ``cluster-state json``."""
 _COLUMNS: Final = ("node", "role", "index", "lag", "connections", "log_bytes", "problem")
@@ -102,23 +99,6 @@ def drop_database(node: RemoteNode, name: str, as_json: bool, yes: bool) -> None
 @click.group(no_args_is_help=False)
 def rules() -> None:
     """Set, print, remove or test the rules that say what visitors may do."""
-
-
-def read_rules(file: str) -> str:
-    """Return the text of a rules file; "-" stands for standard input.
-
-    :raise CliError: if it is too long, or not UTF-8.
-    """
-    if file == "-" and sys.stdin is None:
-        raise CliError("Standard input is closed.")
-    with click.open_file(file, "rb") as opened:
-        data: bytes = opened.read(MAX_RULES + 1)
-    if len(data) > MAX_RULES:
-        raise CliError(f"{printable(file)} is too long for a rules file.")
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        raise CliError(f"{printable(file)} is not text in UTF-8.") from None
 
 
 def warn_of_rules(text: str) -> None:

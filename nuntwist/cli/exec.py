@@ -86,9 +86,9 @@ def create_db(
 def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> str:
     """Validate a rules file, create the database and set its rules; return the response."""
     # Import late: the other subcommands here need neither the client nor the rules parser.
-    from nuntwist.cli.admin import read_rules, warn_of_rules
+    from nuntwist.cli.admin import warn_of_rules
     from nuntwist.cli.python_client import admin, client_errors
-    from nuntwist.cli.rule_lines import check_rules
+    from nuntwist.cli.rule_lines import check_rules, read_rules
 
     text = read_rules(file)
     check_rules(file, text)

@@ -32,7 +32,7 @@ from nuntwist.access.rules.templates import Template
 from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.admin import read_rules, warn_of_rules
+from nuntwist.cli.admin import warn_of_rules
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading
 from nuntwist.cli.backup import (
     INTERRUPTED,
@@ -46,7 +46,7 @@ from nuntwist.cli.classic_client import Refused, RemoteNode, batches, first_line
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, shown
 from nuntwist.cli.python_client import admin, client_errors
-from nuntwist.cli.rule_lines import check_rules
+from nuntwist.cli.rule_lines import check_rules, read_rules
 from nuntwist.cli.usage import refuse_unused, require_tls
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import (

@@ -1,22 +1,44 @@
-"""Finds the line of a rules file that a parser error refers to."""
+"""Reads and checks a rules file, and finds the line that a parser error refers to."""
 
 from __future__ import annotations
 
 import re
+import sys
 import tomllib
 from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+import click
+
 from nuntwist.access.rules import parser
 from nuntwist.cli.output import CliError, printable
 from nuntwist.errors import CommandError
 
+MAX_RULES: Final = 1 << 19
+"""The maximum size of a rules file, in bytes. A node's own limit is lower."""
 _PLACE: Final = re.compile(r'(?:\[((?:[^]"]|"[^"]*")+)\] ?)?([\w-]*): ')
 """Matches the start of an error message from the rules parser, which names a TOML table, a setting,
 or both."""
 _NAME: Final = re.compile(r'"[^"]*"|[^."]+')
+
+
+def read_rules(file: str) -> str:
+    """Return the text of a rules file; "-" stands for standard input.
+
+    :raise CliError: if it is too long, or not UTF-8.
+    """
+    if file == "-" and sys.stdin is None:
+        raise CliError("Standard input is closed.")
+    with click.open_file(file, "rb") as opened:
+        data: bytes = opened.read(MAX_RULES + 1)
+    if len(data) > MAX_RULES:
+        raise CliError(f"{printable(file)} is too long for a rules file.")
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise CliError(f"{printable(file)} is not text in UTF-8.") from None
 
 
 def check_rules(file: str, text: str, allow_loopholes: bool = False) -> None:

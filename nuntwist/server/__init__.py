@@ -21,6 +21,7 @@ In reading order:
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
 - ``application`` turns an application's folder into a plugin.
+- ``deployment`` stores that folder's rules when a single node starts.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to
   ``nun-db dev`` or to a pytest fixture.

@@ -44,8 +44,8 @@ def app_plugins(config: NodeConfig) -> list[App]:
 def warn_of_other_rules(config: NodeConfig, catalogue: Catalogue) -> None:
     """Log a warning if the database's access rules differ from the application's ``rules.toml``.
 
-    A node never applies that file automatically, because a node that restarts with an old folder
-    would revert the rules of its whole replica set.
+    A node of a replica set never stores that file, because a restart with an old folder would
+    revert the rules of all nodes. A single node keeps rules that were set after its deployment.
     """
     if not config.app:
         return

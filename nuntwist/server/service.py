@@ -24,6 +24,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any, NoReturn
 
 from twisted.application.service import MultiService, Service
@@ -75,9 +76,10 @@ from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
-from nuntwist.server.application import app_plugins, warn_of_other_rules
+from nuntwist.server.application import RULES_FILE, app_plugins, warn_of_other_rules
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.deleted_files import DeletedFiles
+from nuntwist.server.deployment import Deployment
 from nuntwist.server.logger import AuditFile
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
@@ -155,6 +157,9 @@ class NodeService(MultiService):
     """Whether the node may tune the garbage collector, the reactor and the limit of open files,
     and may handle signals."""
     _is_worker = False
+    _creates_database = False
+    """Whether a deployment creates the application's database if it is missing."""
+    _deployment: Deployment | None = None
     node: Node
     _closing: contextlib.ExitStack
     _replicas: Replicas
@@ -222,6 +227,8 @@ class NodeService(MultiService):
             self._plan_workers()
             self._add_timers()
             self._replicas.connect()
+            # This comes last, so that few failures can follow it. No connection is accepted yet.
+            self._deploy_rules()
             # The start has succeeded, so postpone the cleanup callbacks until the node stops.
             self._closing = self._closing.pop_all()
         self._is_open = True
@@ -422,6 +429,14 @@ class NodeService(MultiService):
         self._replicas.start()
         self._closing.callback(self._replicas.stop)
 
+    def _deploy_rules(self) -> None:
+        config = self._app.config
+        is_single = not config.replicate_addresses and not config.oplog_url
+        if config.app and config.deploy_rules == "single-node" and is_single:
+            rules_file = Path(config.app, RULES_FILE)
+            self._deployment = Deployment(self.node, self._files, config.app_database, rules_file)
+            self._deployment.begin(self._creates_database)
+
     def _world(self) -> World:
         return real_world(self.config, ConnectingReactor(self._reactor, self._clock), self._writing)
 
@@ -483,7 +498,7 @@ class NodeService(MultiService):
             self.node.links.reports,
             host=lambda: host_metrics(config.dbs_dir, certificates.expiries()),
             jobs=self.node.jobs.summaries,
-            is_app_starting=self._app.is_starting,
+            is_app_starting=self._is_starting,
         )
         responses = HttpResource(
             pipeline,
@@ -624,7 +639,22 @@ class NodeService(MultiService):
             self._ready_notice.ready.addCallback(
                 lambda _: warn_of_other_rules(self.config, self.node.catalogue)
             )
-            self._app.start().addCallback(lambda _: self._add(self._ready_notice))
+            Deferred.fromCoroutine(self._finish_start())
+
+    async def _finish_start(self) -> None:
+        await self._start_children()
+        if self.running and self._deployment is not None:
+            await self._replicas.flush()
+            self._deployment.finish()
+        if self.running:
+            self._add(self._ready_notice)
+
+    async def _start_children(self) -> None:
+        """Wait for the child processes without which the node is not ready."""
+        await self._app.start()
+
+    def _is_starting(self) -> bool:
+        return self._app.is_starting()
 
     def _notify(self, state: bytes) -> None:
         """Do nothing: an embedded node must not notify systemd. ``NodeProgram`` overrides this."""
@@ -661,7 +691,7 @@ class NodeService(MultiService):
             supervisor.stop_spawning()
         # Jobs and child services finish first, while they can still write.
         await self.node.jobs.finish()
-        stopped_later = (self._listeners, self._workers, self._schedule)
+        stopped_later = self._stopped_later()
         children = [child for child in reversed(self.services) if child not in stopped_later]
         await DeferredList([maybeDeferred(child.stopService) for child in children])
         self._is_open = self._started = False
@@ -685,6 +715,10 @@ class NodeService(MultiService):
             self._replicas.record_stopped()
         await app_stopped
         self._logger.info("stopped")
+
+    def _stopped_later(self) -> tuple[object, ...]:
+        """Return the child services that have their own phase in the stop."""
+        return self._listeners, self._workers, self._schedule
 
     async def _disconnect_clients(self) -> None:
         workers_stopped = succeed(None) if self._workers is None else self._workers.stopService()

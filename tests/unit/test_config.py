@@ -130,6 +130,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_ROLE": "reader",
         "NUN_PUBLIC_DIR": "/pages",
         "NUN_ACCOUNTS_PROXY": "on",
+        "NUN_DEPLOY_RULES": "single-node",
         "NUN_ACCOUNTS_URL": "http://accounts:3020",
         "NUN_FUNCTION_TIMEOUT": "0",
         "NUN_MAX_JOBS": "50",

@@ -258,6 +258,12 @@ class ScryptSecrets:
         """Hash a secret; fires with the string to store."""
         return self._in_thread(hash_secret, secret, self.random_bytes(SALT_BYTES), self._log_n)
 
+    def hash_of_unknown_secret(self) -> bytes:
+        """Return a string to store that no known secret matches. This needs no hashing."""
+        return _to_text(
+            _HASH, self._log_n, self.random_bytes(SALT_BYTES), self.random_bytes(LENGTH)
+        )
+
     def seal(self, text: bytes) -> Deferred[bytes]:
         """Encrypt a text; fires with the string to store."""
         random = self.random_bytes(SALT_BYTES + NONCE_BYTES)

@@ -20,14 +20,13 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
 import click
 
+from nuntwist.accounts.config import PENDING
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, say, shown
 from nuntwist.storage.files import flush_to_disk, sync_directory
 
 _SECRET: Final = "secret"
 DATABASE: Final = "accounts.sqlite3"
-PENDING: Final = "restored"
-"""The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 _FILES: Final = (_SECRET, DATABASE)
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)

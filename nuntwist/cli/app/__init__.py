@@ -11,5 +11,6 @@ In reading order:
 - ``jobs`` lists, retries and discards stored jobs.
 - ``dev`` repeats ``apply`` and ``types`` whenever a file changes; ``processes`` runs its node, the
   accounts server and Vite.
-- ``serve`` runs that node and accounts server in production; ``entrypoint`` prepares a container.
+- ``options`` has the shared parameters, and ``folder`` reads the rules.
+- ``entrypoint`` prepares a container.
 """

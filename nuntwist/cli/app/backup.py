@@ -17,6 +17,7 @@ from typing import Final
 
 import click
 
+from nuntwist.accounts.config import PENDING
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.app.entrypoint import change_owner
 from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
@@ -162,7 +163,7 @@ def _link_files(folder: Path) -> None:
 
 def _hand_over(unpacked: Path, accounts_data: Path) -> None:
     """Have ``nun-db serve`` switch to the unpacked accounts, and wait until it has."""
-    pending = unpacked.rename(accounts_data / accounts.PENDING)
+    pending = unpacked.rename(accounts_data / PENDING)
     sync_directory(str(accounts_data))
     deadline = time.monotonic() + RESTART_SECONDS
     while pending.exists():

@@ -15,7 +15,9 @@ import watchfiles
 
 from nuntwist import client
 from nuntwist.access.rules import parser
-from nuntwist.cli.app.apply import checked_rules, database_option, folder_argument, store_rules
+from nuntwist.cli.app.apply import store_rules
+from nuntwist.cli.app.folder import checked_rules
+from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.app.processes import AccountsProcess, NodeProcess, PageServer
 from nuntwist.cli.output import CliError, flush, printable, remark, say
 from nuntwist.cli.python_client import client_errors

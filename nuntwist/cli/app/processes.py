@@ -1,4 +1,4 @@
-"""The child processes of ``nun-db dev`` and ``serve``: the node, the accounts server and Vite."""
+"""The child processes of ``nun-db dev``: the node, the accounts server and Vite."""
 
 from __future__ import annotations
 
@@ -54,14 +54,9 @@ class NodeProcess:
         return self._child is not None and self._child.poll() is None
 
     @property
-    def exit_status(self) -> int | None:
-        """The exit status, or the negated number of the fatal signal; None before an exit."""
-        return None if self._child is None else self._child.poll()
-
-    @property
     def was_stuck(self) -> bool:
         """Whether the node has exited because a function could not be interrupted."""
-        return self.exit_status == STUCK_STATUS
+        return self._child is not None and self._child.poll() == STUCK_STATUS
 
     def restart(self, variables: Mapping[str, str], accounts_url: str | None) -> None:
         """Stop the node if it runs, start it, and wait until it is ready.
@@ -94,15 +89,10 @@ class NodeProcess:
             self.stop()
             raise CliError("The node did not start.")
 
-    def send_signal(self, number: int) -> None:
-        """Send a signal to the node if it runs."""
+    def stop(self) -> None:
+        """Stop the node if it runs, and kill it unless it exits in time."""
         if self._child is not None:
-            self._child.send_signal(number)
-
-    def stop(self, seconds: float = STOP_SECONDS) -> None:
-        """Stop the node if it runs, and kill it unless it exits within some seconds."""
-        if self._child is not None:
-            _stop(self._child, seconds)
+            _stop(self._child)
         if self._relay is not None:
             # Wait only briefly for the rest of the log, because a subprocess of the application may
             # keep the node's stderr pipe open.
@@ -135,11 +125,6 @@ class AccountsProcess:
     def is_running(self) -> bool:
         """Whether the server has been started and has not exited."""
         return self._child is not None and self._child.poll() is None
-
-    @property
-    def exit_status(self) -> int | None:
-        """The exit status, or the negated number of the fatal signal; None before an exit."""
-        return None if self._child is None else self._child.poll()
 
     def ensure_running(self, variables: dict[str, str]) -> None:
         """Start the server with an environment, or restart it if that has changed.
@@ -185,10 +170,10 @@ def _relay_log(child: subprocess.Popen[str], hidden_lines: re.Pattern[str]) -> N
                 remark(line.rstrip().replace("NUN_HTTP_ADDR", "--port"))
 
 
-def _stop(child: subprocess.Popen[str], seconds: float = STOP_SECONDS) -> None:
+def _stop(child: subprocess.Popen[str]) -> None:
     child.terminate()
     try:
-        child.wait(seconds)
+        child.wait(STOP_SECONDS)
     except subprocess.TimeoutExpired:
         child.kill()
         child.wait()

@@ -17,7 +17,7 @@ from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.parser import parse
 from nuntwist.app import App
 from nuntwist.app.signatures.function import Function
-from nuntwist.cli.app.apply import checked_rules
+from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.signatures import arguments_schema, result_schema
 from nuntwist.cli.app.typescript import intersection, object_of, property_name, type_of, union

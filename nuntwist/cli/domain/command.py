@@ -12,7 +12,8 @@ from typing import Final
 import click
 
 from nuntwist.access.rules import parser
-from nuntwist.cli.app.apply import checked_rules, database_option, folder_argument
+from nuntwist.cli.app.folder import checked_rules
+from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, say
 
 TEMPLATES: Final = Path(__file__).with_name("templates")

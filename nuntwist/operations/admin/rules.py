@@ -69,12 +69,18 @@ class RuleOperations(NodePart):
     def set_rules(self, session: Session, text: bytes) -> None:
         """Check and store the rules of the selected database."""
         database = selected(session)
+        self.store(database, text.decode(), _parse_for(database, text.decode()))
+
+    def store(self, database: StoredDatabase, text: str, rules: Rules) -> None:
+        """Store the text of rules, of which ``rules`` is the parsed form.
+
+        :raise CommandError: if the database cannot have them, or the node is not accepting writes.
+        """
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
-        rules = _parse_for(database, text.decode())
         if rules.has_files and database.links is not None:
             raise CommandError(LINKED_FILES)
-        stored = parser.stored_form(text.decode())
+        stored = parser.stored_form(text)
         # Storing unchanged rules, as every deployment does, must not trigger a write or a recount.
         if stored != database.value(RULES_KEY):
             refuse_unreadable(stored, self.journal.log.rule_settings())
@@ -91,7 +97,10 @@ class RuleOperations(NodePart):
     def remove_rules(self, session: Session) -> None:
         """Remove the access rules of the selected database. Visitors (end users whose access the
         rules control) can then no longer log in."""
-        database = selected(session)
+        self.remove(selected(session))
+
+    def remove(self, database: StoredDatabase) -> None:
+        """Remove the rules of a database; raise CommandError if the node accepts no writes."""
         if database.rules is not None:
             self.writer.decide(database, HAD_RULES_KEY, b"true")
             self.writer.decide(database, RULES_KEY, None)
@@ -155,8 +164,17 @@ class RuleOperations(NodePart):
         :param text: the rules, which are not stored; None for those of the database.
         """
         database = selected(session)
-        found = InvalidValues(0, {})
         rules = _required(database) if text is None else _parse_for(database, text.decode())
+
+        def respond(found: InvalidValues) -> InvalidValues:
+            depends_on_all(session, database)
+            return found
+
+        return self.find_invalid(database, rules).addCallback(respond)
+
+    def find_invalid(self, database: StoredDatabase, rules: Rules) -> Deferred[InvalidValues]:
+        """Scan a database in the background; fires with the values that violate the rules."""
+        found = InvalidValues(0, {})
 
         def steps() -> Iterator[object]:
             checked = [
@@ -173,7 +191,6 @@ class RuleOperations(NodePart):
                 found.invalid += error is not None
                 if error is not None and len(found.examples) < NAMED:
                     found.examples[key.decode()] = error.text
-            depends_on_all(session, database)
 
         return self.scheduler.work(steps()).addCallback(lambda _: found)
 

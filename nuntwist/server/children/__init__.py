@@ -1,4 +1,4 @@
-"""What the supervisors of workers and of the application process share.
+"""What the supervisors of workers, the application process and the accounts server share.
 
 - ``supervision``  starts a child process, logs its output, stops it, and delays its restarts
 - ``watchdog``     detects that a process has stopped responding

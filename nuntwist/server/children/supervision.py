@@ -8,7 +8,7 @@ import os
 import pickle
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -89,16 +89,23 @@ class ChildProcess(ProcessProtocol):
         self._stopped: Deferred[None] | None = None
 
     def _spawn(
-        self, module: str, plan: object, channel: Protocol, files: Sequence[int | str]
+        self,
+        module: str,
+        plan: object,
+        channel: Protocol,
+        files: Sequence[int | str],
+        variables: Mapping[str, str] | None = None,
     ) -> None:
         """Start the process; raise OSError if that fails.
 
         :param files: the child's descriptors after ``CHANNEL``, as for ``spawnProcess``.
+        :param variables: its environment; by default that of this process.
         """
         command = [_INTERPRETER, "-P", "-m", module]
         # The child must find the same modules and plugins as this process.
         paths = (_REAL_PATHS.get(path) or os.path.abspath(path) for path in sys.path)
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+        inherited = os.environ if variables is None else variables
+        environment = {**inherited, "PYTHONPATH": os.pathsep.join(paths)}
         ours, theirs = socket.socketpair()
         with ours, theirs:
             descriptors = dict(enumerate(["w", "r", "r", theirs.fileno(), *files]))

@@ -8,13 +8,17 @@ import re
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import psutil
 import pytest
 
+from nuntwist.client import Admin, connect
 from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
@@ -45,6 +49,35 @@ def hook(db, request):
     db.set("event", request.json())
     return Response(json={"address": request.address, "uid": os.getuid()})
 """
+RELEASE_RULES = """
+[auth]
+anonymous = "600/hour"
+
+[keys."calls/{{name}}"]
+read = "anyone"
+
+[keys."calls/{{name}}".schema]
+type = "object"
+additionalProperties = false
+properties.count.type = "integer"
+properties.field{release}.type = "boolean"
+
+[functions.count]
+call = "anyone"
+rate = "1000/second"
+max_bytes = 100
+"""
+RELEASE_FUNCTIONS = """
+from nuntwist.app import App
+
+app = App()
+
+@app.transaction
+def count(context, name: str) -> list[int]:
+    count = (context.get("calls/" + name) or dict(count=0))["count"] + 1
+    context.set("calls/" + name, dict(count=count, field{release}=True))
+    return [count, {release}]
+"""
 
 
 def run(*command: str | Path) -> str:
@@ -74,7 +107,7 @@ def serving(log: Path, *command: str | Path, **variables: str) -> Iterator[psuti
         child = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
     try:
         # Each step has its own time limit.
-        for step in ("accounts server listens", "listening for HTTP", "Serving"):
+        for step in ("listening for HTTP", "is ready"):
             wait_until(lambda step=step: step in log.read_text() or child.poll() is not None, step)
         assert child.poll() is None
         yield psutil.Process(child.pid)
@@ -98,21 +131,26 @@ def test_serve_restarts_its_processes_and_only_warns_of_unfit_values(folder: Pat
     ):
         code = ann.sign_in()
         assert ann.send("POST", "/hook", '"paid"').json()["address"] == "127.0.0.1"
-        children = {child.cmdline()[-1]: child for child in server.children()}
-        assert "NUN_PWD" not in children["accounts"].environ()
-        for child in children.values():
-            child.kill()
-        wait_until(lambda: log.read_text().count("is ready") == 2, "the node")
+        (node,) = server.children()
+        children = {child.cmdline()[-1]: child for child in node.children()}
+        assert "NUN_PWD" not in children["nuntwist.accounts"].environ()
+        children["nuntwist.accounts"].kill()
         wait_until(lambda: log.read_text().count("accounts server listens") == 2, "the accounts")
+        ann.token = ann.send("POST", "/accounts/token").json()["token"]
+        node.kill()
+        wait_until(lambda: log.read_text().count("is ready") == 2, "the node")
+        assert "paid" in ann.send("GET", "/v1/db/app/keys/event").text
+        assert "The node was killed by signal 9 (check whether memory ran out)" in log.read_text()
         assert ann.photo(upload="sunrise") == "sunrise"
-        restarted = server.children()
+        (node,) = server.children()
+        restarted = [node, *node.children()]
     assert not any(child.is_running() for child in restarted)
     assert "is not in NUN_TRUSTED_PROXIES" in log.read_text()
     assert not re.search(f"{code}|[0-9a-f]{{32}}|nun-db apply|a-long-password", log.read_text())
 
     append(folder / "rules.toml", 'schema.type = "number"\n')
     with serving(log, *command, **variables, ACCOUNTS_MAIL="smtp://mail.test"):
-        assert "would refuse 1 stored value" in log.read_text()
+        wait_until(lambda: "would refuse 1 stored value" in log.read_text(), "the warning")
         assert ann.photo() == "sunrise"
 
 
@@ -133,6 +171,93 @@ def test_one_command_restores_keys_files_and_accounts_on_a_new_volume(folder: Pa
     with serving(log, *command, **variables, ACCOUNTS_MAIL="smtp://mail.test"):
         run(*nun_db, "restore-app", "--force", data / "backup")
         assert ann.photo() == "sunrise"
+
+
+def test_ten_deployments_with_changed_rules_lose_no_call(tmp_path: Path) -> None:
+    """The values of each release fit only its own rules, and its callers never pause."""
+    (port,) = free_ports(1)
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", tmp_path)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(tmp_path / "data")}
+    reached = dict.fromkeys("abcdefgh", -1)
+    last_release = 10
+    has_ended = threading.Event()
+
+    def keep_calling(name: str) -> None:
+        with connect(f"http://127.0.0.1:{port}", "app", timeout=LIMIT) as db:
+            calls = 0
+            while reached[name] < last_release and not has_ended.wait(0.01):
+                count, reached[name] = db.call("count", {"name": name})
+                calls += 1
+                assert count == calls
+
+    def have_all_reached(release: int) -> bool:
+        for caller in callers:
+            if caller.done():
+                caller.result()
+        return set(reached.values()) == {release}
+
+    with ThreadPoolExecutor(len(reached)) as threads, ExitStack() as cleanup:
+        cleanup.callback(has_ended.set)
+        for release in range(last_release + 1):
+            (tmp_path / "rules.toml").write_text(RELEASE_RULES.format(release=release))
+            (tmp_path / "functions.py").write_text(RELEASE_FUNCTIONS.format(release=release))
+            workers = "2" if release == 5 else "1"
+            with serving(tmp_path / "log", *command, **variables, NUN_WORKERS=workers):
+                if release == 0:
+                    callers = [threads.submit(keep_calling, name) for name in reached]
+                wait_until(partial(have_all_reached, release), f"calls of release {release}")
+    assert have_all_reached(last_release)
+
+
+def test_a_rollback_after_a_failed_start_keeps_the_rules_of_an_emergency(folder: Path) -> None:
+    log = folder.with_name("log")
+    (port,) = free_ports(1)
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", folder)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(folder.with_name("data"))}
+    variables["ACCOUNTS_MAIL"] = "smtp://mail.test"
+    admin = Admin(f"http://127.0.0.1:{port}", "admin", SETTINGS["NUN_PWD"])
+    rules = (folder / "rules.toml").read_text()
+    with serving(log, *command, **variables):
+        admin.set_rules("app", rules + "# emergency")
+
+    append(folder / "rules.toml", "# release 2")
+    environment = clean_environment(**variables, ACCOUNTS_DATA="/dev/null/accounts")
+    failed = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=LIMIT)
+    assert failed.returncode == 1
+    assert re.search("(?s)stored the rules.*as ACCOUNTS_DATA.*did not start", failed.stderr)
+
+    (folder / "rules.toml").write_text(rules)
+    with serving(log, *command, **variables):
+        assert "does not have the rules of" in log.read_text()
+        nun_db = ("env", *map("=".join, SETTINGS.items()), f"NUN_URL=http://127.0.0.1:{port}")
+        run(*nun_db, *NUN_DB, "apply", "--initial", folder)
+        assert admin.get_rules("app") == rules + "# emergency"
+
+
+def test_serve_warns_of_unbuilt_pages_and_leaves_no_process_when_it_is_killed(folder: Path) -> None:
+    (folder / "public/index.html").unlink()
+    (folder / "package.json").write_text("{}")
+    log = folder.with_name("log")
+    (port,) = free_ports(1)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(folder.with_name("data"))}
+    environment = clean_environment(**variables, ACCOUNTS_MAIL="smtp://mail.test")
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", folder)
+    with log.open("wb") as output, psutil.Popen(command, env=environment, stderr=output) as server:
+        try:
+            wait_until(lambda: "is ready" in log.read_text(), "the node")
+            children = server.children(recursive=True)
+        finally:
+            server.kill()
+    assert "run npm run build" in log.read_text()
+    assert len(children) >= 3
+    wait_until(lambda: all(map(has_exited, children)), "the end of all processes")
+
+
+def has_exited(process: psutil.Process) -> bool:
+    try:
+        return bool(process.status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True
 
 
 @pytest.fixture
@@ -214,6 +339,7 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
             response = ann.send("POST", "/hook", '"paid"')
             assert response.json() == {"address": "203.0.113.7", "uid": 3012}
             assert run(*shell, "test ! -e .env; cat /proc/1/comm") == "dumb-init"
+            run(*podman, "healthcheck", "run", "notes")
             run(*shell, backup)
         assert "Warning" not in log.read_text()
 

@@ -146,8 +146,11 @@ def check_site(machine: Machine, token: str) -> None:
 def deploy_and_roll_back(machine: Machine) -> None:
     for name, version in (("v2", 1), ("v3", 2)):
         lines = f"nuntwist[accounts]==0.1\ngreeting=={version}"
-        copy_release(machine, name, f"echo '{lines}' >> requirements.txt")
-        machine.run(f"umask 077; activate-release {name}")
+        copy_release(
+            machine, name, f"echo '{lines}' >> requirements.txt; echo '# {name}' >> rules.toml"
+        )
+        # The node has stored the rules before the script could.
+        assert "are up to date" in machine.run(f"umask 077; activate-release {name}")
         assert describe(machine)["version"] == version
     # The rollback needs neither a running node nor the packages' index.
     machine.run("systemctl stop nuntwist; PIP_FIND_LINKS=/none activate-release --force v2")
@@ -166,6 +169,7 @@ def refuse_bad_releases(machine: Machine) -> None:
         copy_release(machine, f"bad{number}", f"rm -f requirements.txt; {change}")
         assert message in machine.run(f"activate-release bad{number}", status=1)
         assert machine.run("readlink /srv/app/current") == "/srv/app/v2"
+    assert machine.run("nun-db rules get -d app").endswith("# v2")
 
 
 def stop_during_a_job(machine: Machine) -> None:

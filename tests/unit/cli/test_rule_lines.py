@@ -8,7 +8,8 @@ from unittest.mock import create_autospec
 import pytest
 
 from nuntwist import client
-from nuntwist.cli.app.apply import checked_rules, store_rules
+from nuntwist.cli.app.apply import store_rules
+from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.output import CliError
 
 GOOD = '[keys."a/{id}"]\nread = [\n  "anyone",\n]\n# rate\n'

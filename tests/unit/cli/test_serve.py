@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import os
-import signal
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from twisted.internet.task import Clock
 
-from nuntwist import client
-from nuntwist.cli.app import entrypoint, init, serve
+from nuntwist.base.time_limit import STUCK_STATUS
+from nuntwist.cli.app import entrypoint, init
 from nuntwist.cli.output import CliError
+from nuntwist.cli.serve import accounts, restart_loop
+from nuntwist.cli.serve import command as serve
+from nuntwist.config import NodeConfig
 from nuntwist.errors import NuntwistError
 
 ADDRESS = "0.0.0.0:8080"
 ACCOUNTS = {"ACCOUNTS_ORIGIN": "https://app.test", "ACCOUNTS_MAIL": "smtp://mail.test"}
-SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "secret", "NUN_DBS_DIR": "/data", **ACCOUNTS}
+SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "NUN_DBS_DIR": "/data", **ACCOUNTS}
 
 
 @pytest.mark.parametrize(
@@ -24,6 +27,7 @@ SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "secret", "NUN_DBS_DIR": "/data", **
     [
         "NUN_PWD=",
         "NUN_PWD=nun-pwd",
+        "NUN_PWD=admin",
         "NUN_DBS_DIR=",
         "NUN_REPLICATE_ADDR=one:3014",
         "NUN_TYPO=1",
@@ -34,11 +38,11 @@ SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "secret", "NUN_DBS_DIR": "/data", **
 def test_an_unfit_setting_is_named(setting: str) -> None:
     name, value = setting.split("=")
     with pytest.raises(NuntwistError, match=name):
-        serve.accounts_environment(serve.node_environment(SETTINGS | {name: value}, ADDRESS))
+        accounts.accounts_environment(serve.node_environment(SETTINGS | {name: value}, ADDRESS))
 
 
 def test_the_accounts_server_inherits_no_secrets() -> None:
-    environment = serve.accounts_environment(SETTINGS | {"STRIPE_KEY": "secret", "TZ": "UTC"})
+    environment = accounts.accounts_environment(SETTINGS | {"STRIPE_KEY": "secret", "TZ": "UTC"})
     assert environment == ACCOUNTS | {"TZ": "UTC", "ACCOUNTS_DATA": "/data/accounts"}
 
 
@@ -54,35 +58,42 @@ def test_a_wildcard_address_is_reached_on_loopback() -> None:
         serve.addresses("example.com", 80)
 
 
-def test_only_a_failure_of_the_node_ends_the_server(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def test_a_short_password_is_accepted_only_where_no_other_machine_can_try_it() -> None:
+    settings = SETTINGS | {"NUN_PWD": "admin"}
+    serve.node_environment(settings, "127.0.0.1:80")
+    for exposure in ({"NUN_TCP_ADDR": "0.0.0.0:3014"}, {"NUN_TRUSTED_PROXIES": "127.0.0.1"}):
+        with pytest.raises(CliError, match="could be guessed"):
+            serve.node_environment(settings | exposure, "127.0.0.1:80")
+
+
+@pytest.mark.parametrize("network", ["0.0.0.0/0", "::/0", "10.0.0.0/8"])
+def test_trusting_every_address_causes_a_warning(network: str) -> None:
+    warnings = " ".join(NodeConfig(trusted_proxies=(network,)).warnings)
+    assert ("includes every address" in warnings) == network.endswith("/0")
+
+
+def test_the_restart_loop_knows_the_status_of_a_stuck_node() -> None:
+    assert restart_loop.STUCK_STATUS == STUCK_STATUS
+
+
+def test_a_failing_accounts_server_is_retried_ever_later_and_keeps_no_request_waiting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = init.TEMPLATES / "accounts"
-    node = Mock(exit_status=-9)
-    accounts = Mock(is_running=False, exit_status=1)
-    admin = Mock()
-    monkeypatch.setattr(os, "environ", dict(SETTINGS))
-    monkeypatch.setattr(serve, "time", Mock(monotonic=lambda: 1.0))
-    monkeypatch.setattr(serve, "NodeProcess", Mock(return_value=node))
-    monkeypatch.setattr(serve, "AccountsProcess", Mock(return_value=accounts))
-    monkeypatch.setattr(client, "Admin", Mock(return_value=admin))
-    admin.get_rules.side_effect = ["", (folder / "rules.toml").read_text()]
-    admin.check_values.side_effect = client.Unavailable("too slow")
-    server = serve._Server(folder, "app", "127.0.0.1", 80)
-    server.start()
-    accounts.ensure_running = Mock(side_effect=CliError("no accounts"))
-    server.request_reload()
-    server.supervise()
-    server.supervise()
-    accounts.ensure_running.assert_called_once()
-    node.send_signal.assert_called_once_with(signal.SIGHUP)
-    node.is_running = False
-    node.restart.side_effect = CliError("no node")
-    with pytest.raises(CliError, match="no node"):
-        server.supervise()
-    log = capsys.readouterr().err
-    assert "The accounts server has exited with status 1," in log
-    assert "The node was killed by signal 9 (check whether memory ran out)," in log
+    start = Mock(side_effect=OSError(12, "no memory"))
+    monkeypatch.setattr(accounts._AccountsProcess, "start", start)
+    clock = Clock()
+    request = Mock()
+    listener = Mock()
+    listener.accept.side_effect = [(request, None), *[BlockingIOError] * 40]
+    environment = {"ACCOUNTS_DATA": str(tmp_path)}
+    service = accounts.AccountsService(environment, listener, Mock(), Mock(), clock)
+    service.startService()
+    clock.pump([accounts.CHECK_SECONDS] * 40)
+    assert service.first_start.result is False
+    assert start.call_count == 7
+    request.close.assert_called_once()
+    service.stopService()
+    assert not clock.getDelayedCalls()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change an owner")

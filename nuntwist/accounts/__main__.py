@@ -1,0 +1,38 @@
+"""The accounts server as a child of the node of ``nun-db serve``. To save memory, this imports
+neither Twisted nor the command line."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import threading
+
+from nuntwist.accounts.config import StartError
+from nuntwist.accounts.server import serve
+
+CHANNEL = 3
+"""The descriptor on which the node is told that the server is ready."""
+LISTENER = 4
+"""The descriptor of the listening socket."""
+
+
+def _exit_with_node() -> None:
+    # Standard input ends even if the node is killed.
+    while os.read(0, 4096):
+        pass
+    os._exit(1)
+
+
+def _report_ready() -> None:
+    os.write(CHANNEL, b"\n")
+
+
+if __name__ == "__main__":
+    threading.Thread(target=_exit_with_node, daemon=True).start()
+    try:
+        serve(_report_ready, socket.socket(fileno=LISTENER))
+    except StartError as error:
+        sys.exit(str(error))
+    # All requests have finished, and unloading Django would only prolong a deployment.
+    os._exit(0)

@@ -1,0 +1,207 @@
+"""Runs the accounts server as a child service of the node.
+
+The node owns the listening socket, and each process of the server inherits it. So both start at the
+same time, and an early request or login waits for the server instead of failing.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.protocol import Protocol
+from twisted.logger import Logger, LogLevel
+
+from nuntwist.accounts import config as accounts_config
+from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import Timer
+from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.output import CliError, remark
+from nuntwist.errors import StartError
+from nuntwist.server.children.supervision import ChildProcess, restart_delay
+
+CHECK_SECONDS: Final = 0.25
+STOP_SECONDS: Final = 10.0
+BACKLOG: Final = 1024
+_INHERITED: Final = re.compile(
+    r"(ACCOUNTS_|LC_|PYTHON|SSL_CERT_)\w+|(?i:(https?|no)_proxy)|NUN_APP|NUN_APP_DB"
+    r"|HOME|LANG|LD_LIBRARY_PATH|PATH|REQUESTS_CA_BUNDLE|TMPDIR|TZ"
+)
+"""The variables that the accounts server inherits. Any other may hold a secret."""
+_logger = Logger("nuntwist.accounts")
+
+
+def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
+    """Return the part of the node's environment that the accounts server gets.
+
+    :raise NuntwistError: if a setting is missing, invalid or unfit for production.
+    """
+    require_extra()
+    environment = {name: text for name, text in of_node.items() if _INHERITED.fullmatch(name)}
+    if not environment.get("ACCOUNTS_DATA"):
+        environment["ACCOUNTS_DATA"] = os.path.join(of_node["NUN_DBS_DIR"], "accounts")
+    if environment.get("ACCOUNTS_MAIL", "") in ("", "print"):
+        raise CliError("Set ACCOUNTS_MAIL to a mail server, such as smtps://USER:PASSWORD@HOST.")
+    if accounts_config.read(environment).is_development:
+        remark("Warning: ACCOUNTS_ORIGIN is a loopback address, so accounts have no rate limits.")
+    return environment
+
+
+def accounts_socket() -> socket.socket:
+    """Return a socket that listens on a free loopback port."""
+    listener = socket.create_server(("127.0.0.1", 0), backlog=BACKLOG)
+    listener.setblocking(False)
+    return listener
+
+
+class AccountsService(Service):
+    """Keeps the accounts server running, and switches to accounts that were restored.
+
+    :param environment: the server's environment.
+    :param listener: the server's socket.
+    :param restart_node: called once when ``nun-db restore-app`` has provided other accounts.
+    :ivar first_start: fires with whether the first process has become ready.
+    """
+
+    def __init__(
+        self,
+        environment: Mapping[str, str],
+        listener: socket.socket,
+        restart_node: Callable[[], None],
+        reactor: Any,
+        clock: IClock,
+    ) -> None:
+        self.first_start: Deferred[bool] = Deferred()
+        self._environment = environment
+        self._listener = listener
+        self._restart_node = restart_node
+        self._reactor = reactor
+        self._clock = clock
+        self._restored = Path(environment["ACCOUNTS_DATA"], accounts_config.PENDING)
+        self._timer = Timer(clock, CHECK_SECONDS, self._check)
+        self._process: _AccountsProcess | None = None
+        self._retry_delay = 0.0
+        self._retry_at = 0.0
+
+    def startService(self) -> None:
+        """Start the server; raise StartError if restored accounts cannot be moved into place."""
+        if self._has_restored_files():
+            self._switch_to_restored()
+        super().startService()
+        self._reactor.callWhenRunning(self._spawn)
+        self._timer.startService()
+
+    def stopService(self) -> Deferred[None]:
+        """Stop the server; fires when it has exited."""
+        super().stopService()
+        self._timer.stopService()
+        return succeed(None) if self._process is None else self._process.stop(STOP_SECONDS)
+
+    def _has_restored_files(self) -> bool:
+        try:
+            return bool(os.listdir(self._restored))
+        except OSError:
+            return False
+
+    def _switch_to_restored(self) -> None:
+        # Import late, because a node otherwise needs neither SQLite nor the code for backups.
+        from nuntwist.cli.accounts.backup import switch_to_pending
+
+        try:
+            previous = switch_to_pending(self._restored.parent)
+        except CliError as error:
+            raise StartError(str(error)) from None
+        _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
+
+    def _check(self) -> None:
+        if self.first_start.called and self._has_restored_files():
+            self._timer.stopService()
+            self._restart_node()
+        elif self._process is None and self._clock.seconds() >= self._retry_at:
+            self._spawn()
+        elif self._process is None:
+            self._refuse_waiting_requests()
+
+    def _refuse_waiting_requests(self) -> None:
+        """Close the connections that no process will accept soon, so that their clients get 502."""
+        with suppress(OSError):
+            for _ in range(BACKLOG):
+                connection, _address = self._listener.accept()
+                connection.close()
+
+    def _spawn(self) -> None:
+        self._process = _AccountsProcess(self._on_ready, self._on_end, self._reactor, self._clock)
+        try:
+            self._process.start(self._environment, self._listener)
+        except OSError as error:
+            self._on_end(f"cannot be started ({error.strerror})")
+
+    def _on_ready(self) -> None:
+        self._retry_delay = 0.0
+        # restore-app waits until its folder, which is empty after the switch, has disappeared.
+        with suppress(OSError):
+            self._restored.rmdir()
+        if not self.first_start.called:
+            self.first_start.callback(True)
+
+    def _on_end(self, what: str) -> None:
+        self._process = None
+        if not self.running:
+            return
+        _logger.error("the accounts server {what}; nobody can sign in until it is back", what=what)
+        self._retry_at = self._clock.seconds() + self._retry_delay
+        self._retry_delay = restart_delay(self._retry_delay)
+        if not self.first_start.called:
+            self.first_start.callback(False)
+
+
+class _ReadyChannel(Protocol):
+    """Receives the byte that the accounts server sends when it accepts requests."""
+
+    def __init__(self, on_ready: Callable[[], None]) -> None:
+        self._on_ready = on_ready
+
+    def dataReceived(self, data: bytes) -> None:
+        self._on_ready()
+
+
+class _AccountsProcess(ChildProcess):
+    """One run of ``python -m nuntwist.accounts``."""
+
+    def __init__(
+        self,
+        on_ready: Callable[[], None],
+        on_end: Callable[[str], None],
+        reactor: Any,
+        clock: IClock,
+    ) -> None:
+        super().__init__(reactor, clock)
+        self._report_ready = on_ready
+        self._report_end = on_end
+
+    def start(self, environment: Mapping[str, str], listener: socket.socket) -> None:
+        """Start the process; raise OSError if that fails."""
+        channel = _ReadyChannel(self._on_ready)
+        self._spawn("nuntwist.accounts", None, channel, [listener.fileno()], environment)
+
+    def _on_ready(self) -> None:
+        self._watchdog.stop()
+        self._report_ready()
+
+    def _on_line(self, descriptor: int, line: str) -> None:
+        level = LogLevel.info if descriptor == 1 else LogLevel.warn
+        _logger.emit(level, "{line}", line=line, log_kind=line)
+
+    def _on_silence(self) -> None:
+        _logger.error("the accounts server has not started in time, and is killed")
+        self._kill()
+
+    def _on_end(self, what: str) -> None:
+        self._report_end(what)

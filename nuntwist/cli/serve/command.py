@@ -1,0 +1,107 @@
+"""Checks the settings of ``nun-db serve``, and replaces the process with the restart loop."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import click
+
+from nuntwist.base.addresses import ip_address, is_local
+from nuntwist.base.settings import WELL_KNOWN
+from nuntwist.cli.app.options import database_option, folder_argument
+from nuntwist.cli.output import CliError, printable, remark
+from nuntwist.cli.serve import restart_loop
+from nuntwist.client.env_file import ENV_FILE
+from nuntwist.config import NodeConfig, make_config
+
+MIN_PASSWORD: Final = 12
+"""The minimum length of the admin's password on a port that other machines may reach."""
+_UNSUPPORTED: Final = (
+    "NUN_REPLICATE_ADDR",
+    "NUN_OPLOG",
+    "NUN_ACCOUNTS_URL",
+    "NUN_ACCOUNTS_PROXY",
+    "ACCOUNTS_ADDRESS",
+    "ACCOUNTS_DATABASE",
+    "ACCOUNTS_NODE",
+)
+
+
+@click.command()
+@folder_argument
+@database_option
+@click.option(
+    "--port", default=3013, envvar="PORT", type=click.IntRange(1, 65_535), help="The port  [PORT]"
+)
+@click.option("--bind", default="0.0.0.0", metavar="IP", help="The address to listen on")
+def serve(folder: Path, name: str, port: int, bind: str) -> None:
+    """Run the application in DIR in production, with its accounts, on one port.
+
+    This stores changed rules before it serves, and restarts a process that exits. All settings
+    are environment variables, of which NUN_USER, NUN_PWD and NUN_DBS_DIR are required.
+    """
+    folder = folder.resolve()
+    address, url = addresses(bind, port)
+    environment = node_environment(os.environ, address)
+    environment |= {"NUN_APP": str(folder), "NUN_APP_DB": name}
+    os.chdir(folder)
+    if (folder / ENV_FILE).is_file():
+        remark(f"Warning: {ENV_FILE} is not read; set its variables in the environment.")
+    home_page = Path(make_config({}, environment).public_dir, "index.html")
+    if (folder / "package.json").is_file() and not home_page.is_file():
+        remark(printable(f"Warning: there is no {home_page}; run npm run build before you deploy."))
+    loop = [sys.executable, "-I", "-S", restart_loop.__file__]
+    node = [sys.executable, "-P", "-m", "nuntwist.cli.serve.node", url]
+    os.execve(sys.executable, [*loop, *node], environment)
+
+
+def addresses(bind: str, port: int) -> tuple[str, str]:
+    """Return the address that the node listens on, and the URL at which this machine reaches it.
+
+    :raise CliError: if ``bind`` is not an IP address.
+    """
+    address = ip_address(bind)
+    if address is None:
+        raise CliError("--bind must be an IP address, such as 0.0.0.0 or ::.")
+    host = f"[{address}]" if address.version == 6 else str(address)
+    local_host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
+    return f"{host}:{port}", f"http://{local_host}:{port}"
+
+
+def node_environment(given: Mapping[str, str], address: str) -> dict[str, str]:
+    """Return the environment of a node that listens on an address, and on those of its settings.
+
+    :raise NuntwistError: if a setting is missing, invalid or unfit for production.
+    """
+    if not given.get("NUN_USER") or given.get("NUN_PWD", "") in ("", WELL_KNOWN):
+        raise CliError("Set NUN_USER and NUN_PWD to the admin's name and a long random password.")
+    if not given.get("NUN_DBS_DIR"):
+        raise CliError("Set NUN_DBS_DIR to a directory for the data that outlasts a deployment.")
+    for name in _UNSUPPORTED:
+        if given.get(name):
+            raise CliError(f"Unset {name}: serve runs a single node and its own accounts server.")
+    environment = {"NUN_HTTP_ADDR": "", "NUN_WS_ADDR": "", "NUN_TCP_ADDR": "", **given}
+    config = make_config({"app": os.curdir}, environment)
+    port = address.rpartition(":")[2]
+    others = [text for text in config.http_endpoints if text.split(":")[:2] != ["tcp", port]]
+    environment["NUN_HTTP_ADDR"] = ",".join([address, *others])
+    environment["NUN_DBS_DIR"] = os.path.abspath(config.dbs_dir)
+    environment["NUN_DEPLOY_RULES"] = given.get("NUN_DEPLOY_RULES") or "single-node"
+    # systemd accepts notifications only from the process that it has started.
+    environment.pop("NOTIFY_SOCKET", None)
+    _refuse_weak_password(make_config({"app": os.curdir}, environment))
+    return environment
+
+
+def _refuse_weak_password(config: NodeConfig) -> None:
+    endpoints = (*config.http_endpoints, *config.websocket_endpoints, *config.tcp_endpoints)
+    is_public = bool(config.trusted_proxies) or not all(map(is_local, endpoints))
+    if is_public and (len(config.password) < MIN_PASSWORD or config.password == config.user):
+        raise CliError(
+            f"NUN_PWD could be guessed: use at least {MIN_PASSWORD} random characters, for example"
+            " from `openssl rand -hex 16`."
+        )

@@ -1,0 +1,116 @@
+"""The node of ``nun-db serve``, as a program that the restart loop runs.
+
+Its arguments are the URL at which this machine reaches it, and ``first`` or ``again``.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+from twisted.application.service import Application
+from twisted.logger import Logger, globalLogBeginner
+
+from nuntwist.access.rules import parser
+from nuntwist.cli.app.folder import checked_rules
+from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
+from nuntwist.config import make_config
+from nuntwist.errors import NuntwistError
+from nuntwist.server.notify import set_parent_socket
+from nuntwist.server.program import NodeProgram
+from nuntwist.server.service import exit_with_failure
+from nuntwist.tap import TwistdNode
+
+
+class ServedNode(NodeProgram):
+    """A node that creates its application's database, and runs an accounts server if the rules
+    need one. The environment has its settings.
+
+    :param url: the URL at which the accounts server reaches this node.
+    :param is_first: whether this is the first start, which fails if the accounts server does. Later
+        the server is only retried, because the rest of the application works without it.
+    :raise NuntwistError: if the rules or a setting are invalid.
+    """
+
+    _creates_database = True
+    _accounts: AccountsService | None = None
+
+    def __init__(self, reactor: Any, url: str, is_first: bool) -> None:
+        rules = checked_rules(Path(os.environ["NUN_APP"]))
+        listener = None
+        if parser.parse(rules, allow_loopholes=True).accounts:
+            listener = accounts_socket()
+            os.environ["NUN_ACCOUNTS_URL"] = f"http://127.0.0.1:{listener.getsockname()[1]}"
+            os.environ["NUN_ACCOUNTS_PROXY"] = "on"
+        super().__init__(make_config({}, os.environ), reactor)
+        # A logger of the class would be named after the module __main__.
+        self._logger = Logger("nuntwist.server.program.NodeProgram", source=self)
+        self._is_first = is_first
+        if listener is not None:
+            environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
+            self._accounts = AccountsService(
+                environment, listener, self._restart, reactor, self._clock
+            )
+            self._accounts.setServiceParent(self)
+
+    def _restart(self) -> None:
+        # The node restarts too, so that it forgets the signing key of the previous accounts.
+        self._stop_reactor("a restore of the accounts")
+
+    def _is_starting(self) -> bool:
+        awaits_accounts = self._accounts is not None and not self._accounts.first_start.called
+        return awaits_accounts or super()._is_starting()
+
+    async def _start_children(self) -> None:
+        await super()._start_children()
+        if self._accounts is not None:
+            has_started = await self._accounts.first_start
+            if self._is_first and self.running and not has_started:
+                self._logger.critical("The accounts server did not start.")
+                await self.stopService()
+                exit_with_failure()
+
+    def _stopped_later(self) -> tuple[object, ...]:
+        return (*super()._stopped_later(), self._accounts)
+
+    async def _disconnect_clients(self) -> None:
+        # The last requests may need the accounts server.
+        await super()._disconnect_clients()
+        if self._accounts is not None:
+            await self._accounts.stopService()
+
+
+def _exit_with_restart_loop(channel: int) -> None:
+    try:
+        os.read(channel, 1)
+    finally:
+        os._exit(1)
+
+
+def main(url: str, attempt: str) -> None:
+    """Run the node until it is stopped."""
+    set_parent_socket(os.dup(0))
+    threading.Thread(target=_exit_with_restart_loop, args=(os.dup(0),), daemon=True).start()
+    # The application's subprocesses must not inherit the channel to the restart loop.
+    with open(os.devnull, "rb") as empty:
+        os.dup2(empty.fileno(), 0)
+    from twisted.internet import reactor as global_reactor
+
+    reactor: Any = global_reactor
+    try:
+        node = ServedNode(reactor, url, is_first=attempt == "first")
+    except NuntwistError as error:
+        sys.exit(str(error))
+    service = TwistdNode(node, node.config, sys.stderr)
+    service.setServiceParent(Application("nuntwist"))
+    globalLogBeginner.beginLoggingTo([service.observer])
+    service.startService()
+    reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
+    reactor.run()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

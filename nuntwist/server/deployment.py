@@ -1,0 +1,182 @@
+"""Stores an application's ``rules.toml`` when a single node starts (``NUN_DEPLOY_RULES``).
+
+The rules are stored before the reactor runs, so no client or job sees new functions with old rules.
+A record in the data directory identifies the file that was deployed last. The same file is not
+stored again, so a restart keeps rules that an admin has set in an emergency.
+
+Until the node is ready, the record also has the rules that were replaced. If the start fails, the
+previous release finds them there, and puts them back.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.access.rules import parser
+from nuntwist.base.log_entry import CREATE_DATABASE
+from nuntwist.database.database import StoredDatabase
+from nuntwist.errors import CommandError, StartError, counted
+from nuntwist.protocol.calls.results import InvalidValues
+from nuntwist.server.node import Node
+from nuntwist.storage.files import Files, replace_durably
+
+RECORD_NAME: Final = "deployment.json"
+_logger = Logger()
+
+
+@dataclass(frozen=True)
+class _Record:
+    """What a node remembers about its deployments.
+
+    :ivar deployed: the digest of the file with which the node was last ready.
+    :ivar is_unfinished: whether a start has changed the rules since, without becoming ready.
+    :ivar replaced: the rules that the database had before that start.
+    :ivar tolerated: the digest of the last stored rules that had loopholes. Such rules are refused
+        if they are new, but a rollback must be able to return to these.
+    """
+
+    database: str
+    deployed: str | None = None
+    is_unfinished: bool = False
+    replaced: str | None = None
+    tolerated: str | None = None
+
+
+class Deployment:
+    """The deployment of a rules file during one start of a node.
+
+    :param node: a single node that has become primary.
+    :param files: its data directory.
+    :param name: the name of the application's database.
+    :raise StartError: if the file or the record cannot be read.
+    """
+
+    def __init__(self, node: Node, files: Files, name: str, rules_file: Path) -> None:
+        self._node = node
+        self._files = files
+        self._name = name
+        self._rules_file = rules_file
+        try:
+            self._text = rules_file.read_bytes().decode("utf-8-sig")
+        except (OSError, ValueError) as error:
+            raise StartError(f"{rules_file} cannot be read: {error}.") from None
+        self._record = self._load()
+
+    @property
+    def _database(self) -> StoredDatabase | None:
+        return self._node.catalogue.by_name.get(self._name.encode())
+
+    def begin(self, creates_database: bool) -> None:
+        """Store the rules if the file has changed, or undo a deployment that has failed.
+
+        :param creates_database: whether a missing database is created, with a token that nobody
+            knows. Otherwise it is left to ``nun-db apply`` or to a restore.
+        :raise StartError: if the rules are invalid or cannot be stored.
+        """
+        database = self._database
+        is_new_file = _digest(self._text) != self._record.deployed
+        try:
+            if database is None:
+                if creates_database:
+                    self._deploy(None)
+            elif is_new_file:
+                self._deploy(database)
+            elif self._record.is_unfinished:
+                self._undo(database)
+        except (CommandError, OSError) as error:
+            reason = str(error).rstrip(".")
+            raise StartError(f"{self._rules_file} cannot be deployed: {reason}.") from None
+        self._node.pipeline.batches.commit()
+
+    def _deploy(self, database: StoredDatabase | None) -> None:
+        current = None if database is None else parser.text_of(database)
+        if current == self._text:
+            return
+        record = self._record
+        is_known = _digest(self._text) in (record.tolerated, record.deployed)
+        rules = parser.parse(self._text, allow_loopholes=is_known)
+        current_rules = None if database is None else parser.rules_of(database)
+        if current is not None and current_rules is not None and current_rules.loopholes:
+            record = replace(record, tolerated=_digest(current))
+        if database is None:
+            record = replace(record, deployed=None)
+        if not record.is_unfinished:
+            record = replace(record, is_unfinished=True, replaced=current)
+        self._save(record)
+        if database is None:
+            database = self._create_database()
+        self._node.rules.store(database, self._text, rules)
+        _logger.info("stored the rules of {file}", file=str(self._rules_file))
+
+    def _undo(self, database: StoredDatabase) -> None:
+        text = self._record.replaced
+        if text is None:
+            self._node.rules.remove(database)
+        else:
+            self._node.rules.store(database, text, parser.parse(text, is_stored=True))
+        _logger.warn("the last deployment did not start, so the rules from before it apply again")
+
+    def _create_database(self) -> StoredDatabase:
+        name = self._name.encode()
+        if name.startswith(b"$") or b"|" in name or name.split() != [name]:
+            raise CommandError(b"invalid database name: " + name)
+        token_hash = self._node.secrets.hash_of_unknown_secret()
+        self._node.state.decide(CREATE_DATABASE, None, name, b"none " + token_hash)
+        _logger.info("created the database {name}", name=self._name)
+        return self._node.catalogue.by_name[name]
+
+    def finish(self) -> None:
+        """Record that the start has succeeded, and report stored values that do not fit new rules.
+        Flush the log first, so that a loss of power cannot keep the record and lose the rules."""
+        database = self._database
+        rules = None if database is None else parser.rules_of(database)
+        if self._record.is_unfinished and database is not None and rules is not None:
+            self._node.rules.find_invalid(database, rules).addCallback(_report_invalid)
+        record = _Record(self._name, _digest(self._text), tolerated=self._record.tolerated)
+        try:
+            self._save(record)
+        except OSError as error:
+            _logger.warn(
+                "{name} cannot be written, so the next start stores the rules again; check the"
+                " disk: {why}",
+                name=RECORD_NAME,
+                why=error.strerror,
+            )
+
+    def _load(self) -> _Record:
+        if RECORD_NAME not in self._files.names():
+            return _Record(self._name)
+        try:
+            with self._files.open_read(RECORD_NAME) as file:
+                record = _Record(**json.load(file))
+        except (OSError, ValueError, TypeError):
+            raise StartError(
+                f"{RECORD_NAME} in the data directory cannot be read: remove it, and the next start"
+                f" stores {self._rules_file}."
+            ) from None
+        return record if record.database == self._name else _Record(self._name)
+
+    def _save(self, record: _Record) -> None:
+        if record == self._record:
+            return
+        replace_durably(self._files, RECORD_NAME, json.dumps(asdict(record)).encode())
+        self._record = record
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def _report_invalid(found: InvalidValues) -> None:
+    if found.invalid:
+        _logger.warn(
+            "the rules would refuse {values}; none was removed. For example, {examples}",
+            values=counted(found.invalid, "stored value"),
+            examples="; ".join(f"{key}: {reason}" for key, reason in found.examples.items()),
+        )
