@@ -13,10 +13,17 @@ leaves the collector alone until :func:`tune_heap` is called.
 
 from __future__ import annotations
 
+import ctypes
 import gc
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
+
+LARGE_BLOCK: Final = 4 << 20
+"""The size from which a freed block of memory is returned to the system at once."""
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
 
 _may_freeze = False
 
@@ -29,7 +36,17 @@ def tune_heap() -> None:
     # The middle generation stays near 100,000 objects, because visiting 400,000 takes over 100 ms.
     # With the defaults, full collections also take over 100 ms while 7,000 clients connect.
     gc.set_threshold(20_000, 4, 200)
+    _release_large_blocks()
     freeze_heap()
+
+
+def _release_large_blocks() -> None:
+    """Fix the thresholds of glibc's allocator. By default they rise to the largest block that was
+    freed, so each thread that has run scrypt would keep its 16 MiB."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None and sys.platform == "linux":
+        mallopt(_M_MMAP_THRESHOLD, LARGE_BLOCK)
+        mallopt(_M_TRIM_THRESHOLD, 2 * LARGE_BLOCK)
 
 
 def freeze_heap() -> None:

@@ -229,6 +229,9 @@ class Limits:
     :ivar forward_bytes: bytes of those commands; a single longer command is still forwarded.
     :ivar all_forwards: like ``forwards``, for all sessions together.
     :ivar all_forward_bytes: like ``forward_bytes``, for all sessions together.
+    :ivar queued_writes: bytes of writes that wait for an engine, above which more are refused.
+    :ivar resume_cache: bytes of the recent changes that are cached for clients that reconnect.
+    :ivar rate_buckets: token buckets in each table of rate limits.
     """
 
     line: int = 1 << 20
@@ -267,3 +270,6 @@ class Limits:
     forward_bytes: int = 256 << 10
     all_forwards: int = 65_536
     all_forward_bytes: int = 64 << 20
+    queued_writes: int = 64 << 20
+    resume_cache: int = 32 << 20
+    rate_buckets: int = 200_000

@@ -98,12 +98,16 @@ def size(low: int, high: int) -> Callable[[str], int]:
     return read
 
 
-def size_or_auto(text: str) -> int | None:
-    """Read a number of bytes; None for ``auto``."""
-    try:
-        return None if text.lower() == "auto" else size(0, 1 << 50)(text)
-    except ValueError as error:
-        raise ValueError(f"{error}, or auto") from None
+def or_auto(parse: Callable[[str], int]) -> Callable[[str], int | None]:
+    """Return a parser that also accepts ``auto``, which it reads as None."""
+
+    def read(text: str) -> int | None:
+        try:
+            return None if text.lower() == "auto" else parse(text)
+        except ValueError as error:
+            raise ValueError(f"{error}, or auto") from None
+
+    return read
 
 
 def set_name(text: str) -> str:
@@ -409,9 +413,10 @@ class Settings:
         "How many processes serve WebSocket and HTTP, each with a copy of all data",
         option="workers",
     )
-    max_connections: int = setting(
-        "NUN_MAX_CONNECTIONS", whole(1, 10_000_000), "20000",
-        "How many clients may be connected. The node needs that many open files, plus 200",
+    max_connections: int | None = setting(
+        "NUN_MAX_CONNECTIONS", or_auto(whole(1, 10_000_000)), "auto",
+        "How many clients may be connected. The node needs that many open files, plus 200. auto is"
+        " 20,000, or fewer on a small machine",
         option="max-connections",
     )
     max_connections_of_one: int = setting(
@@ -426,10 +431,15 @@ class Settings:
         "NUN_MAX_LINE", size(64, GIB), "1MiB", "Maximum size of a command or a value",
         option="max-line",
     )
+    total_memory: int | None = setting(
+        "NUN_TOTAL_MEMORY", or_auto(size(64 * MIB, 1 << 50)), "auto",
+        "Memory from which the limits for data, indexes and clients are derived. auto is the memory"
+        " of the machine or container",
+    )
     max_memory: int | None = setting(
-        "NUN_MAX_MEMORY", size_or_auto, "auto",
+        "NUN_MAX_MEMORY", or_auto(size(0, 1 << 50)), "auto",
         "Estimated memory of all data, beyond which writes that add data are refused; 0 for no"
-        " limit. auto is half of the memory that an empty process leaves free",
+        " limit. auto is a third to a half of the memory that the empty processes leave free",
     )
     files: str = setting(
         "NUN_FILES", folder_or_bucket, "",
@@ -567,11 +577,6 @@ class Settings:
     def max_keys(self) -> int:
         """The maximum number of keys in one database; 0 for unlimited."""
         return math.ceil(self.max_database_size / BYTES_A_KEY)
-
-    @property
-    def client_memory(self) -> int:
-        """The byte limit for unsent output of all sessions; at least 8 values of maximum size."""
-        return max(256 * MIB * self.max_connections // 20_000, 64 * MIB, 8 * self.max_line)
 
     @property
     def fixed_primary(self) -> str:

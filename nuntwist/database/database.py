@@ -420,6 +420,10 @@ class StoredDatabase:
             added_keys = (value is not None) - was_stored
             self.usage.note_responses(growth + added_keys * (INTERNAL_KEY_MEMORY + len(key)))
         if user := user_of_session(key):
+            if value is not None and user not in self.visitor_sessions:
+                # Most visitors have one session, and `append` would allocate room for four.
+                self.visitor_sessions[user] = [key]
+                return
             own = self.visitor_sessions.setdefault(user, [])
             if was_stored:
                 own.remove(key)

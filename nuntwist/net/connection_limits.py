@@ -146,6 +146,8 @@ class PolicySettings:
     :ivar proxies: addresses and networks of trusted proxies.
     :ivar input_total: the limit in bytes of the input buffers of all connections together. The same
         limit applies separately to their output buffers.
+    :ivar socket_unsent: the unsent bytes that the kernel accepts for a socket; 0 for its default.
+    :ivar socket_receive: the bytes of the kernel's receive buffer of a socket; 0 for its default.
     :ivar has_credentials: False if no admin credentials are configured, so that the well-known
         default password applies.
     """
@@ -158,6 +160,8 @@ class PolicySettings:
     rate: int = 0
     proxies: tuple[str, ...] = ()
     input_total: int = 128 << 20
+    socket_unsent: int = 0
+    socket_receive: int = 0
     has_credentials: bool = True
 
 

@@ -11,6 +11,7 @@ used.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import socket
@@ -28,7 +29,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import PROXIED, UNIX, peer_name
 from nuntwist.errors import StartError, reason_of
-from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.connection_slots import Slot
 from nuntwist.net.fast_reactor import CountedPort, CountedTransport, FastPort
 from nuntwist.net.proxy import BadHeader, read_header
@@ -258,6 +259,26 @@ def share_port(port: Any) -> int:
     return descriptor
 
 
+def limit_socket_buffers(port: Any, settings: PolicySettings) -> None:
+    """Limit the kernel's buffers of the connections that a TCP port accepts.
+
+    A container counts these buffers as its memory, and by default each grows to several MiB. Output
+    that the kernel does not accept waits in the node, where it is counted. ``TCP_NOTSENT_LOWAT``
+    does not limit the data in flight, so a distant client is not slowed down.
+    """
+    if not isinstance(port, FastPort):
+        return
+    listener: Any = port.socket
+    # A sandbox may lack an option that Python knows.
+    with contextlib.suppress(OSError):
+        if settings.socket_receive:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, settings.socket_receive)
+        if settings.socket_unsent and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+            listener.setsockopt(
+                socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, settings.socket_unsent
+            )
+
+
 class Listeners(Service):
     """The listeners of a node.
 
@@ -322,6 +343,7 @@ class Listeners(Service):
                     f" {variable}."
                 )
             raise StartError(f"Cannot listen on {endpoint}: {reason_of(reason)}.{advice}")
+        limit_socket_buffers(port, self._policy.settings)
         self._ports.append(port)
         for context in reactor.contexts:
             self._certificates.add(below, context, variable)

@@ -115,6 +115,7 @@ class IdempotencyTable:
         journal: Journal,
         counters: Counters,
         clock: IClock,
+        rate_buckets: int,
     ) -> None:
         self._state = state
         self._catalogue = catalogue
@@ -124,7 +125,7 @@ class IdempotencyTable:
         # For each session, the sequence number of the last write that was refused with a request to
         # retry later, as by a rate limit.
         self._postponed = Recent[tuple[int, bytes], int](UNLOGGED)
-        self._logged_refusals = TokenBuckets(clock)
+        self._logged_refusals = TokenBuckets(clock, rate_buckets)
         self.eviction = SessionEviction(state, catalogue, counters, self._unlogged)
 
     def become_primary(self) -> None:

@@ -97,7 +97,9 @@ class Pipeline:
         self.state = StateMachine(
             catalogue, journal, scheduler, batches, changes, watches, self.connections
         )
-        self.idempotency = IdempotencyTable(self.state, catalogue, journal, counters, clock)
+        self.idempotency = IdempotencyTable(
+            self.state, catalogue, journal, counters, clock, limits.rate_buckets
+        )
         self.dispatcher = Dispatcher(registry, journal, self.idempotency, counters, limits.line)
         long_responses = LongResponses(scheduler, delivery, journal)
         self._blocking = BlockingCalls(self.dispatcher, batches, long_responses, journal, scheduler)

@@ -116,6 +116,9 @@ class StateMachine:
         :raise CommandError: if a new entry is needed, and writes are refused.
         """
         old = database.find(key)
+        if old is not None:
+            # The database keeps the first copy of a key, so a second one would waste memory.
+            key = old[KEY]
         try:
             entry = None
             if old is not None and old[KIND] == SET:

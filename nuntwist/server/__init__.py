@@ -19,6 +19,7 @@ In reading order:
 - ``process`` keeps an application's threads and forks from delaying the exit, and ``resolver``
   from delaying name resolution.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
+- ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
 - ``application`` turns an application's folder into a plugin.
 - ``deployment`` stores that folder's rules when a single node starts.

@@ -230,7 +230,7 @@ class Node:
 
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build the parts that sync writes with linked sites (other deployments)."""
-        self._history = ChangeHistory(self.journal, self.counters)
+        self._history = ChangeHistory(self.journal, self.counters, self.limits.resume_cache)
         sites = Sites(self.state, self.journal, self.secrets.random_bytes)
         parts = Parts(
             sites,
@@ -295,7 +295,7 @@ class Node:
     def _add_writer(self, validators: Validators) -> None:
         """Build the component that performs all writes, and the one that stores access rules. Call
         this after ``_add_links`` and ``_add_access``."""
-        self.buckets = TokenBuckets(self.clock)
+        self.buckets = TokenBuckets(self.clock, self.limits.rate_buckets)
         self.writer = Writer(
             catalogue=self.catalogue,
             state=self.state,
@@ -303,7 +303,7 @@ class Node:
             arbitration=self.arbitration,
             validators=validators,
             buckets=self.buckets,
-            growth=GrowthLimit(self.clock, self.counters),
+            growth=GrowthLimit(self.clock, self.counters, self.limits.rate_buckets),
             stamps=self.stamps,
             limits=self.limits,
             counters=self.counters,
@@ -406,6 +406,7 @@ class Node:
         )
         self.registry.add(self.jobs)
         self.routes = Routes(
+            rate_buckets=self.limits.rate_buckets,
             apps=self.functions.apps,
             requests=self.local_requests,
             scheduler=scheduler,
@@ -564,6 +565,13 @@ class Node:
             self._logger.warn(
                 "the data needs about {used} bytes of memory, but the limit is {limit}, so writes"
                 " that add data are refused; remove keys, or raise NUN_MAX_MEMORY (0 for no limit)",
+                used=memory.used,
+                limit=memory.limit,
+            )
+        elif memory.room < memory.reserved:
+            self._logger.warn(
+                "the data needs about {used} bytes of memory, which is close to the limit of"
+                " {limit}, so visitors cannot add data; remove keys, or raise NUN_MAX_MEMORY",
                 used=memory.used,
                 limit=memory.limit,
             )

@@ -81,6 +81,7 @@ from nuntwist.server.configured_limits import allowed_connections, node_limits, 
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.deployment import Deployment
 from nuntwist.server.logger import AuditFile
+from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
 from nuntwist.server.process import end_forks_with_their_parent, exit_now
@@ -231,6 +232,8 @@ class NodeService(MultiService):
             self._deploy_rules()
             # The start has succeeded, so postpone the cleanup callbacks until the node stops.
             self._closing = self._closing.pop_all()
+        if not self._is_worker:
+            self._budget.log()
         self._is_open = True
         freeze_heap()
         super().privilegedStartService()
@@ -256,6 +259,7 @@ class NodeService(MultiService):
             self._app = set_up_app(config, counters, self._reactor, self._clock)
         else:
             self._app = AppSetup(config, app_plugins(config))
+        self._budget = memory_budget(config, has_app_process=self._app.supervisor is not None)
         identity = Identity(files, random.SystemRandom())
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
@@ -276,6 +280,8 @@ class NodeService(MultiService):
         # A silent bucket must not delay the stop. The store survives a crash at any step, and no
         # client is left to get the result.
         is_bucket = config.files_location.startswith("s3://")
+        # Each running check of a token takes 16 MiB.
+        hashing_threads = 1 if self._budget.is_tight else THREADS
         self.node = Node(
             info=NodeInfo(
                 self._address(),
@@ -287,14 +293,17 @@ class NodeService(MultiService):
             oplog=self._oplog,
             storage=self._storage,
             secrets=ScryptSecrets(
-                self._threads("hashing"), os.urandom, sealing=config.peer_secret, threads=THREADS
+                self._threads("hashing"),
+                os.urandom,
+                sealing=config.peer_secret,
+                threads=hashing_threads,
             ),
             clock=self._clock,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
             call_from_thread=self._reactor.callFromThread,
             executors=self._app.executors,
             counters=counters,
-            limits=node_limits(config, has_app_process=self._app.supervisor is not None),
+            limits=node_limits(config, self._budget),
             is_new=identity.epoch == NO_EPOCH,
             is_worker=self._is_worker,
             plugins=[*plugins, *self._app.apps, *self._plugins],
@@ -318,7 +327,10 @@ class NodeService(MultiService):
         return address
 
     def _make_log(self, files: DiskFiles, identity: Identity) -> IOplog:
-        return self._oplog_factory(
+        factory = self._oplog_factory
+        if factory is FileOplog:
+            factory = partial(FileOplog, waiting_limit=self._budget.queue)
+        return factory(
             files,
             identity.node_id,
             self._threads("flushing"),
@@ -471,8 +483,10 @@ class NodeService(MultiService):
         config = self.config
         certificates = self._certificates = Certificates(self._clock, config.peer_ca)
         certificates.check_authority()
-        connections = allowed_connections(config, self._reactor, may_raise=self._owns_process)
-        settings = policy_settings(config, connections)
+        connections = allowed_connections(
+            config, self._budget, self._reactor, may_raise=self._owns_process
+        )
+        settings = policy_settings(config, self._budget, connections)
         policy = self._policy = ConnectionPolicy(self.node.counters, self._clock, settings)
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._add(listeners)
@@ -568,7 +582,7 @@ class NodeService(MultiService):
             self._closing.callback(port.stopListening)
             theirs = reader_config(config, f"127.0.0.1:{port.getHost().port}")
             theirs = replace(theirs, election_timeout_ms=WORKER_TIMEOUT_MS)
-        theirs = replace(theirs, max_memory=node.limits.memory)
+        theirs = replace(theirs, max_memory=node.limits.memory, total_memory=self._budget.total)
         self._workers = Workers(
             count=config.workers - 1,
             plan=Plan(theirs, node.info.address, self._replicas.worker_key, self._app.sources),

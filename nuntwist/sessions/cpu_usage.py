@@ -14,15 +14,14 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Final, TypeAlias
-
-from nuntwist.base.recent import Recent
+from typing import Final, Generic, TypeAlias, TypeVar
+from weakref import WeakValueDictionary
 
 HALF_LIFE: Final = 5.0
 """The half-life of recorded CPU usage, in seconds."""
-REMEMBERED: Final = 50_000
-"""The maximum number of IP addresses, and of accounts, whose CPU usage is remembered. Those with
-the least recent login are evicted first."""
+REMEMBERED: Final = 2_000
+"""The maximum number of IP addresses, and of accounts, whose CPU usage is remembered without a
+connection. At this number, the half with the least usage is forgotten."""
 NOT_LOGGED_IN: Final = "not logged in"
 """The pseudo-user whose account all callers from an address share until they have logged in."""
 HANDSHAKES: Final = "handshakes"
@@ -43,7 +42,7 @@ class Usage:
         means more usage.
     """
 
-    __slots__ = ("level",)
+    __slots__ = ("__weakref__", "level")
 
     def __init__(self) -> None:
         self.level = -math.inf
@@ -94,12 +93,35 @@ class CpuAccount(Usage):
         return self.user not in (NOT_LOGGED_IN, HANDSHAKES)
 
 
+U = TypeVar("U", bound=Usage)
+
+
+class _UsageTable(Generic[U]):
+    """Finds every record that is still in use, and keeps the heaviest of the others alive."""
+
+    def __init__(self) -> None:
+        self._alive = WeakValueDictionary[Hashable, U]()
+        self._kept: dict[U, None] = {}
+
+    def get(self, name: Hashable) -> U | None:
+        return self._alive.get(name)
+
+    def keep(self, name: Hashable, usage: U) -> None:
+        if usage in self._kept:
+            return
+        if len(self._kept) >= REMEMBERED:
+            by_level = sorted(self._kept, key=lambda kept: kept.level)
+            self._kept = dict.fromkeys(by_level[REMEMBERED // 2 :])
+        self._kept[usage] = None
+        self._alive[name] = usage
+
+
 class CpuAccounts:
     """The CPU accounts of a node. They outlive connections, so reconnecting resets no usage."""
 
     def __init__(self) -> None:
-        self._addresses = Recent[str, AddressUsage](REMEMBERED)
-        self._accounts = Recent[tuple[str, Hashable], CpuAccount](REMEMBERED)
+        self._addresses = _UsageTable[AddressUsage]()
+        self._accounts = _UsageTable[CpuAccount]()
 
     def of(self, address: str, user: Hashable = NOT_LOGGED_IN) -> CpuAccount:
         """Return the CPU account of a user at an IP address, creating an empty account if
@@ -107,6 +129,6 @@ class CpuAccounts:
         if (account := self._accounts.get((address, user))) is None:
             usage = self._addresses.get(address) or AddressUsage()
             account = CpuAccount(address, usage, user)
-        self._addresses[address] = account.address
-        self._accounts[address, user] = account
+        self._addresses.keep(address, account.address)
+        self._accounts.keep((address, user), account)
         return account

@@ -50,8 +50,6 @@ STEP_BYTES: Final = 1 << 20
 """One step stops reading the log after this many bytes of values."""
 STEP_KEYS: Final = 500
 """How many keys are matched against the patterns in one step."""
-SAVED_BYTES: Final = 32 << 20
-"""The memory limit of the block cache; above it the oldest blocks are evicted."""
 _EACH: Final = 200
 """The memory overhead of a key in a block, in bytes."""
 _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})-[0-9a-f]{1,8}")
@@ -190,7 +188,8 @@ class ChangeHistory:
 
     _logger = Logger()
 
-    def __init__(self, journal: Journal, counters: Counters) -> None:
+    def __init__(self, journal: Journal, counters: Counters, cache_bytes: int) -> None:
+        self._cache_bytes = cache_bytes
         self._counters = counters
         self._journal = journal
         self._blocks: dict[int, _Block] = {}
@@ -279,7 +278,7 @@ class ChangeHistory:
                 self._size -= self._blocks.pop(number).size
             # Evict only what is needed: freeing all blocks would stall clients for tens of
             # milliseconds.
-            while self._size > SAVED_BYTES:
+            while self._size > self._cache_bytes:
                 self._size -= self._blocks.pop(next(iter(self._blocks))).size
             after = max(number * BLOCK, oplog.first - 1)
             block = self._blocks[number] = _Block(after, after)

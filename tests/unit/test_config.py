@@ -12,6 +12,7 @@ import pytest
 from nuntwist.base.settings import GIB, KIB, MIB, size
 from nuntwist.config import SETTINGS, NodeConfig, make_config
 from nuntwist.errors import ConfigError
+from nuntwist.server.memory_budget import memory_budget
 
 CREDENTIALS = {"NUN_USER": "ada", "NUN_PWD": "lovelace"}
 KEYS = {"NUN_S3_KEY_ID": "id", "NUN_S3_SECRET_KEY": "hush2"}
@@ -115,6 +116,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_COMMAND_RATE": "19",
         "NUN_MAX_DATABASE_SIZE": "20M",
         "NUN_MAX_FILES_SIZE": "30M",
+        "NUN_TOTAL_MEMORY": "9G",
         "NUN_MAX_MEMORY": "3G",
         "NUN_TRUSTED_PROXIES": "10.0.0.7, 2001:db8::/32,unix",
         "NUN_WS_COMPRESSION": "off",
@@ -447,8 +449,8 @@ def test_sizes_accept_unit_suffixes_as_powers_of_1024() -> None:
 
 def test_derived_limits_scale_with_their_settings() -> None:
     def limits(**environment: str) -> tuple[int, int, int]:
-        config = make_config({}, environment)
-        return config.max_body // MIB, config.client_memory // MIB, config.max_keys
+        config = make_config({}, environment | {"NUN_TOTAL_MEMORY": "8GiB"})
+        return config.max_body // MIB, memory_budget(config).sessions // MIB, config.max_keys
 
     assert limits() == (8, 256, 0)
     assert limits(NUN_MAX_CONNECTIONS="40000", NUN_MAX_DATABASE_SIZE="1MiB") == (8, 512, 32_768)

@@ -20,8 +20,8 @@ from nuntwist.base.recent import Recent
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
 
-REMEMBERED: Final = 200_000
-"""The maximum number of buckets. The least recently used one is dropped, which refills it."""
+DROPPED_AT_ONCE: Final = 4
+"""How many full buckets are dropped, at most, whenever a bucket is used."""
 NEVER_FITS: Final = "never_fits"
 """The code of the error for a request that needs more tokens than a full bucket has."""
 _MARGIN: Final = 1e-6
@@ -29,11 +29,27 @@ _MARGIN: Final = 1e-6
 
 
 class TokenBuckets:
-    """The token buckets of one node. A bucket is stored as the time at which it is full again."""
+    """The token buckets of one node. A bucket is stored as the time at which it is full again.
 
-    def __init__(self, clock: IClock) -> None:
+    The key is a hash of its name and rate, which is much smaller than the name. Python salts the
+    hashes of strings, so a client cannot aim at the bucket of another.
+
+    :param size: the maximum number of buckets. The least recently used one is dropped, which
+        refills it.
+    """
+
+    def __init__(self, clock: IClock, size: int) -> None:
         self._clock = clock
-        self._full_at = Recent[Hashable, float](REMEMBERED)
+        self._full_at = Recent[int, float](size)
+
+    def _store(self, bucket: int, full_at: float, now: float) -> None:
+        # A full bucket is the same as none, so a visitor who has left needs no memory.
+        for _ in range(DROPPED_AT_ONCE):
+            oldest = next(iter(self._full_at), None)
+            if oldest is None or self._full_at[oldest] > now:
+                break
+            del self._full_at[oldest]
+        self._full_at[bucket] = full_at
 
     def spend(
         self, costs: Mapping[Hashable, tuple[Rate, int]], dry_run: bool = False
@@ -49,20 +65,21 @@ class TokenBuckets:
         after = {}
         waits = {}
         for name, (rate, amount) in costs.items():
-            full_at = max(now, self._full_at.get((name, rate), now))
-            after[name, rate] = full_at = full_at + amount * rate.seconds / rate.amount
+            bucket = hash((name, rate))
+            full_at = max(now, self._full_at.get(bucket, now))
+            after[bucket] = full_at = full_at + amount * rate.seconds / rate.amount
             if (wait := full_at - rate.seconds - now) > _MARGIN:
                 waits[name] = math.ceil(min(wait, rate.seconds) * 1000)
         if waits:
             return max(waits.items(), key=lambda wait: wait[1])
-        for name_and_rate, full_at in () if dry_run else after.items():
-            self._full_at[name_and_rate] = full_at
+        for bucket, full_at in () if dry_run else after.items():
+            self._store(bucket, full_at, now)
         return None
 
     def wait(self, name: Hashable, rate: Rate, amount: int) -> int:
         """Return the milliseconds until a bucket has ``amount`` tokens; 0 if it has them now."""
         now = self._clock.seconds()
-        used = max(0.0, self._full_at.get((name, rate), now) - now)
+        used = max(0.0, self._full_at.get(hash((name, rate)), now) - now)
         wait = used + (amount - rate.amount) * rate.seconds / rate.amount
         return math.ceil(wait * 1000) if wait > _MARGIN else 0
 
@@ -70,9 +87,9 @@ class TokenBuckets:
         """Take tokens from a bucket without a check, or return them if ``amount`` is negative. The
         bucket becomes neither less than empty nor more than full."""
         now = self._clock.seconds()
-        bucket = name, rate
+        bucket = hash((name, rate))
         full_at = max(now, self._full_at.get(bucket, now)) + amount * rate.seconds / rate.amount
-        self._full_at[bucket] = min(full_at, now + rate.seconds)
+        self._store(bucket, min(full_at, now + rate.seconds), now)
 
     def spend_refused(
         self, database: int, rules: Rules, visitor: Principal, error: Error, size: int

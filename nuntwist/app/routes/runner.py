@@ -98,6 +98,7 @@ class Routes(NodePart):
 
     :param apps: the applications, by the name of their database.
     :param executors: run the functions, by the name of their database.
+    :param rate_buckets: the maximum number of token buckets for the routes' rate limits.
     :raise StartError: if two applications have a route with the same path and method.
     :ivar has_application: whether the node has an application, with or without routes.
     """
@@ -110,6 +111,7 @@ class Routes(NodePart):
         scheduler: Scheduler,
         executors: Mapping[bytes, Executor],
         calls: PluginCalls,
+        rate_buckets: int,
     ) -> None:
         self.has_application = bool(apps)
         self.table = RouteTable(apps)
@@ -124,7 +126,7 @@ class Routes(NodePart):
         for executor in executors.values():
             executor.observers.append(self._start_next)
         self._calls = calls
-        self._buckets = TokenBuckets(self._clock)
+        self._buckets = TokenBuckets(self._clock, rate_buckets)
         self._numbers = count(1)
         self._queue = JobQueue()
         self._waiting: dict[bytes, _Call] = {}

@@ -21,9 +21,7 @@ from nuntwist.storage.oplog.record import split
 
 BATCH: Final = 4 << 20
 """The maximum size of a batch in bytes. A larger record forms a batch of its own."""
-MAX_WAITING: Final = 64 << 20
-"""New writes are refused while more than this many bytes wait to be appended to the engine."""
-CONGESTED: Final = f"over {MAX_WAITING} bytes wait for the engine, which is too slow or unavailable"
+CONGESTED: Final = "over {} bytes wait for the engine, which is too slow or unavailable"
 REFUSED: Final = "the engine refuses writes"
 
 
@@ -35,6 +33,7 @@ class Appender:
     their log indexes.
 
     :param epoch: the number of the engine entry that has made this node primary.
+    :param max_waiting: new writes are refused while more bytes than this wait to be appended.
     :ivar heard_at: when the engine last responded to this primary.
     :ivar took: moving average of the time that a batch takes, in ms.
     :ivar reach: how many other nodes this primary hears from; the next batch carries this number.
@@ -49,7 +48,9 @@ class Appender:
         epoch: int,
         claimant: Claimant,
         clock: IClock,
+        max_waiting: int,
     ) -> None:
+        self._max_waiting = max_waiting
         self._log = log
         self._follower = follower
         self._journal = replica.journal
@@ -90,8 +91,8 @@ class Appender:
             return
         self._waiting.append((last, data))
         self._size += len(data)
-        if self._size > MAX_WAITING:
-            self._journal.congestion = CONGESTED
+        if self._size > self._max_waiting:
+            self._journal.congestion = CONGESTED.format(self._max_waiting)
 
     @property
     def has_work(self) -> bool:
@@ -172,7 +173,7 @@ class Appender:
         self._is_begun = end is None
         self._size = self._size - len(piece)
         self.appended_at = self._clock.seconds()
-        if self._size <= MAX_WAITING // 2:
+        if self._size <= self._max_waiting // 2:
             self._journal.congestion = None
         follower.advance(entry, data)
         if end is not None:

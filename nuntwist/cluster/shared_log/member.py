@@ -110,6 +110,7 @@ class SharedLogMember:
         self._election_timeout = options.timing.election_timeout
         self.peers = peers = Peers(identity.new_id(), options, clock, self._in_sync_changed)
         self._me = Claimant(peers.me, options.address)
+        self._max_waiting = parts.pipeline.limits.queued_writes
         self._entries = log = TimedLog(engine.entries, clock)
         self.follower = follower = Follower(log, parts.replica, identity, secret)
         self.expelled: Deferred[str] = Deferred()
@@ -428,6 +429,7 @@ class SharedLogMember:
             return
         self._has_claimed = True
         self.appender = Appender(
+            max_waiting=self._max_waiting,
             log=self._entries,
             follower=follower,
             replica=self.replica,

@@ -131,16 +131,16 @@ def cost_of(
 class GrowthLimit:
     """Enforces ``[auth] growth`` with a token bucket of bytes for each database and IP address."""
 
-    def __init__(self, clock: IClock, counters: Counters) -> None:
+    def __init__(self, clock: IClock, counters: Counters, buckets: int) -> None:
         self._clock = clock
         self._counters = counters
         # These token buckets are stored apart from those of the `rate` limit, which are per user.
         # In a shared table of limited size, an address could create users until its own bucket is
         # evicted, and so reset it.
-        self._buckets = TokenBuckets(clock)
+        self._buckets = TokenBuckets(clock, buckets)
         # For each key, the IP address that was charged and the number of bytes. The table is
         # indexed by a hash of the database and the key, because keys may be long.
-        self._charged = Recent[int, tuple[str, int]](REMEMBERED_KEYS)
+        self._charged = Recent[int, tuple[str, int]](min(REMEMBERED_KEYS, buckets))
         self._refusal_log = LogThrottle()
 
     def refusal(self, cost: Cost) -> Error | None:

@@ -59,7 +59,8 @@ SEGMENTS: Final = 10
 LIMIT: Final = 1 << 30
 """The default limit of the log, in bytes."""
 WAITING_LIMIT: Final = 64 << 20
-"""New writes are refused while more than this many bytes wait in memory for a flush to finish."""
+"""The default of ``waiting_limit``: new writes are refused while more than this many bytes wait in
+memory for a flush to finish."""
 _FULL: Final = "No space left on device"
 
 
@@ -88,7 +89,9 @@ class FileOplog(LogContents):
         limit: int = LIMIT,
         durability: str = "os",
         fatal: Callable[[str], object] = lambda reason: None,
+        waiting_limit: int | None = None,
     ) -> None:
+        self._waiting_limit = waiting_limit or WAITING_LIMIT
         self._in_thread = in_thread
         self._node = node
         self._limit = limit
@@ -267,7 +270,7 @@ class FileOplog(LogContents):
         if self._flushing and self._waits_for_flush:
             self._waiting.append((data, first, self._last))
             self._waiting_bytes += len(data)
-            if self._waiting_bytes > WAITING_LIMIT:
+            if self._waiting_bytes > self._waiting_limit:
                 self._update_refusal()
             return
         self._write(data, first, self._last)
@@ -340,8 +343,8 @@ class FileOplog(LogContents):
             return
         if self._is_full:
             self.refusal = _FULL
-        elif self._waiting_bytes > WAITING_LIMIT:
-            self.refusal = f"over {WAITING_LIMIT} bytes wait for the disk, which is too slow"
+        elif self._waiting_bytes > self._waiting_limit:
+            self.refusal = f"over {self._waiting_limit} bytes wait for the disk, which is too slow"
         elif self.size >= 2 * self._limit:
             self.refusal = (
                 f"the log has reached twice its limit of {self._limit} bytes (NUN_MAX_OP_LOG_SIZE),"

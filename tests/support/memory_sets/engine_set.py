@@ -22,15 +22,22 @@ class EngineSet(QuietSet):
     :param readers: the number of readers, which cannot. They are numbered after the members.
     :param replay: how many bytes of log trigger a snapshot. A quarter of that size triggers a
         checkpoint in the engine.
+    :param limits: other fields of ``Limits``.
     """
 
     def __init__(
-        self, size: int = 2, readers: int = 0, seed: int = 1, replay: int | None = None
+        self,
+        size: int = 2,
+        readers: int = 0,
+        seed: int = 1,
+        replay: int | None = None,
+        **limits: int,
     ) -> None:
         super().__init__(0, seed)
         self.engine = MemoryEngine(self.clock, random.Random(f"{seed} engine"))
         self.places = list(range(1, size + readers + 1))
         self._size, self._seed, self._replay = size, seed, replay
+        self._limits = limits
         for place in self.places:
             self.replace(place)
 
@@ -50,6 +57,7 @@ class EngineSet(QuietSet):
             place, config, self.network, rng, lambda: Process(self.clock), self.engine
         )
         node.generation = generation
+        node.limits = replace(node.limits, **self._limits)
         if self._replay is not None:
             node.limits = replace(node.limits, replay=self._replay)
 

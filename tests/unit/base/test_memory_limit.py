@@ -13,7 +13,7 @@ from nuntwist.base.limits import INTERNAL_KEY_MEMORY, KEY_MEMORY, Limits
 from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS
-from nuntwist.server.configured_limits import memory_limit
+from nuntwist.server.memory_budget import memory_budget
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -96,6 +96,16 @@ def test_visitors_cannot_use_the_last_tenth_but_can_log_in_and_remove() -> None:
     assert estimate(site.node) > LIMIT
 
 
+def test_a_node_warns_at_its_start_if_visitors_cannot_add_data() -> None:
+    disk = MemoryFiles()
+    before = MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute))
+    before.admin("create-db d t", "use-db d t", "set a 123")
+    limits = Limits(memory=estimate(before) + 1)
+    with capturedLogs() as events:
+        MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute), limits)
+    assert any("visitors cannot add data" in formatEvent(event) for event in events)
+
+
 def test_a_node_starts_above_its_limit_and_can_be_managed() -> None:
     disk = MemoryFiles()
     before = MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute))
@@ -158,7 +168,7 @@ def test_a_full_site_accepts_the_writes_of_its_links() -> None:
     ("line", "file"),
     [("0::/a/b", "a/memory.max"), ("4:memory:/docker/x", "memory/memory.limit_in_bytes")],
 )
-def test_the_default_is_half_of_what_an_empty_process_leaves(
+def test_the_budget_divides_what_an_empty_process_leaves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, file: str
 ) -> None:
     for name, text in {
@@ -170,13 +180,13 @@ def test_the_default_is_half_of_what_an_empty_process_leaves(
         (tmp_path / name).write_text(text + "\n")
     limits = dict.fromkeys((resource.RLIMIT_DATA, resource.RLIMIT_AS), resource.RLIM_INFINITY)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (limits[kind], limits[kind]))
-    assert memory_limit(NodeConfig(), tmp_path) == 350 << 20
-    assert memory_limit(NodeConfig(), tmp_path, has_app_process=True) == 286 << 20
-    assert memory_limit(NodeConfig(workers=4), tmp_path) == 50 << 20
+    assert memory_budget(NodeConfig(), tmp_path).free == 700 << 20
+    assert memory_budget(NodeConfig(), tmp_path, has_app_process=True).free == 600 << 20
+    assert memory_budget(NodeConfig(workers=4), tmp_path).free == 100 << 20
     # The default never reaches 0, which would turn the limit off.
-    assert memory_limit(NodeConfig(workers=8), tmp_path) == 4 << 20
-    assert memory_limit(NodeConfig(max_memory=0), tmp_path) == 0
+    assert memory_budget(NodeConfig(workers=8), tmp_path).data == 4 << 20
+    assert memory_budget(NodeConfig(max_memory=0), tmp_path).data == 0
     limits[resource.RLIMIT_AS] = 830 << 20
-    assert memory_limit(NodeConfig(workers=4), tmp_path) == 40 << 20
+    assert memory_budget(NodeConfig(workers=4), tmp_path).free == 80 << 20
     limits[resource.RLIMIT_DATA] = 210 << 20
-    assert memory_limit(NodeConfig(workers=4), tmp_path) == 30 << 20
+    assert memory_budget(NodeConfig(workers=4), tmp_path).free == 60 << 20

@@ -68,8 +68,8 @@ def assert_recovers(nodes: QuietSet) -> None:
         assert nodes.ask(node.place, "use-db d t", "set after 1")[-1] == OK
 
 
-def on_engine(size: int = 2) -> EngineSet:
-    nodes = EngineSet(size, readers=1)
+def on_engine(size: int = 2, **limits: int) -> EngineSet:
+    nodes = EngineSet(size, readers=1, **limits)
     nodes.form()
     nodes.ask(1, "create-db d t")
     nodes.run(1.0)
@@ -187,15 +187,12 @@ def test_an_idle_reader_without_the_engine_is_not_ready_after_the_timeout_of_a_w
     assert [reason(nodes, place) for place in (2, 3)] == [None, "the engine is not available"]
 
 
-def test_a_node_claims_again_although_too_much_waits_for_the_engine(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(appender, "MAX_WAITING", 1000)
-    nodes = on_engine(size=1)
+def test_a_node_claims_again_although_too_much_waits_for_the_engine() -> None:
+    nodes = on_engine(size=1, queued_writes=1000)
     nodes.engine.is_away = True
     begin(nodes, 1, LARGE)
     nodes.run(1.0)
-    assert reasons(nodes) == {appender.CONGESTED}
+    assert reasons(nodes) == {appender.CONGESTED.format(1000)}
     nodes.run(WRITE_SECONDS + 1.0)
     nodes.engine.is_away = False
     assert_recovers(nodes)

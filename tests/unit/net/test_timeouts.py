@@ -13,6 +13,7 @@ from nuntwist.config import make_config
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.server.configured_limits import policy_settings
+from nuntwist.server.memory_budget import memory_budget
 from nuntwist.sessions.input import Reason
 from nuntwist.testing import (
     Connection,
@@ -306,7 +307,8 @@ def test_a_websocket_that_ignores_pings_is_closed(impatient: MemoryNode) -> None
 
 
 def test_the_default_settings_detect_a_vanished_websocket_client() -> None:
-    node = MemoryNode(policy=policy_settings(make_config({}, {}), 100))
+    config = make_config({}, {})
+    node = MemoryNode(policy=policy_settings(config, memory_budget(config), 100))
     node.admin("create-db d t").close()
     watching, vanished, line = node.ws(), node.ws(), node.tcp()
     pings = 0

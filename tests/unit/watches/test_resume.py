@@ -59,7 +59,7 @@ def test_only_the_oldest_blocks_of_the_log_are_dropped_for_room(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resume, "BLOCK", 10)
-    monkeypatch.setattr(resume, "SAVED_BYTES", 9_000)
+    monkeypatch.setattr(node.node.links.parts.history, "_cache_bytes", 9_000)
     positions = []
     for _ in range(2):
         positions.append(node.page("board").call("watch", patterns=[])["position"])

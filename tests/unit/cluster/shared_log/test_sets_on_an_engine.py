@@ -10,7 +10,6 @@ from dataclasses import replace
 import pytest
 
 from nuntwist.base.log_entry import INDEX
-from nuntwist.cluster.shared_log import appender
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.cluster.shared_log.entries import PIECE, Entry, decode
 from nuntwist.errors import StartError
@@ -24,9 +23,9 @@ from tests.support.memory_sets.quiet_set import QuietSet
 OK = "ok \n"
 
 
-def formed(size: int = 2, readers: int = 0, replay: int | None = None) -> EngineSet:
+def formed(size: int = 2, readers: int = 0, **limits: int) -> EngineSet:
     """Return a replica set with the database ``d``. Node 1 is the primary."""
-    nodes = EngineSet(size, readers, replay=replay)
+    nodes = EngineSet(size, readers, **limits)
     nodes.form()
     nodes.ask(1, "create-db d t")
     nodes.until(nodes.is_formed)
@@ -240,11 +239,8 @@ def test_writes_time_out_during_an_engine_outage_and_succeed_after_it() -> None:
     write(nodes, 3, "k", "new")
 
 
-def test_writes_are_refused_while_too_much_waits_for_the_engine(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(appender, "MAX_WAITING", 1000)
-    nodes = formed()
+def test_writes_are_refused_while_too_much_waits_for_the_engine() -> None:
+    nodes = formed(queued_writes=1000)
     nodes.engine.is_away = True
     first = begin(nodes, 1, "set k " + "x" * 2000)
     second = begin(nodes, 1, "set other v")

@@ -1,0 +1,212 @@
+"""Divides the memory of the machine among everything in a node that can grow large.
+
+The *free* memory is what remains beside the empty processes. A quarter of it is for indexes. The
+pools for clients, queues and caches have their full sizes from ``FULL_SIZE_FROM``, and shrink in
+proportion below it. An eighth is kept for snapshots, socket buffers and the fragmentation of the
+heap. The data gets the rest, up to a half.
+
+An explicit setting replaces only the limits that follow from it, so the sum may then not fit.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import resource
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.settings import GIB, KIB, MIB
+from nuntwist.config import NodeConfig
+
+PROCESS_MEMORY: Final = 100 * MIB
+"""The resident memory of a process without data, including ``MINIMUM_POOLS``."""
+MINIMUM_POOLS: Final = 24 * MIB
+"""What the pools of a very small machine need beyond their share, to hold one large request."""
+APP_PROCESS_MEMORY: Final = 128 * MIB
+"""The most that is left for an application process, which suffices for several large SDKs."""
+ACCOUNTS_MEMORY: Final = 56 * MIB
+"""The resident memory of the accounts server."""
+PROCESS_RESERVATIONS = {resource.RLIMIT_DATA: 150 << 20, resource.RLIMIT_AS: 750 << 20}
+"""The bytes of RLIMIT_DATA and RLIMIT_AS that a node uses before it stores any data. Both limits
+also count the unused part of each thread's stack (8 MiB). RLIMIT_AS also counts the shared
+libraries, and the 64 MiB that glibc reserves for each thread."""
+MIN_MEMORY = 4 << 20
+"""The lower bound for the automatically chosen memory limit, in bytes, so that a node can always
+store some data."""
+FULL_SIZE_FROM: Final = 4 * GIB
+"""The free memory from which no pool shrinks."""
+FULL_POOLS: Final = 1200 * MIB
+"""The sum of the pools at their full sizes, without data and indexes, rounded up."""
+FULL_CONNECTIONS: Final = 20_000
+MIN_CONNECTIONS: Final = 100
+CONNECTION_MEMORY: Final = 12 * KIB
+"""The memory of an idle connection without TLS or compression."""
+MIN_BUCKETS: Final = 5_000
+BUCKET_MEMORY: Final = 400
+"""The bytes for each unit of ``Limits.rate_buckets``, over the tables that writes fill."""
+TIGHT_BELOW: Final = GIB
+"""The free memory below which a node gives up some speed of uploads and logins to save memory."""
+SOCKET_UNSENT: Final = 16 * KIB
+SOCKET_RECEIVE: Final = 128 * KIB
+
+_FULL: Final = Limits()
+_logger = Logger()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryBudget:
+    """The limits of one process. Sizes are in bytes.
+
+    :ivar total: this process's share of the memory of the machine.
+    :ivar free: what remains of that beside the empty processes.
+    :ivar data: the estimated memory of all databases; 0 for no limit.
+    :ivar indexes: the indexes of queries.
+    :ivar connections: the number of client connections.
+    :ivar sessions: the watches of all sessions, and separately their unsent output.
+    :ivar buffers: the unfinished input of all connections, and separately their unread responses.
+    :ivar queue: the writes that wait for the disk, the primary or an engine.
+    :ivar resume_cache: the recent changes that are cached for clients that reconnect.
+    :ivar rate_buckets: the number of token buckets in each table of rate limits.
+    """
+
+    total: int
+    free: int
+    data: int
+    indexes: int
+    connections: int
+    sessions: int
+    buffers: int
+    queue: int
+    resume_cache: int
+    rate_buckets: int
+
+    @property
+    def is_tight(self) -> bool:
+        """Whether saving memory matters more than speed; see ``TIGHT_BELOW``."""
+        return self.free < TIGHT_BELOW
+
+    @property
+    def socket_unsent(self) -> int:
+        """The unsent output that the kernel accepts for one socket; 0 for the system's default."""
+        return SOCKET_UNSENT if self.free < FULL_SIZE_FROM else 0
+
+    @property
+    def socket_receive(self) -> int:
+        """The kernel's receive buffer for one socket; 0 for the system's default."""
+        return SOCKET_RECEIVE if self.is_tight else 0
+
+    @property
+    def excess(self) -> int:
+        """How much memory would be lacking if all pools were full at once; 0 if they fit."""
+        clients = self.connections * CONNECTION_MEMORY + 2 * self.sessions + 2 * self.buffers
+        caches = self.resume_cache + self.rate_buckets * BUCKET_MEMORY
+        needed = self.data + self.indexes + clients + self.queue + caches
+        return max(0, needed - MINIMUM_POOLS - self.free)
+
+    def log(self) -> None:
+        """Log the limits, and warn if their sum does not fit."""
+        _logger.info(
+            "memory budget of {total} MiB (NUN_TOTAL_MEMORY): data {data}, indexes {indexes} MiB,"
+            " watches {sessions} MiB, output {output} MiB, input {buffers} MiB,"
+            " {connections} connections",
+            total=self.total // MIB,
+            data=f"{self.data // MIB} MiB" if self.data else "unlimited",
+            indexes=self.indexes // MIB,
+            sessions=self.sessions // MIB,
+            output=(self.sessions + self.buffers) // MIB,
+            buffers=self.buffers // MIB,
+            connections=self.connections,
+        )
+        if self.excess >= MIB:
+            _logger.warn(
+                "the limits exceed the memory by {excess} MiB, so clients could exhaust it; add"
+                " memory, or lower NUN_MAX_MEMORY, NUN_MAX_CONNECTIONS, NUN_MAX_LINE or"
+                " NUN_WORKERS",
+                excess=self.excess // MIB,
+            )
+
+
+def memory_budget(
+    config: NodeConfig, root: Path = Path("/"), *, has_app_process: bool = False
+) -> MemoryBudget:
+    """Return the limits of each process of a node.
+
+    :param root: the directory that contains ``proc`` and ``sys``.
+    :param has_app_process: whether to leave room for an application process beside each process.
+    """
+    total = (config.total_memory or _machine_memory(root)) // config.workers
+    free = _free_memory(config, total, has_app_process)
+    usable = max(free, MIN_MEMORY)
+
+    def scaled(full_size: int) -> int:
+        return full_size * min(usable, FULL_SIZE_FROM) // FULL_SIZE_FROM
+
+    indexes = min(_FULL.index_total, usable // 4)
+    data = config.max_memory
+    if data is None:
+        rest = usable * 7 // 8 - indexes - scaled(FULL_POOLS)
+        data = max(min(usable // 2, rest), MIN_MEMORY)
+    connections = config.max_connections or max(scaled(FULL_CONNECTIONS), MIN_CONNECTIONS)
+    sessions = max(
+        _FULL.output_total * connections // FULL_CONNECTIONS,
+        scaled(_FULL.output_total // 4),
+        8 * config.max_line,
+    )
+    return MemoryBudget(
+        total=total,
+        free=free,
+        data=data,
+        indexes=indexes,
+        connections=connections,
+        sessions=sessions,
+        # The largest request must fit with its headers.
+        buffers=max(sessions // 2, config.max_body + MIB),
+        queue=max(scaled(_FULL.queued_writes), config.max_body),
+        resume_cache=scaled(_FULL.resume_cache),
+        rate_buckets=max(scaled(_FULL.rate_buckets), MIN_BUCKETS),
+    )
+
+
+def _free_memory(config: NodeConfig, total: int, has_app_process: bool) -> int:
+    free = total - PROCESS_MEMORY
+    if has_app_process:
+        free -= min(APP_PROCESS_MEMORY, total // 8)
+    # A node forwards to the accounts server where both run in one container.
+    if config.accounts_proxy == "on":
+        free -= ACCOUNTS_MEMORY
+    # A resource limit applies to each process separately, so workers do not share it.
+    for kind, reserved in PROCESS_RESERVATIONS.items():
+        soft = resource.getrlimit(kind)[0]
+        if soft != resource.RLIM_INFINITY:
+            free = min(free, soft - reserved)
+    return free
+
+
+def _machine_memory(root: Path) -> int:
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([physical, *_cgroup_limits(root)])
+
+
+def _cgroup_limits(root: Path) -> Iterator[int]:
+    """Yield the memory limits of this process's cgroup and its ancestors, in version 1 or 2."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return
+    for line in lines:
+        _, controllers, path = line.split(":", 2)
+        if controllers and "memory" not in controllers.split(","):
+            continue
+        name = "memory.limit_in_bytes" if controllers else "memory.max"
+        group = Path(path.lstrip("/"))
+        for directory in (group, *group.parents):
+            # Skip a limit that cannot be read: a container sees only part of the cgroup hierarchy,
+            # and the file contains "max" if there is no limit.
+            with contextlib.suppress(OSError, ValueError):
+                yield int((root / "sys/fs/cgroup" / controllers / directory / name).read_text())

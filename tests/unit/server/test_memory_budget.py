@@ -1,0 +1,94 @@
+"""The memory budget, and the tables that must not grow with visitors who have left."""
+
+from __future__ import annotations
+
+import weakref
+
+from twisted.logger import capturedLogs, formatEvent
+
+from nuntwist.access.rules.definitions import Rate
+from nuntwist.access.rules.rate_limits import TokenBuckets
+from nuntwist.base.limits import Limits
+from nuntwist.base.settings import GIB, MIB
+from nuntwist.config import NodeConfig
+from nuntwist.server.configured_limits import node_limits
+from nuntwist.server.memory_budget import MemoryBudget, memory_budget
+from nuntwist.sessions.cpu_usage import REMEMBERED, CpuAccounts
+from nuntwist.testing import MemoryNode
+from tests.support.documents import ROOT
+
+POOLS = (
+    "index_total",
+    "watch_total",
+    "output_total",
+    "all_forward_bytes",
+    "queued_writes",
+    "resume_cache",
+    "rate_buckets",
+)
+
+
+def of_serve(mebibytes: int, **settings: int) -> MemoryBudget:
+    config = NodeConfig(total_memory=mebibytes * MIB, accounts_proxy="on", **settings)
+    return memory_budget(config, has_app_process=True)
+
+
+def test_the_pools_fit_every_machine_and_hold_the_largest_request() -> None:
+    for mebibytes in range(256, 10_000, 16):
+        budget = of_serve(mebibytes)
+        assert budget.excess == 0
+        assert budget.buffers > NodeConfig().max_body
+
+
+def test_only_a_small_machine_has_smaller_pools() -> None:
+    large = of_serve(5 << 10)
+    assert (large.connections, large.data) == (20_000, large.free // 2)
+    assert (large.socket_unsent, large.socket_receive) == (0, 0)
+    for pool in POOLS:
+        full_size = getattr(Limits(), pool)
+        assert getattr(node_limits(NodeConfig(), large), pool) == full_size
+        assert getattr(node_limits(NodeConfig(), of_serve(512)), pool) < full_size / 4
+
+
+def test_explicit_settings_win_with_a_warning_if_they_do_not_fit() -> None:
+    budget = of_serve(512, max_memory=GIB, max_connections=20_000)
+    assert (budget.data, budget.connections, budget.sessions) == (GIB, 20_000, 256 * MIB)
+    with capturedLogs() as events:
+        of_serve(512).log()
+        budget.log()
+    assert ["exceed the memory" in formatEvent(event) for event in events] == [False, False, True]
+
+
+def test_the_manual_has_the_limits_of_the_code() -> None:
+    manual = (ROOT / "docs/operations/scale.md").read_text()
+    budgets = [of_serve(mebibytes) for mebibytes in (256, 512, 2048)]
+    for pool in ("data", "indexes", "sessions", "buffers"):
+        assert " | ".join(f"{getattr(budget, pool) // MIB} MiB" for budget in budgets) in manual
+    assert " | ".join(f"{budget.connections:,}" for budget in budgets) in manual
+    with capturedLogs() as events:
+        of_serve(512).log()
+    assert formatEvent(events[0]) in manual
+
+
+def test_token_buckets_are_dropped_only_when_they_are_full() -> None:
+    clock = MemoryNode().clock
+    buckets = TokenBuckets(clock, 1_000)
+    rate = Rate(1, 10, "")
+    for user in range(100):
+        clock.advance(1)
+        assert buckets.spend({user: (rate, 1)}) is None
+    assert len(buckets._full_at) == 10
+    assert buckets.wait(90, rate, 1) == 1_000
+
+
+def test_a_crowd_displaces_neither_a_heavy_user_nor_a_connected_one() -> None:
+    accounts = CpuAccounts()
+    accounts.of("a", "heavy").add(1.0, now=0.0)
+    connected = accounts.of("b", "connected")
+    departed = weakref.ref(accounts.of("c", "departed"))
+    for number in range(2 * REMEMBERED):
+        accounts.of(str(number), "visitor").add(0.001, now=0.0)
+    assert departed() is None
+    assert accounts.of("a", "heavy").level == 0.0
+    assert accounts.of("b", "connected") is connected
+    assert accounts.of("b", "neighbour").address is connected.address
