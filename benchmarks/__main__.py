@@ -46,6 +46,7 @@ from benchmarks.web_pages import (
     reconnect,
     rest,
     rules,
+    small_machine,
 )
 from tests.support.processes.launcher import pin
 
@@ -89,6 +90,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Large audiences", {"crowd"}, crowd.run),
         ("Query functions", {"functions"}, query_functions.run),
         ("Jobs", {"jobs"}, jobs.run),
+        ("A small machine", {"small"}, small_machine.run),
         ("Files", {"files"}, files.run),
         ("Workers", {"workers"}, workers.run),
         ("Failover", {"failover"}, failover.run),

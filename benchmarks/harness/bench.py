@@ -104,7 +104,7 @@ class Bench:
         self.with_redis = with_redis
         self.say = say
         self._directory = directory
-        self._tree = tree
+        self.tree = tree
         self._cores = cores
         self._core = cores[0] if cores else None
         self._made = 0
@@ -117,7 +117,7 @@ class Bench:
         variables: Mapping[str, str] | None = None,
     ) -> Iterator[Node]:
         """Start a fresh node, and remove it at the end of the block."""
-        created = Node(self.fresh_directory(), self._core, tree or self._tree, name, variables)
+        created = Node(self.fresh_directory(), self._core, tree or self.tree, name, variables)
         with self._running(created) as node:
             yield node
 
@@ -142,7 +142,7 @@ class Bench:
         :param pinned: whether the node is pinned to the servers' core.
         :param tree: the source tree of another revision to run; None for the current one.
         """
-        node = Node(self.fresh_directory(), self._core, tree or self._tree, "nuntwist", variables)
+        node = Node(self.fresh_directory(), self._core, tree or self.tree, "nuntwist", variables)
         if not pinned and self._cores is not None:
             node.cores = set(self._cores)
         with contextlib.ExitStack() as end:

@@ -12,7 +12,7 @@ from benchmarks import run_k6
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row
 from benchmarks.single_node import growth, jobs, processor, snapshot_costs, throughput
-from benchmarks.web_pages import crowd, indexes, rest
+from benchmarks.web_pages import crowd, indexes, rest, small_machine
 
 
 class UnknownRevision(Exception):
@@ -62,6 +62,8 @@ def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Ro
         yield from rest.run(bench, earlier)
     if "indexes" in groups:
         yield from indexes.run(bench, earlier)
+    if "small" in groups:
+        yield from small_machine.run(bench, earlier)
     if "jobs" in groups:
         yield from jobs.run(bench, earlier)
     if "growth" in groups:

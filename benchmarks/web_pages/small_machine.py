@@ -1,0 +1,260 @@
+"""The memory of ``nun-db serve`` with accounts and a job, and the outage of a deployment.
+
+Memory is the anonymous memory of all processes, because the kernel can reclaim mapped files. A peak
+also includes the buffers of the server's sockets, which a container counts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import statistics
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.servers import HOST, PASSWORD, PATIENCE, USER, Node, ServerError
+from tests.support.inputs import attacks
+from tests.support.inputs.attacks import HONEST, HOSTILE, Caller
+
+MIB = 1 << 20
+RULES = """
+[auth]
+anonymous = "100000/second"
+
+[auth.accounts]
+name = "Cards"
+
+[keys."cards/{id}"]
+list = "anyone"
+order_by = ["a", "b", "c"]
+
+[keys.large]
+read = "anyone"
+
+[keys.visit]
+write = "anyone"
+rate = "50/second"
+max_bytes = 10
+"""
+FUNCTIONS = """
+from nuntwist.app import App
+
+app = App()
+
+@app.job
+def tidy(db) -> None:
+    db.remove("visit")
+"""
+ROWS = (
+    ("idle", "Memory when idle", "MiB"),
+    ("application", "Of that, the application process", "MiB"),
+    ("visitor", "Memory left by a visitor who has written and gone", "bytes"),
+    ("outage", "Outage of a deployment for the median client", "s"),
+)
+WARM_UP_VISITORS = 2_000
+
+
+class Machine(NamedTuple):
+    """The memory of a machine, and the load that the manual says it holds."""
+
+    mebibytes: int
+    keys: int
+    clients: int
+
+
+MACHINES = (
+    Machine(256, 55_000, 150),
+    Machine(512, 250_000, 1_200),
+    Machine(2048, 1_500_000, 7_000),
+)
+
+
+class _Server(Node):
+    """``nun-db serve``, which finds the application in its working directory."""
+
+    def command(self) -> Sequence[str]:
+        return [sys.executable, "-m", "nuntwist.cli", "serve", f"--bind={HOST}"]
+
+    def environment(self) -> dict[str, str]:
+        return super().environment() | {
+            "PORT": str(self.http_address[1]),
+            "NUN_HTTP_ADDR": "",
+            "ACCOUNTS_ORIGIN": f"http://{HOST}:{self.http_address[1]}",
+            "ACCOUNTS_MAIL": f"smtp://{HOST}:1",
+        }
+
+    def responds(self) -> bool:
+        """Return True once a visitor can log in, and the sign-in page is served."""
+        Caller(self.http_address, "app").close()
+        urllib.request.urlopen(f"{self.http_url}/accounts/login/", timeout=PATIENCE).close()
+        return True
+
+    def anonymous_memory(self, command: str = "") -> int:
+        """Return the bytes of the processes whose command line contains ``command``."""
+        parent = psutil.Process(self.pid)
+        processes = [parent, *parent.children(recursive=True)]
+        chosen = [process for process in processes if command in " ".join(process.cmdline())]
+        if not chosen:
+            raise ServerError(f"no process runs {command}")
+        sizes = [process.memory_info() for process in chosen]
+        return sum(size.rss - size.shared for size in sizes)
+
+    def socket_memory(self) -> int:
+        """Return the bytes in the kernel's receive and send queues of the HTTP port."""
+        command = ["ss", "-tmnH", f"sport = :{self.http_address[1]}"]
+        listing = subprocess.check_output(command, text=True)
+        return sum(map(int, re.findall(r"[(,][rwf](\d+)", listing)))
+
+
+def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
+    """Measure this tree, beside the tree of an ``earlier`` revision if there is one."""
+    trees = [bench.tree] if earlier is None else [bench.tree, earlier]
+    results = [_measure(bench, tree) for tree in trees]
+    for name, title, unit in ROWS:
+        yield Row(f"small-{name}", title, unit, *(result[name] for result in results))
+    for machine in MACHINES:
+        if earlier is None and machine.keys <= 2 * bench.settings.keys:
+            yield _peak(bench, machine)
+
+
+@contextlib.contextmanager
+def _serving(bench: Bench, tree: Path, **variables: str) -> Iterator[_Server]:
+    server = _Server(bench.fresh_directory(), None, tree, variables=variables)
+    server.cores = set(range(os.cpu_count() or 1))
+    (server.directory / "public").mkdir(parents=True)
+    (server.directory / "public/index.html").write_text("Cards")
+    (server.directory / "rules.toml").write_text(RULES)
+    (server.directory / "functions.py").write_text(FUNCTIONS)
+    try:
+        server.start()
+        yield server
+    finally:
+        server.stop()
+        server.remove()
+
+
+def _measure(bench: Bench, tree: Path) -> dict[str, Side]:
+    bench.say(f"idle memory, deployments and visitors of {tree}")
+    with _serving(bench, tree) as server:
+        time.sleep(3)
+        return {
+            "idle": Side([server.anonymous_memory() / MIB]),
+            "application": Side([server.anonymous_memory("app_process") / MIB]),
+            "outage": Side([_outage(server, tree) for _ in range(bench.settings.rounds)]),
+            "visitor": Side([_left_by_visitor(server, 2 * bench.settings.hostile)]),
+        }
+
+
+def _left_by_visitor(server: _Server, count: int) -> float:
+    def memory_after(visitors: int) -> int:
+        for _ in range(visitors):
+            with Caller(server.http_address, "app") as visitor:
+                visitor.result("set", key="visit", value=1, once=1)
+        return server.anonymous_memory()
+
+    before = memory_after(WARM_UP_VISITORS)
+    return (memory_after(count) - before) / count
+
+
+def _outage(server: _Server, tree: Path) -> float:
+    script = str(Path(__file__).with_name("outage.mjs"))
+    client = (tree / "nuntwist/web/nuntwist.js").as_uri()
+    command = ["node", "--experimental-websocket", "--no-warnings", script, client, server.http_url]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:
+        try:
+            if clients.stdout is None or not clients.stdout.readline():
+                raise ServerError("the JavaScript clients have not connected")
+            server.stop()
+            server.start()
+            output, _ = clients.communicate(timeout=PATIENCE)
+        finally:
+            clients.kill()
+    if not output:
+        raise ServerError("a write of a JavaScript client has failed")
+    return float(statistics.median(json.loads(output)))
+
+
+def _peak(bench: Bench, machine: Machine) -> Row:
+    title = (
+        f"Peak on {machine.mebibytes:,} MiB: {machine.keys:,} keys, three indexes,"
+        f" {machine.clients:,} clients and floods"
+    )
+    bench.say(title)
+    samples = []
+    with (
+        _serving(bench, bench.tree, NUN_TOTAL_MEMORY=f"{machine.mebibytes}MiB") as server,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        load = thread.submit(_load, server, machine)
+        while not load.done():
+            sockets = server.socket_memory()
+            samples.append((server.anonymous_memory() + sockets, sockets))
+            time.sleep(0.1)
+        load.result()
+    peak, sockets = max(samples)
+    side = Side([peak / MIB], notes={"sockets": sockets / MIB})
+    return Row(f"small-peak-{machine.mebibytes}", title, "MiB", side)
+
+
+def _load(server: _Server, machine: Machine) -> None:
+    """Fill every pool at once, and check that the honest clients are still served."""
+    with contextlib.ExitStack() as stack:
+        idle: list[Caller] = []
+
+        def connect(source: str, /, **login: str) -> Caller:
+            return stack.enter_context(Caller(server.http_address, "app", source, **login))
+
+        admin = connect(HONEST, user=USER, token=PASSWORD)
+        _put_cards(admin, machine.keys)
+        for field in "abc":
+            admin.result("watch", query={"pattern": "cards/*", "order_by": field, "limit": 20})
+        idle.append(admin)
+        with attacks.reading(idle):
+            for number in range(machine.clients):
+                client = connect(f"127.4.{number // 250}.{1 + number % 250}")
+                client.result("watch", query={"pattern": "cards/*", "order_by": "a", "limit": 20})
+                idle.append(client)
+            watchers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 16)
+            with attacks.reading(watchers):
+                _flood(connect, max(60, machine.mebibytes // 8))
+                with server.admin_session() as ask:
+                    ask(b"snapshot true app")
+                for number in range(8):
+                    with contextlib.suppress(OSError):
+                        connect(HOSTILE, token=f"wrong-{number}")
+                server.responds()
+        for client in idle:
+            client.result("get", key="cards/0000000")
+
+
+def _put_cards(admin: Caller, count: int) -> None:
+    admin.result("set", key="large", value="x" * 60_000)
+    for first in range(0, count, 500):
+        operations = []
+        for number in range(first, first + 500):
+            value = {"a": number, "b": -number, "c": number % 1000, "text": "x" * 30}
+            operations.append({"op": "set", "key": f"cards/{number:07}", "value": value})
+        admin.result("transaction", operations=operations)
+
+
+def _flood(connect: attacks.Connect, count: int) -> None:
+    """Open connections that do not read their responses, and others with unfinished messages."""
+    unread = attacks.encode("get", {"key": "large"}) * 200
+    unfinished = attacks.encode("set", {"key": "visit", "value": "x" * 1_000_000})[:-1]
+    for data in (unread, unfinished):
+        for _ in range(count):
+            # The node closes connections of the attacker at its limits.
+            with contextlib.suppress(OSError):
+                connect(HOSTILE).socket.sendall(data)
