@@ -211,17 +211,23 @@ def check_account_and_file(ann: Visitor, nodes: list[Machine]) -> None:
 
 def move(ann: Visitor, container: Machine, nodes: list[Machine]) -> None:
     first = nodes[0]
-    for node in nodes:
-        node.run(INSTALL)
-        node.configure(NODE_SETTINGS)
-        node.restart("start")
-    for node in nodes:
-        node.wait_for("/readyz")
+    # The first machine starts last, so that the guide's commands run on a secondary.
+    for group in (nodes[1:], [first]):
+        for node in group:
+            node.run(INSTALL)
+            node.configure(NODE_SETTINGS)
+            node.restart("start")
+        for node in group:
+            node.wait_for("/readyz")
     wait_until(lambda: first.run(STATUS).count("secondary") == 2, "two secondaries")
     container.run(BACKUP)
     shutil.copytree(container.root / "data/backup", first.root / "root/backup")
     container.shut_down()
-    first.run(RESTORE)
+    status = first.run(STATUS)
+    (primary,) = (
+        node for node in nodes if re.search(rf"{node.settings['NUN_TCP_ADDR']}\W+primary", status)
+    )
+    first.run(RESTORE.replace("PRIMARY", primary.address))
     first.configure(ACCOUNTS_SETTINGS)
     first.run(START_ACCOUNTS)
     check_account_and_file(ann, nodes)
