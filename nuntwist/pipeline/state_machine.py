@@ -49,9 +49,9 @@ from nuntwist.watches.send_changes import ChangeSender
 class Feed:
     """The node's internal listeners for applied log entries.
 
-    Listeners are called in the order in which they were added. Only the keys that store TTLs and
-    ephemeral owners have several listeners (from ``Expiry`` and ``Presence``). These only set
-    timers and update their own tables, so their order does not matter.
+    Listeners are called in the order in which they were added. Only the records of lifetimes and of
+    files have several listeners. These only set timers and update their own tables, so their order
+    does not matter.
 
     :ivar of_keys: pairs of a key prefix, which begins with ``$``, and a listener. The listener is
         called with the database and the log entry for each change of a key with that prefix.

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from nuntwist.database.database import LIFETIME_PREFIX
+from nuntwist.database.files import FILE_PREFIX
+from nuntwist.files.sweep import Sweeper
+from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.testing import MemoryNode
 
 
-def test_only_lifetime_keys_have_several_listeners_and_expiry_is_called_first() -> None:
+def test_only_lifetimes_and_files_have_several_listeners_and_expiry_is_called_first() -> None:
     """Anyone who adds another listener for the same keys must decide the order of the calls."""
     node = MemoryNode().node
     listeners = node.state.feed.of_keys
@@ -17,4 +20,5 @@ def test_only_lifetime_keys_have_several_listeners_and_expiry_is_called_first() 
         ]
         if len(parts) > 1:
             shared[key] = parts
+    assert list(map(type, shared.pop(FILE_PREFIX))) == [Sweeper, UnfinishedUploads]
     assert shared == {LIFETIME_PREFIX: [node.expiry, node.presence, node.presence]}
