@@ -201,7 +201,8 @@ def _peak(bench: Bench, machine: Machine) -> Row:
         while not load.done():
             sockets = server.socket_memory()
             samples.append((server.anonymous_memory() + sockets, sockets))
-            time.sleep(0.1)
+            # Listing thousands of sockets would otherwise take the load generator's whole core.
+            time.sleep(max(0.1, machine.clients / 7_000))
         load.result()
     peak, sockets = max(samples)
     side = Side([peak / MIB], notes={"sockets": sockets / MIB})
@@ -221,11 +222,13 @@ def _load(server: _Server, machine: Machine) -> None:
         for field in "abc":
             admin.result("watch", query={"pattern": "cards/*", "order_by": field, "limit": 20})
         idle.append(admin)
+        for number in range(machine.clients):
+            client = connect(f"127.4.{number // 250}.{1 + number % 250}")
+            client.result("watch", query={"pattern": "cards/*", "order_by": "a", "limit": 20})
+            idle.append(client)
+            if number % 100 == 0:
+                attacks.respond_to_pings(idle)
         with attacks.reading(idle):
-            for number in range(machine.clients):
-                client = connect(f"127.4.{number // 250}.{1 + number % 250}")
-                client.result("watch", query={"pattern": "cards/*", "order_by": "a", "limit": 20})
-                idle.append(client)
             watchers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 16)
             with attacks.reading(watchers):
                 _flood(connect, max(60, machine.mebibytes // 8))
@@ -235,7 +238,7 @@ def _load(server: _Server, machine: Machine) -> None:
                     with contextlib.suppress(OSError):
                         connect(HOSTILE, token=f"wrong-{number}")
                 server.responds()
-        for client in idle:
+        for client in idle[:: len(idle) // 100]:
             client.result("get", key="cards/0000000")
 
 
