@@ -15,9 +15,8 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 from typing import Any, ClassVar
+from unittest import SkipTest
 from urllib.parse import parse_qsl, urlencode, urlsplit
-
-import pytest
 
 from nuntwist.cli.domain.command import domain_files
 from tests.support.processes.harness import wait_until
@@ -50,7 +49,8 @@ def caddy(
         ``--tls-internal``. By default, one is generated for an application with accounts.
     """
     if shutil.which("caddy") is None and not os.environ.get("NUNTWIST_NEEDS_BROWSERS"):
-        pytest.skip("caddy is not installed")
+        # The benchmarks use this module, and run without pytest.
+        raise SkipTest("caddy is not installed")
     if written is None:
         files = domain_files(f"localhost:{port}", "app", has_accounts=True, tls_internal=True)
         text = files["Caddyfile"]
