@@ -18,7 +18,7 @@ from nuntwist.access.rules import parser
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
 from nuntwist.config import make_config
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NuntwistError, StartError
 from nuntwist.server.notify import set_parent_socket
 from nuntwist.server.program import NodeProgram
 from nuntwist.server.service import exit_with_failure
@@ -55,6 +55,19 @@ class ServedNode(NodeProgram):
                 environment, listener, self._restart, reactor, self._clock
             )
             self._accounts.setServiceParent(self)
+
+    def privilegedStartService(self) -> None:
+        """Open the data directory and the ports.
+
+        :raise StartError: if that fails.
+        """
+        try:
+            super().privilegedStartService()
+        except StartError as error:
+            # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
+            if self.config.http_endpoints[0] not in str(error):
+                raise
+            raise StartError(str(error).replace("NUN_HTTP_ADDR", "--port or PORT")) from error
 
     def _restart(self) -> None:
         # The node restarts too, so that it forgets the signing key of the previous accounts.

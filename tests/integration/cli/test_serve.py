@@ -6,6 +6,7 @@ import ctypes
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -349,3 +350,13 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
             run(*shell, restore)
             assert ann.photo() == "sunrise"
             assert "paid" in ann.send("GET", "/v1/db/app/keys/event").text
+
+
+def test_a_port_in_use_is_reported_with_the_setting_that_changes_it(folder: Path) -> None:
+    variables = SETTINGS | {"NUN_DBS_DIR": str(folder.with_name("data"))}
+    environment = clean_environment(**variables, ACCOUNTS_MAIL="smtp://mail.test")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        command = (*NUN_DB, "serve", "--bind=127.0.0.1", f"--port={taken.getsockname()[1]}", folder)
+        failed = subprocess.run(command, env=environment, capture_output=True, timeout=LIMIT)
+    assert failed.returncode == 1
+    assert b"set another address with --port or PORT." in failed.stderr
