@@ -14,6 +14,12 @@ class IClock(IReactorTime):
     def wall() -> float:
         """Return seconds since 1970. Unlike ``seconds``, this jumps when the clock is set."""
 
+    def cpu_seconds() -> float:
+        """Return the CPU time that the calling thread has used."""
+
+    def starved_seconds() -> float:
+        """Return the total time that the calling thread has waited for a CPU; 0 if unknown."""
+
 
 def cancel_timer(timer: IDelayedCall | None) -> None:
     """Cancel a timer, unless there is none or it has already fired or been cancelled."""

@@ -13,4 +13,5 @@ In reading order:
 - ``concerns``: the write concerns and read concerns of sessions.
 - ``stalls``: fails held responses when commits stop.
 - ``scheduler`` and ``fair_queue``: choose the next work when not all of it fits into a turn.
+- ``pauses``: pauses deliveries to large audiences while other work needs the time.
 """

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from itertools import count
-from time import monotonic
+from time import monotonic, thread_time
 from time import time as wall_time
 from typing import Any, Final
 
@@ -28,6 +28,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.time_limit import thread_times
 
 CHECK_SECONDS: Final = 0.05
 """How often a background thread checks for an overdue timer. Setting the wall clock back delays a
@@ -48,6 +49,7 @@ class MonotonicClock:
     _logger = Logger()
     seconds = staticmethod(monotonic)
     wall = staticmethod(wall_time)
+    cpu_seconds = staticmethod(thread_time)
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
@@ -59,6 +61,10 @@ class MonotonicClock:
         self._alarm_at = math.inf
         self._is_waking = False
         self._thread: threading.Thread | None = None
+
+    def starved_seconds(self) -> float:
+        """Return the total time that the calling thread has waited for a CPU; 0 if unknown."""
+        return thread_times().starved
 
     def start(self, check: Callable[[], None]) -> None:
         """Start the thread that wakes the reactor if a wall clock change makes a timer overdue.

@@ -101,6 +101,14 @@ class Process:
         """Return the simulated time in seconds since 1970."""
         return EPOCH_2026 + self.seconds()
 
+    def cpu_seconds(self) -> float:
+        """Return 0, because simulated work takes no time."""
+        return 0.0
+
+    def starved_seconds(self) -> float:
+        """Return 0, because a simulated process never waits for a CPU."""
+        return 0.0
+
     def callLater(
         self, delay: float, callable: Callable[..., Any], *args: Any, **kwargs: Any
     ) -> Timer:
@@ -155,6 +163,8 @@ class SkewedClock:
         self._process = process
         self._skew = skew
         self.seconds = process.seconds
+        self.cpu_seconds = process.cpu_seconds
+        self.starved_seconds = process.starved_seconds
         self.callLater = process.callLater
         self.getDelayedCalls = process.getDelayedCalls
 

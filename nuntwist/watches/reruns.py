@@ -27,17 +27,20 @@ from twisted.python.failure import Failure
 from nuntwist.base.clock import cancel_timer
 from nuntwist.commit.fair_queue import least_used
 from nuntwist.commit.journal import Journal
-from nuntwist.commit.scheduler import MAX_CHARGE, Scheduler
+from nuntwist.commit.pauses import Pauses
+from nuntwist.commit.scheduler import LONG_TASK_SECONDS, MAX_CHARGE, Scheduler
 from nuntwist.errors import INTERNAL, CommandError, Error
 from nuntwist.protocol.jsonrpc.encoding import error_object
 from nuntwist.sessions.changes.query_results import QueryResult, ResultTopic, Run
+from nuntwist.sessions.changes.topics import LARGE_TOPIC
 from nuntwist.sessions.cpu_usage import CpuAccount, CpuAccounts, Usage
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.resume import position_of
 
 SHARE: Final = 1 / 3
-"""The fraction of the thread's time that reruns may take."""
+"""The fraction of the thread's time that reruns may take. Short reruns for a large audience may
+also use the time that nothing else needs."""
 BURST: Final = 0.001
 """For how many seconds reruns may exceed their share before they pause."""
 MAX_WAIT: Final = 0.2
@@ -113,7 +116,7 @@ class Reruns:
     """
 
     def __init__(
-        self, journal: Journal, scheduler: Scheduler, subscriptions: Subscriptions
+        self, journal: Journal, scheduler: Scheduler, subscriptions: Subscriptions, pauses: Pauses
     ) -> None:
         self._journal = journal
         self._scheduler = scheduler
@@ -130,6 +133,9 @@ class Reruns:
         self.released: dict[Session, None] = {}
         # This is a leaky bucket: the time at which the reruns so far will be within their share.
         self._paid_at = -math.inf
+        # This bucket has only the reruns that must stay within the share on an idle node too.
+        self._private_paid_at = -math.inf
+        self._pauses = pauses
         self._is_pausing = False
 
     # -- running -----------------------------------------------------------------------------
@@ -146,7 +152,9 @@ class Reruns:
             began = scheduler.seconds()
             if self._paid_at > began + BURST / SHARE:
                 self._is_pausing = True
-                scheduler.call_later(self._paid_at - began, self._end_pause)
+                is_private = self._private_paid_at > began + BURST / SHARE
+                pause = scheduler.call_later if is_private else self._pauses.pause
+                pause(self._paid_at - began, self._end_pause)
                 return
             if not self._queues[0].queued:
                 self._queues.rotate()
@@ -157,6 +165,9 @@ class Reruns:
             for usage in (account, account.address):
                 usage.add(max(spent, _MIN_COST), began)
             self._paid_at = max(self._paid_at, began) + spent / SHARE
+            audience = sum(map(len, islice(result.addresses.values(), LARGE_TOPIC + 1)))
+            if audience <= LARGE_TOPIC or spent > LONG_TASK_SECONDS:
+                self._private_paid_at = max(self._private_paid_at, began) + spent / SHARE
 
     def run_for_subscriber(self, session: Session, topic: ResultTopic) -> Deferred[None] | None:
         """Bring a result up to date at once, as a part of a new subscriber's request.
@@ -264,6 +275,7 @@ class Reruns:
             self._wake_waiters(result)
 
     def _end_pause(self) -> None:
+        self._paid_at = self._private_paid_at
         self._is_pausing = False
         self._scheduler.open_turn()
 

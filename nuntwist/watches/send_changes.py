@@ -7,9 +7,9 @@ position, so it never sees part of a transaction at a position. Sessions that ar
 changes share one encoded message.
 
 A pass over many sessions runs in slices, and newly begun passes go first. Afterwards the topic
-*rests* for at least twice as long as the pass took, and changes during the rest are merged into the
-next pass. So a topic with many watchers takes a bounded fraction of the CPU, and does not delay
-small topics. A session that writes a key it watches is sent the change before its response.
+*rests* while other work needs the time (:mod:`nuntwist.commit.pauses`), and changes during the rest
+are merged into the next pass. So a topic with many watchers delays neither requests nor small
+topics. A session that writes a key it watches is sent the change before its response.
 
 Work that benefits only a few sessions, such as refreshing an unshared live query, is charged to
 their CPU accounts. Passes do only a bounded amount of such *private* work. Beyond that bound, or if
@@ -22,6 +22,7 @@ import math
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -29,10 +30,12 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
+from nuntwist.commit.pauses import CHECK_SECONDS, Pauses
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.json_values import encode_entry
 from nuntwist.protocol.calls.requests import Transaction, Write
 from nuntwist.sessions.changes.topics import (
+    LARGE_TOPIC,
     KeyTopic,
     LiveTopic,
     Source,
@@ -54,7 +57,7 @@ MAX_VISIT: Final = 0.0002
 """An upper bound on the seconds that serving one session or live query takes, even over TLS."""
 REST: Final = 2.0
 BUSY_REST: Final = 5.0
-"""How long deliveries for a watched key, pattern or live query pause after each delivery, as a
+"""The longest pause of a watched key, pattern or live query after each delivery, as a
 multiple of the time that the delivery took. ``REST`` applies normally, and ``BUSY_REST`` while many
 requests are queued."""
 MAX_BUSY_REST: Final = 1.2
@@ -65,9 +68,6 @@ MAX_COUNT_REST: Final = 3.0
 handshake. It is ``COUNT_REST`` times the duration of the last delivery, and at most
 ``MAX_COUNT_REST`` seconds. Each new connection changes a count of online users, and sending that
 count to all clients would delay the next connections."""
-MIN_REST: Final = 0.002
-"""A pause between deliveries is skipped if it is shorter than this many seconds, because it is not
-worth a timer."""
 HELD_COST: Final = 4.0
 """The measured duration of a delivery is multiplied by this factor if its messages must wait for a
 commit, because most of their cost then arises later, when they are sent."""
@@ -79,9 +79,6 @@ FEW_TOPICS: Final = 256
 """The maximum number of live queries (``FEW_WINDOWS``), and of keys and patterns (``FEW_TOPICS``),
 that a shared delivery examines for one session. If the session watches more than this and more than
 this have changed on the node, :mod:`nuntwist.watches.catch_up` serves the session instead."""
-LARGE_TOPIC: Final = 64
-"""If a key, pattern or live query has more watchers than this, the work for it counts as shared,
-and is not charged to their CPU accounts."""
 SHARED_MESSAGES: Final = 4
 """When a watch has more than ``LARGE_TOPIC`` watchers, building this many distinct messages per
 ``SLICE`` sessions counts as shared work, and is not charged to any session."""
@@ -155,7 +152,8 @@ class ChangeSender:
         self._tracker = subscriptions.tracker
         self._most_sends = limits.sends
         self.notifications = Notifications(journal, scheduler, delivery, subscriptions, counters)
-        self.reruns = Reruns(journal, scheduler, subscriptions)
+        self._pauses = Pauses(scheduler, journal)
+        self.reruns = Reruns(journal, scheduler, subscriptions, self._pauses)
         self.catch_up = CatchUp(
             self.notifications, scheduler, delivery, subscriptions, counters, self.reruns
         )
@@ -289,10 +287,10 @@ class ChangeSender:
             self._long_passes.append(this_pass)
         else:
             source.passed(this_pass.sequence)
-            if this_pass.cost * REST < MIN_REST:
+            if this_pass.cost * REST < CHECK_SECONDS:
                 self._tracker.rested(source)
             else:
-                scheduler.call_later(self._rest_after(this_pass), self._end_rest, source)
+                self._pauses.pause(self._rest_after(this_pass), partial(self._end_rest, source))
         return this_pass.done - before if isinstance(source, Topic) else 0
 
     def _rest_after(self, this_pass: _Pass) -> float:

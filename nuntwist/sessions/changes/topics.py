@@ -25,6 +25,9 @@ from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.prefixes import adjust_count
 from nuntwist.database.queries.window import Difference, Window
 
+LARGE_TOPIC: Final = 64
+"""If a key, pattern or live query has more watchers than this, the work for it counts as shared,
+and is not charged to their CPU accounts."""
 MAX_GROUP_PREFIX: Final = 256
 """Live queries are grouped by the common prefix of their range bounds, cut to at most this many
 bytes. Each write needs one lookup for each distinct prefix length."""

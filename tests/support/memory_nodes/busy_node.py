@@ -20,8 +20,14 @@ MS = 0.001
 class BusyClock(HeapClock):
     """A simulated clock that :meth:`spend` can advance while the node is working."""
 
+    _spent = 0.0
+
     def spend(self, seconds: float) -> None:
         self.now += seconds
+        self._spent += seconds
+
+    def cpu_seconds(self) -> float:
+        return self._spent
 
     def step(self, until: float) -> None:
         """Run the next timer if it is due by ``until``, or else advance to that time."""

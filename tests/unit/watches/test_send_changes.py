@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from nuntwist.commit.pauses import Pauses
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.queries import window
 from nuntwist.database.queries.window import Window
+from nuntwist.operations.writes.writer import Writer
 from nuntwist.sessions.cpu_usage import level_above_now
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
@@ -64,9 +67,42 @@ def notifications(page: PageConnection) -> list[Any]:
     return [message["params"] for message in page.messages() if message.get("method") == "changes"]
 
 
-def test_a_large_audience_gets_merged_changes_in_a_bounded_share_of_the_time(hall: Hall) -> None:
+def test_an_idle_node_does_not_delay_the_next_change_for_a_large_audience(hall: Hall) -> None:
+    crowd = [hall.page(patterns=["cards/*"]) for _ in range(200)]
+    hall.site.set({"cards/1": 1, "cards/2": 2})
+    hall.clock.advance(3 * MS)
+    assert all(len(page.changes()) == 2 for page in crowd)
+
+
+def test_a_pause_does_not_end_early_while_its_messages_wait_for_a_commit(hall: Hall) -> None:
+    journal: Any = SimpleNamespace(index=2, visible=1)
+    ended = []
+    Pauses(hall.node.node.pipeline.scheduler, journal).pause(1.0, lambda: ended.append(True))
+    hall.clock.advance(0.5)
+    assert not ended
+    journal.visible = 2
+    hall.clock.advance(5 * MS)
+    assert ended
+
+
+@pytest.mark.parametrize("other_work", ["requests", "handshakes", "processes"])
+def test_beside_other_work_a_large_audience_gets_a_bounded_share_of_the_time(
+    hall: Hall, monkeypatch: pytest.MonkeyPatch, other_work: str
+) -> None:
     crowd = [hall.page(patterns=["cards/*"]) for _ in range(300)]
-    voter = Caller(crowd.pop(), 2 * MS, "increment", key="cards/1")
+    think = 2 * MS
+    if other_work == "requests":
+        think = 0.2 * MS
+        hall.clock.charge(monkeypatch, Writer, "write", lambda *_: 1.5 * MS)
+    elif other_work == "handshakes":
+        monkeypatch.setattr(Scheduler, "keeps_clients_waiting", True)
+    else:
+        monkeypatch.setattr(hall.clock, "starved_seconds", lambda: hall.clock.now / 2)
+    voter = Caller(hall.site.back_end, think, "increment", key="cards/1")
+    run(hall.clock, 0.3, [voter])
+    voter.waits.clear()
+    for page in crowd:
+        page.messages()
     run(hall.clock, 1.0, [voter])
     hall.clock.advance(0.2)
     assert len(voter.waits) > 250

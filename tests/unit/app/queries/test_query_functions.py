@@ -390,6 +390,23 @@ def test_reruns_take_a_third_of_the_time_and_serve_the_least_served_address_firs
     assert 10 <= len(site.runs) <= 12
 
 
+@pytest.mark.parametrize(
+    ("watchers", "seconds", "runs"), [(65, 0.01, 2), (2, 0.01, 1), (65, 0.05, 1)]
+)
+def test_only_a_short_rerun_for_a_large_audience_may_use_idle_time(
+    watchers: int, seconds: float, runs: int
+) -> None:
+    site = QuerySite(lambda context: context.get("x"))
+    for _ in range(watchers):
+        watch(site.node.page("d", "t"))
+    site.runs.clear()
+    site.seconds = seconds
+    for value in (1, 2):
+        site.set({"x": value})
+    site.node.clock.advance(0.005)
+    assert len(site.runs) == runs
+
+
 @pytest.mark.parametrize(("own_results", "is_complete"), [(1, True), (30, False)])
 def test_a_response_waits_briefly_for_own_results(own_results: int, is_complete: bool) -> None:
     site = QuerySite(lambda context: context.get("x"))
