@@ -36,6 +36,7 @@ from benchmarks.single_node import (
 from benchmarks.web_pages import (
     attacks,
     crowd,
+    delivery,
     files,
     filters,
     hostile,
@@ -82,6 +83,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("S3", {"s3"}, s3.run),
         ("Throughput", set(throughput.TITLES), rates),
         ("Fan-out", {"fanout"}, partial(_with_redis, fanout.run)),
+        ("Delivery", {"delivery"}, delivery.run),
         ("A million keys", million.GROUPS, partial(million.run, groups=selected)),
         ("Durability", {"durability"}, durability.run),
         ("Replication", {"replication"}, replication.run),

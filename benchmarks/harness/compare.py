@@ -12,7 +12,7 @@ from benchmarks import run_k6
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row
 from benchmarks.single_node import growth, jobs, processor, snapshot_costs, throughput
-from benchmarks.web_pages import crowd, indexes, rest, small_machine
+from benchmarks.web_pages import crowd, delivery, indexes, rest, small_machine
 
 
 class UnknownRevision(Exception):
@@ -58,6 +58,8 @@ def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Ro
         yield from snapshot_costs.run(bench, earlier)
     if "crowd" in groups:
         yield from crowd.run(bench, earlier)
+    if "delivery" in groups:
+        yield from delivery.run(bench, earlier)
     if "rest" in groups:
         yield from rest.run(bench, earlier)
     if "indexes" in groups:

@@ -14,6 +14,7 @@ class Reach(Enum):
 
     RATIO = "of Redis"
     AT_MOST = "at most"
+    AT_LEAST = "at least"
     TIMES = "times Redis"
 
 
@@ -22,8 +23,8 @@ class Target:
     """The performance goal for one benchmark result.
 
     :ivar reach: with RATIO, our result divided by the baseline must be at least ``value``. With
-        TIMES, that ratio must be at most ``value``. With AT_MOST, our result itself must be at most
-        ``value``, in the unit of the row.
+        TIMES, that ratio must be at most ``value``. With AT_MOST and AT_LEAST, our result itself
+        is compared with ``value``, in the unit of the row.
     """
 
     reach: Reach
@@ -42,6 +43,12 @@ TARGETS = {
     "fanout-100": Target(Reach.RATIO, 0.8),
     "fanout-1000": Target(Reach.RATIO, 0.8),
     "fanout-5000": Target(Reach.RATIO, 0.8),
+    "delivery-20-bulk": Target(Reach.AT_LEAST, 50.0),
+    "delivery-200-bulk": Target(Reach.AT_LEAST, 50.0),
+    "delivery-1000-bulk": Target(Reach.AT_LEAST, 50.0),
+    "delivery-1000-p50": Target(Reach.TIMES, 1.2),
+    "delivery-1000-p99": Target(Reach.TIMES, 1.2),
+    "delivery-compared-1000-bystander-p95": Target(Reach.TIMES, 2.0),
     "idle-connection": Target(Reach.AT_MOST, 12.0),
     "keys-wait": Target(Reach.AT_MOST, 20.0),
     "keys-prefix-wait": Target(Reach.AT_MOST, 20.0),
@@ -216,6 +223,8 @@ class Row:
             return None
         if target.reach is Reach.AT_MOST:
             return self.ours.figure <= target.value
+        if target.reach is Reach.AT_LEAST:
+            return self.ours.figure >= target.value
         if self.ratio is None:
             return None
         if target.reach is Reach.TIMES:

@@ -38,6 +38,8 @@ def goal(target: Target | None, unit: str) -> str:
         return f">= {target.value:.2f}"
     if target.reach is Reach.TIMES:
         return f"<= {target.value:.2f}"
+    if target.reach is Reach.AT_LEAST:
+        return f">= {number(target.value)} {unit}"
     return f"<= {number(target.value)} {unit}"
 
 

@@ -166,6 +166,12 @@ class TestFigures:
     def test_an_absolute_target_needs_no_redis_figure(self, ours: float, reached: bool) -> None:
         assert Row("pause-load", "", "ms", Side([ours])).reached is reached
 
+    @pytest.mark.parametrize(("ours", "reached"), [(50.0, True), (49.9, False)])
+    def test_an_absolute_target_can_be_a_minimum(self, ours: float, reached: bool) -> None:
+        row = Row("delivery-1000-bulk", "", "%", Side([ours]))
+        assert row.reached is reached
+        assert goal(row.target, row.unit) == ">= 50 %"
+
     def test_a_row_without_a_comparison_or_target_has_no_verdict(self) -> None:
         assert Row("set-1", "", "/s", Side([1.0])).reached is None
         assert Row("set-1", "", "/s", Side([1.0]), Side([0.0])).ratio is None
