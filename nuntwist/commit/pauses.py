@@ -21,7 +21,7 @@ CHECK_SECONDS: Final = 0.002
 IDLE_SHARE: Final = 0.5
 """The thread is idle if it has used less than this share of a pause."""
 SAMPLE_SECONDS: Final = 0.1
-STARVED_SHARE: Final = 0.2
+STARVED_SHARE: Final = 0.1
 CONTENDED_SECONDS: Final = 2.0
 """If the thread has waited for a CPU during ``STARVED_SHARE`` of a sample, other processes need the
 time, and all pauses have their full length for this many seconds."""
