@@ -198,9 +198,10 @@ $(VENV)/.fuzz-installed: $(VENV)/.test-installed
 	|| echo "atheris cannot be installed for this Python" >&2
 	touch $@
 
-$(VENV)/.bench-installed: $(VENV)/.python pyproject.toml $(PINS)
+# The benchmarks start accounts, engines and S3 servers with the helpers of the tests.
+$(VENV)/.bench-installed: $(VENV)/.test-installed
 	$(INSTALL) -e '.[bench]'
-	touch $@ $(VENV)/.run-installed
+	touch $@
 
 $(VENV)/.site-installed: $(VENV)/.python pyproject.toml $(PINS)
 	$(INSTALL) -e '.[site]'
