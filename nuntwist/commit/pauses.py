@@ -77,6 +77,8 @@ class Pauses:
     def _is_idle(self, pause: _Pause) -> bool:
         if pause.began is None or self._scheduler.is_busy or self._scheduler.keeps_clients_waiting:
             return False
+        if self._scheduler.has_paused_requests:
+            return False
         used = self._clock.cpu_seconds() - pause.cpu_before
         return used < IDLE_SHARE * (self._clock.seconds() - pause.began)
 

@@ -179,6 +179,11 @@ class Scheduler:
         return len(self._trusted) + self._visitors.size - self._visitors.paused_size > SHORT_QUEUE
 
     @property
+    def has_paused_requests(self) -> bool:
+        """Whether requests of heavy CPU users wait for the end of their pause."""
+        return self._visitors.paused_size > 0
+
+    @property
     def keeps_clients_waiting(self) -> bool:
         """Whether many clients wait for their handshake, as after a restart."""
         return self._handshakes.size > SHORT_QUEUE

@@ -28,7 +28,7 @@ from nuntwist.base.clock import cancel_timer
 from nuntwist.commit.fair_queue import least_used
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.pauses import Pauses
-from nuntwist.commit.scheduler import LONG_TASK_SECONDS, MAX_CHARGE, Scheduler
+from nuntwist.commit.scheduler import MAX_CHARGE, Scheduler
 from nuntwist.errors import INTERNAL, CommandError, Error
 from nuntwist.protocol.jsonrpc.encoding import error_object
 from nuntwist.sessions.changes.query_results import QueryResult, ResultTopic, Run
@@ -166,7 +166,8 @@ class Reruns:
                 usage.add(max(spent, _MIN_COST), began)
             self._paid_at = max(self._paid_at, began) + spent / SHARE
             audience = sum(map(len, islice(result.addresses.values(), LARGE_TOPIC + 1)))
-            if audience <= LARGE_TOPIC or spent > LONG_TASK_SECONDS:
+            # A request must not wait longer for a rerun than for one slice of a delivery.
+            if not result.is_shared or audience <= LARGE_TOPIC or spent > scheduler.turn_seconds:
                 self._private_paid_at = max(self._private_paid_at, began) + spent / SHARE
 
     def run_for_subscriber(self, session: Session, topic: ResultTopic) -> Deferred[None] | None:

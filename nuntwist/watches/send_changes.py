@@ -290,7 +290,9 @@ class ChangeSender:
             if this_pass.cost * REST < CHECK_SECONDS:
                 self._tracker.rested(source)
             else:
-                self._pauses.pause(self._rest_after(this_pass), partial(self._end_rest, source))
+                is_shared = isinstance(source, Topic) and len(source.sessions) > LARGE_TOPIC
+                pause = self._pauses.pause if is_shared else scheduler.call_later
+                pause(self._rest_after(this_pass), partial(self._end_rest, source))
         return this_pass.done - before if isinstance(source, Topic) else 0
 
     def _rest_after(self, this_pass: _Pass) -> float:

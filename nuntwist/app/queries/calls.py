@@ -99,6 +99,7 @@ class Queries:
             # A full sync replaces the key index, and the results of the old state must not be used.
             key=(database.key_index, window, audience),
             name=window,
+            is_shared=shared is not None,
             function=name,
             run=partial(self._run, function, arguments, is_watched=True),
             totals=self._calls.counters.functions[database.name, "query", function.name],

@@ -132,6 +132,7 @@ class QueryResult:
     :ivar key: all that determines the result. Subscriptions with equal keys share it.
     :ivar name: the id of its window in messages to clients.
     :ivar run: runs the function on the current state, on behalf of one of the subscribers.
+    :ivar is_shared: whether different users get this same result.
     :ivar addresses: the subscribers at each IP address.
     :ivar body: the field ``value`` or ``error`` as JSON text; ``digest`` is its hash.
     :ivar size: the bytes that count against the node's limit for watches.
@@ -150,6 +151,7 @@ class QueryResult:
     run: Callable[[Session], Run]
     totals: FunctionTotals
     argument_bytes: int
+    is_shared: bool = False
     topics: dict[ReadScope, ResultTopic] = field(default_factory=dict)
     addresses: dict[str, dict[Session, None]] = field(default_factory=dict)
     reads: dict[WindowGroup, ReadRange] = field(default_factory=dict)

@@ -67,11 +67,14 @@ def notifications(page: PageConnection) -> list[Any]:
     return [message["params"] for message in page.messages() if message.get("method") == "changes"]
 
 
-def test_an_idle_node_does_not_delay_the_next_change_for_a_large_audience(hall: Hall) -> None:
-    crowd = [hall.page(patterns=["cards/*"]) for _ in range(200)]
+@pytest.mark.parametrize(("watchers", "changes"), [(200, 2), (60, 1)])
+def test_only_a_large_audience_may_use_the_idle_time_of_a_node(
+    hall: Hall, watchers: int, changes: int
+) -> None:
+    crowd = [hall.page(patterns=["cards/*"]) for _ in range(watchers)]
     hall.site.set({"cards/1": 1, "cards/2": 2})
     hall.clock.advance(3 * MS)
-    assert all(len(page.changes()) == 2 for page in crowd)
+    assert all(len(page.changes()) == changes for page in crowd)
 
 
 def test_a_pause_does_not_end_early_while_its_messages_wait_for_a_commit(hall: Hall) -> None:
@@ -85,7 +88,9 @@ def test_a_pause_does_not_end_early_while_its_messages_wait_for_a_commit(hall: H
     assert ended
 
 
-@pytest.mark.parametrize("other_work", ["requests", "handshakes", "processes"])
+@pytest.mark.parametrize(
+    "other_work", ["requests", "processes", "keeps_clients_waiting", "has_paused_requests"]
+)
 def test_beside_other_work_a_large_audience_gets_a_bounded_share_of_the_time(
     hall: Hall, monkeypatch: pytest.MonkeyPatch, other_work: str
 ) -> None:
@@ -94,8 +99,8 @@ def test_beside_other_work_a_large_audience_gets_a_bounded_share_of_the_time(
     if other_work == "requests":
         think = 0.2 * MS
         hall.clock.charge(monkeypatch, Writer, "write", lambda *_: 1.5 * MS)
-    elif other_work == "handshakes":
-        monkeypatch.setattr(Scheduler, "keeps_clients_waiting", True)
+    elif hasattr(Scheduler, other_work):
+        monkeypatch.setattr(Scheduler, other_work, True)
     else:
         monkeypatch.setattr(hall.clock, "starved_seconds", lambda: hall.clock.now / 2)
     voter = Caller(hall.site.back_end, think, "increment", key="cards/1")

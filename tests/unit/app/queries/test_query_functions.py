@@ -391,14 +391,20 @@ def test_reruns_take_a_third_of_the_time_and_serve_the_least_served_address_firs
 
 
 @pytest.mark.parametrize(
-    ("watchers", "seconds", "runs"), [(65, 0.01, 2), (2, 0.01, 1), (65, 0.05, 1)]
+    ("name", "watchers", "seconds", "runs"),
+    [
+        ("public", 65, 0.003, 2),
+        ("private", 65, 0.003, 1),
+        ("public", 2, 0.003, 1),
+        ("public", 65, 0.01, 1),
+    ],
 )
 def test_only_a_short_rerun_for_a_large_audience_may_use_idle_time(
-    watchers: int, seconds: float, runs: int
+    name: str, watchers: int, seconds: float, runs: int
 ) -> None:
     site = QuerySite(lambda context: context.get("x"))
     for _ in range(watchers):
-        watch(site.node.page("d", "t"))
+        watch(site.node.page("d", "t"), name)
     site.runs.clear()
     site.seconds = seconds
     for value in (1, 2):
