@@ -282,7 +282,7 @@ from nuntwist.app import App
 app = App()
 
 @app.transaction
-def peek(context) -> str:
+def peek(context) -> str | int:
     return context.get("k")
 """
 
