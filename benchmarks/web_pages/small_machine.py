@@ -18,7 +18,7 @@ import urllib.request
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import psutil
 
@@ -108,7 +108,8 @@ class _Server(Node):
         chosen = [process for process in processes if command in " ".join(process.cmdline())]
         if not chosen:
             raise ServerError(f"no process runs {command}")
-        sizes = [process.memory_info() for process in chosen]
+        # Only Linux has the field `shared`.
+        sizes: list[Any] = [process.memory_info() for process in chosen]
         return sum(size.rss - size.shared for size in sizes)
 
     def socket_memory(self) -> int:

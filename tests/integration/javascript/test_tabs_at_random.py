@@ -13,7 +13,7 @@ from tests.support.cases import CAMPAIGN, seeds
 from tests.support.processes.harness import wait_until
 
 PLANTED = {
-    "repeated": ("outbox.js", "sent "{ session, once, sent })", "{})""{ session, once, sent })", "{})" { session, once, sent, retryToken }", "{}"),
+    "repeated": ("outbox.js", "sent && { session, once, sent, retryToken }", "{}"),
     "lost": ("nuntwist.js", "this.onerror(error, { method, params })", "0"),
     "overtaken": ("requests.js", "queue.sort(byStamp)", "queue"),
     "dropped": ("requests.js", "session, backlog }", "session }"),
