@@ -202,7 +202,6 @@ class ClusterStatus(SetStatus):
             raise self._not_primary()
         peers = self.voter.peers
         self._check_not_alone()
-        invited: int | None = None
         until = peers.clock.seconds() + JOIN_SECONDS
         if peers.membership.at(address) is None:
             self.discovery.invited.add(address)
@@ -219,8 +218,9 @@ class ClusterStatus(SetStatus):
                 self.discovery.invited.discard(address)
                 self.discovery.connector.connect()
                 raise CommandError(f"that node keeps files in a folder; {NEEDS_BUCKET}".encode())
-            if node is not None and node in peers.hellos and node != invited:
-                invited = node
+            if node is not None and node in peers.hellos:
+                # Repeat the invitation: a connection may be replaced while it is under way, and a
+                # node ignores it until the node has received the log entry of its own removal.
                 peers.send(node, Invitation(peers.number, peers.set_id))
             if peers.clock.seconds() >= until:
                 raise CommandError(self._why_not_joined(node, address).encode())

@@ -210,6 +210,7 @@ def test_a_member_that_has_left_stays_out_until_it_is_joined_again(nodes: Nodes)
         return {r["address"] for r in nodes.state(primary)["replicas"] if r["member"]}
 
     assert nodes.addresses[leaves] not in members()
+    wait_until(lambda: "was removed" in nodes.processes[leaves].log, "the node to see its removal")
     nodes.processes[leaves].stop()
     nodes.start(leaves)
     assert nodes.addresses[leaves] not in members()

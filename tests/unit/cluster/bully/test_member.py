@@ -8,6 +8,7 @@ import pytest
 
 from nuntwist.cluster.bully.election.kinds import FIXED
 from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.membership.members import Invitation
 from nuntwist.cluster.bully.replication.messages import Truncate
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
 from tests.support.memory_nodes.restarts import state
@@ -242,6 +243,19 @@ def test_a_removed_member_no_longer_counts_in_elections(three: MemorySet) -> Non
     # One of two members is not a majority, and the removed node has no vote.
     assert three.members[2].voter.election.machine.state is not State.PRIMARY
     assert three.members[3].voter.election.machine.state is State.STARTING
+
+
+def test_join_succeeds_although_the_first_invitation_is_lost(three: MemorySet) -> None:
+    three.members[1].status.leave("node-3:3014")
+    three.run(0.5)
+    handlers = three.members[3].peers.handlers
+    accept = handlers[Invitation]
+    handlers[Invitation] = lambda *_: handlers.update({Invitation: accept})
+    joined: list[object] = []
+    three.members[1].status.join("node-3:3014").addBoth(joined.append)
+    three.run(6.0)
+    assert joined == [None]
+    assert members_of(three, 1) == [1, 2, 3]
 
 
 def test_a_primary_must_step_down_before_it_can_be_removed(three: MemorySet) -> None:
