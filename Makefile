@@ -126,7 +126,7 @@ demo-sites: $(VENV)/.run-installed
 bench: $(VENV)/.bench-installed
 	$(BIN)/python -m benchmarks $(ARGS)
 
-# This measures all published figures again, which takes about an hour.
+# This measures all published figures again, which takes about 25 minutes.
 bench-results: $(VENV)/.bench-installed
 	$(BIN)/python -m benchmarks --rounds 3 --seconds 1 --out benchmarks/results.md $(ARGS)
 

@@ -12,6 +12,6 @@ The folders are:
 
 - ``harness``: the servers as child processes, the load generators, the targets and the report;
 - ``single_node``: throughput, memory, durability and snapshots of one node;
-- ``cluster``: replication, failover, engines, workers and links;
+- ``cluster``: replication, failover, engines and links;
 - ``web_pages``: the load of browsers, such as writes under rules, watches, crowds and attacks.
 """

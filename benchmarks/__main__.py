@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import argparse
 import json
+import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
 
+import psutil
+
 from benchmarks import run_k6
-from benchmarks.cluster import engines, failover, lag, links, presence, replication, sync, workers
+from benchmarks.cluster import engines, failover, lag, links, replication, sync
 from benchmarks.harness import compare, plot, report
 from benchmarks.harness.bench import QUICK, Bench, Settings, choose_cores
 from benchmarks.harness.figures import Row
@@ -26,10 +30,8 @@ from benchmarks.single_node import (
     jobs,
     memory,
     million,
-    oplog_position,
     processor,
     s3,
-    snapshot_costs,
     snapshots,
     throughput,
 )
@@ -38,21 +40,15 @@ from benchmarks.web_pages import (
     crowd,
     delivery,
     files,
-    filters,
     hostile,
-    indexes,
     json_dialect,
-    log_volume,
     query_functions,
-    reconnect,
-    rest,
     rules,
     small_machine,
 )
 from tests.support.processes.launcher import pin
 
 TREE = Path(__file__).resolve().parent.parent
-HISTORY = TREE / "benchmarks" / "history"
 Measure = Callable[[Bench], Iterator[Row]]
 
 
@@ -65,17 +61,10 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
     ]
     rates = partial(_with_redis, partial(throughput.run, groups=selected))
     return [
-        ("Log volume", {"log"}, log_volume.run),
         ("Idle connections", {"idle"}, memory.run),
-        ("Costs of snapshots", {"snapshot-costs"}, snapshot_costs.run),
-        ("Presence", {"presence"}, presence.run),
-        ("Indexes", {"indexes"}, indexes.run),
-        ("Filters", {"filters"}, filters.run),
         ("Growth", {"growth"}, growth.run),
         ("Rules", {"rules"}, rules.run),
-        ("REST", {"rest"}, rest.run),
         ("CPU time", {"processor"}, processor.run),
-        ("Engines", {"engines"}, engines.run),
         ("Hostile clients", {"hostile"}, hostile.run),
         ("Attacks", {"hostile"}, lambda bench: chain.from_iterable(attacks.parts(bench))),
         ("Linked sites", {"links"}, links.run),
@@ -88,19 +77,17 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Durability", {"durability"}, durability.run),
         ("Replication", {"replication"}, replication.run),
         ("Replication lag", {"lag"}, lag.run),
-        ("Delay on engines", {"engine-delay"}, engines.run_delay),
+        ("Delay on engines", {"engines"}, engines.run),
         ("Large audiences", {"crowd"}, crowd.run),
         ("Query functions", {"functions"}, query_functions.run),
         ("Jobs", {"jobs"}, jobs.run),
         ("A small machine", {"small"}, small_machine.run),
+        ("A machine of 2 GiB", {"small-2048"}, small_machine.run_larger),
         ("Files", {"files"}, files.run),
-        ("Workers", {"workers"}, workers.run),
         ("Failover", {"failover"}, failover.run),
         ("Full sync", {"sync"}, sync.run),
         *dialect,
-        ("Returning clients", {"reconnect"}, reconnect.run),
         ("The Python client", {"client"}, client.run),
-        ("Reading the log", {"position"}, oplog_position.run),
         ("k6", {"k6"}, run_k6.rows),
     ]
 
@@ -113,13 +100,15 @@ def _with_redis(
 
 
 GROUPS = sorted({group for _, groups, _ in sections(set()) for group in groups})
+ON_REQUEST = {"k6", "s3", "small-2048"}
+"""The groups that run only if ``--only`` names them. They measure other programs, or take long."""
 INTRODUCTION = """# Benchmark results
 
 Compare only the ratios, because machines differ by a factor of three. The baseline is Redis, unless
 a row or [the description of its group](README.md#what-is-measured) names another.
 """
 OPEN_FILES = 12_000
-FAILURES = (ServerError, LoadError, OSError)
+FAILURES = (ServerError, LoadError, OSError, subprocess.SubprocessError, psutil.Error)
 """The errors that fail a single benchmark. They are reported, and the run continues."""
 
 
@@ -133,7 +122,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--only",
         type=_groups,
-        default=set(GROUPS),
+        default=set(GROUPS) - ON_REQUEST,
         metavar="GROUP,GROUP",
         help=f"run these groups only: {','.join(GROUPS)}",
     )
@@ -150,9 +139,6 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to this file")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the ratios (PNG)")
-    parser.add_argument(
-        "--keep", metavar="VERSION", help="save the results in benchmarks/history/VERSION.json"
-    )
     options = parser.parse_args(arguments)
     if options.action == "compare" and not options.revision:
         parser.error("compare needs a git revision: make bench-compare REV=HEAD~1")
@@ -237,7 +223,9 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     rows: list[Row] = []
     failures: list[str] = []
     for title, part in parts:
+        began = time.monotonic()
         new_rows, new_failures = collect([part])
+        say(f"{title} took {time.monotonic() - began:.0f} s")
         if not (new_rows or new_failures):
             continue
         rows += new_rows
@@ -269,12 +257,8 @@ def _write(options: argparse.Namespace, text: str, data: dict[str, object]) -> N
     """Write the output files that the options request."""
     if options.out:
         options.out.write_text(f"{INTRODUCTION}\n{text}")
-    encoded = json.dumps(data, indent=1) + "\n"
     if options.json:
-        options.json.write_text(encoded)
-    if options.keep:
-        HISTORY.mkdir(exist_ok=True)
-        (HISTORY / f"{options.keep}.json").write_text(encoded)
+        options.json.write_text(json.dumps(data, indent=1) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,2 +1,2 @@
 """Benchmarks of several nodes or processes: replication, failover, external log engines (NATS and
-PostgreSQL), worker processes, and linked databases."""
+PostgreSQL), and linked databases."""

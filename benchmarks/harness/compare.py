@@ -11,8 +11,8 @@ from pathlib import Path
 from benchmarks import run_k6
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row
-from benchmarks.single_node import growth, jobs, processor, snapshot_costs, throughput
-from benchmarks.web_pages import crowd, delivery, indexes, rest, small_machine
+from benchmarks.single_node import growth, jobs, processor, throughput
+from benchmarks.web_pages import crowd, delivery, small_machine
 
 
 class UnknownRevision(Exception):
@@ -53,17 +53,11 @@ def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Ro
     if "k6" in groups:
         yield from run_k6.rows(bench, earlier)
     if "processor" in groups:
-        yield from processor.beside(bench, earlier)
-    if "snapshot-costs" in groups:
-        yield from snapshot_costs.run(bench, earlier)
+        yield from processor.run(bench, earlier)
     if "crowd" in groups:
         yield from crowd.run(bench, earlier)
     if "delivery" in groups:
         yield from delivery.run(bench, earlier)
-    if "rest" in groups:
-        yield from rest.run(bench, earlier)
-    if "indexes" in groups:
-        yield from indexes.run(bench, earlier)
     if "small" in groups:
         yield from small_machine.run(bench, earlier)
     if "jobs" in groups:

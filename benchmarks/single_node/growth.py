@@ -6,15 +6,12 @@ random order. All times are CPU time of the node, unless the title of a row says
 
 from __future__ import annotations
 
-import json
 import random
 import select
-import signal
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,8 +20,8 @@ from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import Node, ServerError, ask, closing_all
-from benchmarks.harness.wire import NunTcp, Request, Ring, ring
-from benchmarks.single_node.processor import Turn, cost, processor_seconds, take_turns, until_idle
+from benchmarks.harness.wire import NunTcp, Ring, ring
+from benchmarks.single_node.processor import cost, processor_seconds, take_turns, until_idle
 from benchmarks.web_pages import json_dialect
 from tests.support.processes.launcher import own_cores, pin
 
@@ -32,10 +29,6 @@ ROOM = 20
 SMALL, MIDDLE = 1_000, 100_000
 """The numbers of keys on the two smaller nodes. The large one has ``Settings.keys``."""
 TURN_SECONDS = 0.05
-STARTS = 3
-WRITERS = 20
-SETS_A_PAGE = 3_200
-"""The number of writes after which a client watches and unwatches the keys of one room."""
 TOP: dict[str, Any] = {"pattern": "rooms/*", "order_by": "votes", "reverse": True, "limit": 20}
 _END = b'"position":'
 
@@ -140,19 +133,17 @@ class _Kind(NamedTuple):
 
     :ivar send: is called with a connection and a room, and returns the response.
     :ivar names: how many keys or prefixes the response has; 0 for a count.
-    :ivar is_old: whether old revisions support the request, so that they can be compared.
     """
 
     title: str
     send: Callable[[socket.socket, int], bytes]
     names: int
-    is_old: bool = False
 
 
 REQUESTS = {
-    "watch": _Kind("watch and unwatch a room", _open_room, ROOM, True),
-    "last": _Kind("the last 50", _query(reverse=True, limit=50), 50, True),
-    "keys": _Kind("classic keys of a room", _list_room, ROOM, True),
+    "watch": _Kind("watch and unwatch a room", _open_room, ROOM),
+    "last": _Kind("the last 50", _query(reverse=True, limit=50), 50),
+    "keys": _Kind("classic keys of a room", _list_room, ROOM),
     "count": _Kind("count", _query(count=True), 0),
     "shallow": _Kind("shallow listing of 50", _query(shallow=True, limit=50), 50),
     "top": _Kind("top 20 by votes", _query(**TOP), 20),
@@ -196,14 +187,12 @@ def _requests(bench: Bench, ours: Sequence[_Filled], theirs: Sequence[_Filled]) 
         small, *_, large = _by_size(kind, ours, bench.settings.rounds)
         title = f"{kind.title}: {ours[-1].keys:,} keys beside {SMALL:,}"
         yield Row(f"growth-{name}", title, "µs", large, small)
-        if theirs and kind.is_old:
-            # In an earlier revision a request may scan all keys and take seconds, so run only one
-            # round.
-            earlier = _by_size(kind, theirs, 1)[-1]
+        if theirs:
+            earlier = _by_size(kind, theirs, bench.settings.rounds)[-1]
             yield Row(f"growth-{name}-earlier", "  beside the revision", "µs", large, earlier)
 
 
-# -- builds and starts -----------------------------------------------------------------------------
+# -- index builds ----------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -242,130 +231,8 @@ def _build(node: Node, name: str, title: str, query: dict[str, Any]) -> Iterator
     yield Row(f"growth-{name}-clock", "  the same in wall-clock time", "ms", Side([max(waits)]))
 
 
-def _restart(node: Node, number: signal.Signals) -> float:
-    node.stop(number)
-    node.start()
-    return processor_seconds(node)
-
-
-def _starts(bench: Bench, large: Sequence[_Filled]) -> Iterator[Row]:
-    """Measure the CPU time of restarting the nodes with the most keys, and of the first query.
-
-    The node that runs the current source tree is first in ``large``, and is restarted last.
-    """
-    for name, words, number in (
-        ("killed", "kill -9", signal.SIGKILL),
-        ("stopped", "a stop", signal.SIGTERM),
-    ):
-        bench.say(f"growth: start after {words}")
-        rounds = [
-            [_restart(filled.node, number) for filled in reversed(large)] for _ in range(STARTS)
-        ]
-        sides = [Side(seconds) for seconds in zip(*rounds, strict=True)]
-        yield Row(f"growth-start-{name}", f"Start after {words}", "s", *reversed(sides))
-    query = {"pattern": "rooms/*", "limit": 1}
-    yield from _build(large[0].node, "sort", "Then the key index is built", query)
-    yield Row("growth-memory-started", "Memory of a key then", "B", *(n.memory() for n in large))
-
-
-# -- writes ----------------------------------------------------------------------------------------
-
-
-def _set_turn(bench: Bench, filled: _Filled, are_new: bool, opens_rooms: bool) -> Turn:
-    """Return a function that sends random writes in pipelined batches of 16, and returns the number
-    of writes per second of CPU time."""
-    node = filled.node
-    rooms = filled.keys // ROOM
-    rng = random.Random(3)
-
-    def key() -> tuple[int, int]:
-        # To create a key, use a number that the initial fill did not use. Only a few percent of
-        # these keys are chosen twice.
-        place = rng.randrange(ROOM, 100) if are_new else rng.randrange(ROOM)
-        return rng.randrange(rooms), place
-
-    def turn() -> float:
-        parts = [_sets([key() for _ in range(SETS_A_PAGE)], 16, rng) for _ in range(3)]
-        with closing_all([json_dialect.connect(node), *node.connect(WRITERS)]) as (page, *writers):
-
-            def work() -> None:
-                for batches in parts:
-                    _drive(bench, writers, batches)
-                    if opens_rooms:
-                        _open_room(page, 7)
-
-            return 1e6 / cost([node], work, len(parts) * SETS_A_PAGE)
-
-    return turn
-
-
-def _writes(bench: Bench, ours: _Filled, theirs: _Filled, suffix: str = "") -> Iterator[Row]:
-    """Compare the write rate for existing and for new keys with that of an earlier revision.
-
-    Only the current revision also serves watches meanwhile, because the earlier one may scan all
-    keys for each watch.
-    """
-    bench.say(f"growth: sets with {ours.keys:,} keys")
-    for name, are_new in (("existing", False), ("new", True)):
-        turns = [_set_turn(bench, ours, are_new, are_new), _set_turn(bench, theirs, are_new, False)]
-        title = f"Set of {name} keys among {ours.keys:,}, beside the revision"
-        sides = take_turns(turns, bench.settings.rounds)
-        yield Row(f"growth-set-{name}{suffix}", title, "/s", *sides)
-
-
-def _vote_turn(bench: Bench, node: Node, depth: int, is_json: bool, rng: random.Random) -> float:
-    """Write keys that stay outside the top 20 by votes, and return the CPU time per write in µs."""
-    places = [divmod(rng.randrange(ROOM, MIDDLE), ROOM) for _ in range(WRITERS * 48)]
-    if is_json:
-        requests = []
-        for at, (room, place) in enumerate(places):
-            key = _key(room, place).decode()
-            value = json.loads(_value(room, rng))
-            data = json_dialect.framed("set", key=key, value=value, once=at + 1, answered=at)
-            requests.append(Request(data, 1, 0))
-        batches = replace(ring(requests, depth), mark=json_dialect.HYPHEN)
-        writers = [json_dialect.connect(node) for _ in range(WRITERS)]
-    else:
-        batches = _sets(places, depth, rng)
-        writers = node.connect(WRITERS)
-    with closing_all(writers):
-        return cost([node], partial(_drive, bench, writers, batches), len(places))
-
-
-def _window(bench: Bench, watched: Node, plain: Node) -> Iterator[Row]:
-    """Measure writes that do not affect a watched query's result, compared with having no
-    watchers."""
-    bench.say(f"growth: {json_dialect.WATCHERS:,} pages on one window")
-    rng = random.Random(4)
-    with closing_all(
-        [json_dialect.connect(watched) for _ in range(json_dialect.WATCHERS)]
-    ) as watchers:
-        for page in watchers:
-            _check(_call(page, "watch", query=TOP), b'"votes":2', 20)
-        for name, title, depth, is_json in (
-            ("once", "Set with once that misses a window, beside no watchers", 1, True),
-            ("1", "  classic set", 1, False),
-            ("16", "  classic set, depth 16", 16, False),
-        ):
-            turns = [
-                partial(_vote_turn, bench, node, depth, is_json, rng) for node in (watched, plain)
-            ]
-            sides = take_turns(turns, bench.settings.rounds)
-            yield Row(f"growth-window-{name}", title, "µs", *sides)
-        # This write changes the result of the query, and must be the first change that each client
-        # receives.
-        _call(watchers[0], "set", key=_key(0, 0).decode(), value={"votes": 3 * 10**9})
-        others = 0
-        for page in watchers[1:]:
-            data = b""
-            while b'"votes":3' not in data:
-                data += _receive(page)
-            others += data.count(b'"method"') - 1
-        yield Row("growth-window-sent", "  messages to the pages meanwhile", "", Side([others]))
-
-
 def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
-    """Measure how the cost of requests, restarts and index builds grows with the number of keys.
+    """Measure how the cost of requests and index builds grows with the number of keys.
 
     :param earlier: the source tree of an earlier revision to compare with, if any.
     """
@@ -377,16 +244,9 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
 
         small = fill(SMALL, trees)
         large = fill(bench.settings.keys, trees)
-        plain, *middle = fill(MIDDLE, [None, *trees])
+        middle = fill(MIDDLE, trees)
         yield Row("growth-memory", "Memory of a key", "B", *(filled.memory() for filled in large))
         yield from _build(large[0].node, "order", "The index by votes is built", TOP)
         yield Row("growth-memory-order", "  memory of a key with it", "B", large[0].memory())
         ours, *theirs = zip(small, middle, large, strict=True)
         yield from _requests(bench, ours, theirs[0] if theirs else ())
-        yield from _window(bench, middle[0].node, plain.node)
-        # A restart also drops the index by votes, which each of the following writes would
-        # otherwise have to update.
-        yield from _starts(bench, large)
-        if earlier is not None:
-            yield from _writes(bench, large[0], large[1])
-            yield from _writes(bench, plain, middle[1], "-middle")

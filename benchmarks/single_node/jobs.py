@@ -135,7 +135,7 @@ def _latency_beside_job(node: Node, db: Database) -> float:
 def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     """Measure the rate and CPU time of background jobs, and the read latency while a job computes.
 
-    :param earlier: the source tree of an earlier revision, from 1.3.0 on, for comparison.
+    :param earlier: the source tree of an earlier revision, for comparison.
     """
     bench.say("jobs: empty runs, writes and computing")
     rounds = bench.settings.rounds

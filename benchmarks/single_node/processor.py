@@ -2,8 +2,7 @@
 
 A *load* is a context manager that takes a list of nodes and connects to the last one. It yields a
 function that takes one measurement: the CPU time per operation, summed over all the nodes, in
-microseconds. Each result compares two loads that are measured alternately: either two protocols, or
-the same load on the working tree and on an earlier revision.
+microseconds. In a comparison, the working tree and the earlier revision are measured alternately.
 """
 
 from __future__ import annotations
@@ -74,10 +73,6 @@ def _set(node: Node, key: bytes, at: int, first: int) -> Request:
     return node.dialect.set(key, value_of(at))
 
 
-def _web_set(node: Node, key: bytes, at: int, first: int) -> Request:
-    return node.web_dialect.set(key, value_of(at))
-
-
 def _get(node: Node, key: bytes, at: int, first: int) -> Request:
     return node.dialect.get(key)
 
@@ -99,11 +94,6 @@ def _numbered(method: str, prefix: str = "", **params: object) -> Command:
     return command
 
 
-def _compressed_set(node: Node, key: bytes, at: int, first: int) -> Request:
-    params = {"key": key.decode(), "value": value_of(1).decode(), "once": at + 1, "answered": first}
-    return Request(json_dialect.compressed(json_dialect.message("set", **params)), 1, 0)
-
-
 def _put(node: Node, key: bytes, at: int, first: int) -> Request:
     head = _HEAD % (b"PUT", DATABASE, b"keys/" + key, TOKEN)
     body = b'Content-Type: application/json\r\nContent-Length: 22\r\n\r\n"%b"' % value_of(at)
@@ -119,16 +109,8 @@ def _classic(node: Node, count: int) -> list[socket.socket]:
     return node.connect(count)
 
 
-def _web(node: Node, count: int) -> list[socket.socket]:
-    return node.connect_web(count)
-
-
 def _json(node: Node, count: int) -> list[socket.socket]:
     return [json_dialect.connect(node) for _ in range(count)]
-
-
-def _deflating(node: Node, count: int) -> list[socket.socket]:
-    return [json_dialect.connect(node, offer=json_dialect.DEFLATE) for _ in range(count)]
 
 
 def _http(node: Node, count: int) -> list[socket.socket]:
@@ -137,9 +119,7 @@ def _http(node: Node, count: int) -> list[socket.socket]:
 
 _MARKS: dict[object, bytes] = {
     _classic: b"\n",
-    _web: b"\n",
     _json: json_dialect.HYPHEN,
-    _deflating: json_dialect.HYPHEN,
     _http: b'"',
 }
 
@@ -222,31 +202,6 @@ def _deliveries(watch: Callable[[Node], tuple[list[socket.socket], Ring]]) -> Lo
 
 _ONCE = _numbered("set", value=value_of(1).decode())
 _ALONE = partial(_commands, clients=1, share=200)
-PAIRS: dict[str, tuple[str, Load, Load]] = {
-    "rest": ("REST PUT beside a set with once", _ALONE(_http, _put), _ALONE(_json, _ONCE)),
-    "rest-20": (
-        "  from 20 connections",
-        _commands(_http, _put, share=100),
-        _commands(_json, _ONCE, share=100),
-    ),
-    "events": (
-        "Server-sent event beside a WebSocket delivery",
-        _deliveries(_streams),
-        _deliveries(_json_watchers),
-    ),
-    "deflate": (
-        "Compressed set beside a plain one",
-        _commands(_deflating, _compressed_set),
-        _commands(_json, _ONCE),
-    ),
-    "once-1": ("Set with once beside classic", _commands(_json, _ONCE), _commands(_web, _web_set)),
-    "once-16": (
-        "  depth 16",
-        _commands(_json, _ONCE, 16, share=5),
-        _commands(_web, _web_set, 16, share=5),
-    ),
-}
-"""The comparisons between protocols. Each has a title, a workload, and the baseline workload."""
 LOADS: dict[str, tuple[str, Load]] = {
     "set-1": ("Classic set, depth 1", _commands(_classic, _set)),
     "set-16": ("  depth 16", _commands(_classic, _set, 16, share=5)),
@@ -267,7 +222,7 @@ LOADS: dict[str, tuple[str, Load]] = {
         _commands(_json, _numbered("merge", value={"votes": 1}), share=100),
     ),
 }
-"""The workloads, with their titles, that are compared with an earlier revision."""
+"""The workloads of a single node, with their titles."""
 FORWARDED: dict[str, tuple[str, Load]] = {
     "forwarded": ("Classic set at a secondary, both nodes", _commands(_classic, _set, share=100)),
     "forwarded-json": ("  JSON set with once", _commands(_json, _ONCE, share=100)),
@@ -299,30 +254,19 @@ def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Nod
         return Row(name, title, "µs", *take_turns(turns, bench.settings.rounds))
 
 
-def run(bench: Bench) -> Iterator[Row]:
-    """Compare the CPU time per operation of each pair of workloads in ``PAIRS``."""
-    for name, (title, *loads) in PAIRS.items():
-        # Give each workload its own node. Both may watch the same key, and would otherwise receive
-        # each other's events.
-        with bench.node() as first, bench.node() as second:
-            players = [(load, [node]) for load, node in zip(loads, (first, second), strict=True)]
-            yield _row(bench, f"processor-{name}", title, *players)
+def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
+    """Measure the CPU time per operation of each workload.
 
-
-def beside(bench: Bench, earlier: Path) -> Iterator[Row]:
-    """Compare the CPU time per operation of the working tree with that of an earlier revision.
-
-    :param earlier: the directory into which that revision was unpacked.
+    :param earlier: the source tree of an earlier revision to compare with, if any.
     """
+    trees = [None] if earlier is None else [None, earlier]
     for count, loads in ((1, LOADS), (2, FORWARDED)):
-        # Set the write concern explicitly, because release 1.0.0 has a different default and would
-        # not be comparable.
-        same = {"NUN_WRITE_CONCERN": "majority"} if count > 1 else {}
-        with (
-            sets.nodes(bench, count, same) as ours,
-            sets.nodes(bench, count, same, earlier) as theirs,
-        ):
-            for nodes in (ours, theirs):
+        with ExitStack() as running:
+            replica_sets = [
+                running.enter_context(sets.nodes(bench, count, {}, tree)) for tree in trees
+            ]
+            for nodes in replica_sets:
                 throughput.fill(bench, nodes[0], KEYS)
             for name, (title, load) in loads.items():
-                yield _row(bench, f"earlier-{name}", title, (load, ours), (load, theirs))
+                players = [(load, nodes) for nodes in replica_sets]
+                yield _row(bench, f"processor-{name}", title, *players)

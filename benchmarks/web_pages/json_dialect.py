@@ -1,5 +1,4 @@
-"""Benchmarks of the JSON-RPC protocol: writes compared with the classic text protocol, watchers of
-patterns, and bursts of work.
+"""Benchmarks of the JSON-RPC protocol: watchers of patterns, and bursts of work.
 
 JSON frames have no newlines, so the load generator detects complete responses by counting hyphens:
 a key's version contains one, a resume token (``position``) two, and an error none.
@@ -14,12 +13,9 @@ import selectors
 import signal
 import socket
 import statistics
-import string
 import time
-import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -40,11 +36,9 @@ from benchmarks.harness.wire import (
     Request,
     Ring,
     frame,
-    key_of,
     once,
     random_sets,
     resp,
-    ring,
     value_of,
 )
 from benchmarks.single_node import fanout, throughput
@@ -52,7 +46,6 @@ from benchmarks.web_pages import reconnect
 
 WATCHERS = 1_000
 HYPHEN = b"-"
-DEFLATE = b"Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n"
 _SENT = re.compile(rb'"value":"at([0-9.]+)')
 
 
@@ -65,13 +58,6 @@ def message(method: str, **params: Any) -> bytes:
 def framed(method: str, **params: Any) -> bytes:
     """Encode a request in a WebSocket frame."""
     return frame(message(method, **params), b"\x5a\xa5\x0f\xf0")
-
-
-def compressed(request: bytes) -> bytes:
-    """Put a request into a compressed WebSocket frame, as Chromium does with every request."""
-    stream = zlib.compressobj(wbits=-15)
-    payload = (stream.compress(request) + stream.flush(zlib.Z_SYNC_FLUSH))[:-4]
-    return b"\xc1" + frame(payload, b"\x5a\xa5\x0f\xf0")[1:]
 
 
 def login(**names: str) -> bytes:
@@ -94,13 +80,10 @@ def call(page: socket.socket, request: bytes, end: bytes = b'"result"') -> bytes
     return data
 
 
-def connect(node: Node, *patterns: str, offer: bytes = b"") -> socket.socket:
-    """Open a WebSocket, log in, and watch some patterns.
-
-    :param offer: a further header of the handshake, such as ``DEFLATE``.
-    """
+def connect(node: Node, *patterns: str) -> socket.socket:
+    """Open a WebSocket, log in, and watch some patterns."""
     page = node.open_web()
-    call(page, (reconnect.UPGRADE % b"/v1/ws")[:-2] + offer + b"\r\n", b"\r\n\r\n")
+    call(page, reconnect.UPGRADE % b"/v1/ws", b"\r\n\r\n")
     call(page, login(session=f"{random.getrandbits(64):x}"))
     for at in range(0, len(patterns), 1_000):
         call(page, framed("watch", patterns=patterns[at : at + 1_000]))
@@ -116,42 +99,6 @@ def run(bench: Bench, group: str) -> Iterator[Row]:
 
 
 # -- sets ------------------------------------------------------------------------------------------
-
-
-def _sets(bench: Bench, node: Node) -> Iterator[Row]:
-    throughput.fill(bench, node, KEY_SPACE)
-    rng = random.Random(1)
-    count = bench.settings.connections
-
-    def sets(depth: int, is_numbered: bool) -> Ring:
-        requests = []
-        for at in range(throughput.COMMANDS):
-            key = key_of(rng.randrange(KEY_SPACE)).decode()
-            value = value_of(at).decode()
-            numbers = {"once": at + 1, "answered": at - at % depth} if is_numbered else {}
-            requests.append(Request(framed("set", key=key, value=value, **numbers), 1, 0))
-        return replace(ring(requests, depth), mark=HYPHEN)
-
-    def ours(batches: Ring) -> float:
-        # A session refuses a write whose sequence number it has already seen. So the connections
-        # start in the first half of the batches, to avoid wrapping around to the beginning.
-        return throughput.drive(bench, [connect(node) for _ in range(count)], batches, 2)
-
-    def classic(batches: Ring) -> float:
-        return throughput.drive(bench, node.connect_web(count), batches)
-
-    for depth in bench.settings.web_depths:
-        lines = random_sets(node.web_dialect, depth, KEY_SPACE, throughput.COMMANDS, rng)
-        turns = [partial(ours, sets(depth, is_numbered)) for is_numbered in (False, True)]
-        plain, numbered, other = bench.turns([(node, t) for t in (*turns, partial(classic, lines))])
-        yield Row(f"json-{depth}", f"JSON set beside classic, depth {depth}", "/s", plain, other)
-        yield Row(
-            f"json-once-{depth}",
-            "  numbered, as the JavaScript client sends it",
-            "/s",
-            numbered,
-            other,
-        )
 
 
 def _many_patterns(bench: Bench, node: Node) -> Iterator[Row]:
@@ -337,40 +284,7 @@ def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
     yield Row("expiry-wait", "  longest wait of another write", "ms", Side([max(waits)]))
 
 
-def _state_on_the_wire(bench: Bench, node: Node) -> Iterator[Row]:
-    rng = random.Random(1)
-    words = ["".join(rng.choices(string.ascii_lowercase, k=6)) for _ in range(500)]
-    values = [
-        {
-            "text": " ".join(rng.choices(words, k=7)),
-            "owner": f"{at % 50:017x}",
-            "votes": at + 1000,
-        }
-        for at in range(1_000)
-    ]
-    sets = [{"key": f"cards/{at}", "value": value} for at, value in enumerate(values)]
-    with connect(node) as page:
-        for at in (0, 500):
-            call(page, framed("transaction", operations=sets[at : at + 500]), b"]}}")
-
-    def received(offer: bytes) -> Side:
-        with connect(node, offer=offer) as page:
-            page.sendall(framed("watch", patterns=["cards/*"]))
-            data = b""
-            # The final response is too short to be compressed, so its text can be found.
-            while b'"reset":' not in data[-200:]:
-                data += (more := page.recv(1 << 18))
-                if not more:
-                    raise ServerError("a client was disconnected")
-        return Side([len(data) / 1000])
-
-    title = "First state of 1,000 values of 100 bytes, compressed beside plain"
-    yield Row("compression-state", title, "KB", received(DEFLATE), received(b""))
-
-
 GROUPS = {
-    "json": (_sets,),
-    "compression": (_state_on_the_wire,),
     "patterns": (_many_patterns, _fan_out, _stalled_reader),
     "resume": (_return_after_a_kill, _first_state),
     "expiry": (_expiry,),

@@ -13,9 +13,9 @@ from typing import Any
 
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, percentile
-from benchmarks.harness.servers import DATABASE, Node
+from benchmarks.harness.servers import DATABASE, Node, ServerError
+from benchmarks.single_node.fanout import PONG
 from benchmarks.single_node.processor import cost, take_turns
-from benchmarks.web_pages.filters import keep_open, read_until
 from benchmarks.web_pages.json_dialect import call, connect, framed
 
 ROWS = 20
@@ -48,6 +48,26 @@ def _post(writer: socket.socket) -> bytes:
     return text.encode()
 
 
+def _keep_open(pages: Sequence[socket.socket]) -> None:
+    """Send a pong from each client, and wait until the node has read the pongs.
+
+    These clients do not respond to pings, so the node would otherwise disconnect them.
+    """
+    for page in pages:
+        page.sendall(PONG)
+    for _ in range(2 if pages else 0):
+        call(pages[-1], framed("get", key="none"))
+
+
+def _read_until(page: socket.socket, text: bytes) -> None:
+    """Read from a client's socket until a text has arrived."""
+    data = b""
+    while text not in data:
+        if not (more := page.recv(1 << 16)):
+            raise ServerError("a client with a live query was disconnected")
+        data += more
+
+
 def _start(bench: Bench, running: ExitStack) -> Node:
     folder = bench.fresh_directory()
     (folder / "public").mkdir(parents=True)
@@ -78,9 +98,9 @@ def _fan_out(node: Node, pages: Sequence[socket.socket]) -> float:
         for _ in range(WRITES):
             text = _post(writer)
             for page in pages:
-                read_until(page, text)
+                _read_until(page, text)
 
-    keep_open(pages)
+    _keep_open(pages)
     with connect(node) as writer:
         return cost([node], post_and_receive, WRITES)
 
@@ -99,7 +119,7 @@ def _shared(bench: Bench, clients: int) -> Row:
 
 def _write_elsewhere(node: Node, pages: Sequence[socket.socket]) -> float:
     requests = [framed("set", key=f"other/{n}", value=n) for n in range(UNRELATED_WRITES)]
-    keep_open(pages)
+    _keep_open(pages)
     with connect(node) as writer:
         return cost([node], lambda: [call(writer, request) for request in requests], len(requests))
 
@@ -111,14 +131,14 @@ def _idle(bench: Bench, each: int) -> Row:
         pages = []
         for first in range(0, 10 * each, each):
             pages.append(_subscribe(running, watched, *map(_inbox, range(first, first + each))))
-            keep_open(pages)
+            _keep_open(pages)
         turns = [partial(_write_elsewhere, watched, pages), partial(_write_elsewhere, plain, [])]
         title = f"An unrelated write among {10 * each:,} subscriptions, beside none"
         return Row("functions-idle", title, "µs", *take_turns(turns, bench.settings.rounds))
 
 
 def _delay_during_reruns(node: Node, pages: Sequence[socket.socket]) -> float:
-    keep_open(pages)
+    _keep_open(pages)
     delays: list[float] = []
     with connect(node) as other:
         text = _post(other)
@@ -129,7 +149,7 @@ def _delay_during_reruns(node: Node, pages: Sequence[socket.socket]) -> float:
                 began = time.perf_counter()
                 call(other, framed("get", key="none"))
                 delays.append(time.perf_counter() - began)
-            read_until(page, text)
+            _read_until(page, text)
     return 1_000 * percentile(delays, 0.99)
 
 

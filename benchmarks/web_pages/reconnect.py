@@ -1,71 +1,18 @@
-"""How long thousands of clients take to reconnect after a node was killed.
-
-All clients connect at once over WebSocket, log in and watch a key. A client is back when it has all
-responses. The node has just restarted, so the token is not in its cache, and is verified at full
-cost, once for all waiting clients. The benchmark is then repeated with a different signed token for
-each client, for which the node first has to decrypt the signing key.
-"""
+"""Connects thousands of WebSocket clients at once, as after the restart of a node."""
 
 from __future__ import annotations
 
 import selectors
-import signal
 import socket
 import time
-from collections.abc import Iterator
 
-import jwt
+from benchmarks.harness.servers import Node, ServerError
 
-from benchmarks.harness.bench import Bench
-from benchmarks.harness.figures import Row, Side
-from benchmarks.harness.servers import DATABASE, TOKEN, Node, ServerError, closing_all
-from benchmarks.harness.wire import frame
-
-SECRET = "reconnecting-clients-have-signed-tokens"
-_MASK = b"\x5a\xa5\x0f\xf0"
 UPGRADE = (
     b"GET %b HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
-_BACK = b"\x81\x04ok \n" * 2
 PATIENCE = 120.0
-
-
-def run(bench: Bench) -> Iterator[Row]:
-    """Kill and restart a node, and measure the time until thousands of clients have reconnected."""
-    count = bench.settings.hostile
-    bench.say(f"{count:,} clients come back")
-    with bench.node() as node:
-        with node.admin_session() as ask:
-            ask(b"use-db %b %b" % (DATABASE, TOKEN))
-            ask(b"set-signing-keys keep " + SECRET.encode())
-        for name, title, login in (
-            ("reconnect", "one token", _with_token),
-            ("reconnect-signed", "a signed token each", _with_signed_token),
-        ):
-            node.stop(signal.SIGKILL)
-            node.start(node.listens)
-            began = node.cpu()
-            watch = frame(b"watch news", _MASK)
-            requests = [frame(login(number), _MASK) + watch for number in range(count)]
-            with closing_all([]) as sockets:
-                seconds = come_back(node, requests, sockets, b"/", _BACK)
-            share = (node.cpu() - began) / seconds
-            yield Row(name, f"{count:,} clients back, {title}", "s", Side([seconds], share))
-
-
-def _with_token(_: int) -> bytes:
-    return b"use-db %b %b" % (DATABASE, TOKEN)
-
-
-def _with_signed_token(number: int) -> bytes:
-    claims = {
-        "db": DATABASE.decode(),
-        "sub": f"visitor-{number}",
-        "exp": time.time() + 3600,
-        "permissions": "r =news",
-    }
-    return b"use-db %b jwt %b" % (DATABASE, jwt.encode(claims, SECRET).encode())
 
 
 def come_back(

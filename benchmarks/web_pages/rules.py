@@ -1,7 +1,7 @@
 """Measures the cost of access rules.
 
 This covers the CPU time of end users' writes, vote counters and change events, and how long other
-clients wait while a replica set builds an index or recomputes the counters of a million keys.
+clients wait while a replica set builds an index or recomputes the counters of 100,000 keys.
 """
 
 from __future__ import annotations
@@ -58,16 +58,6 @@ rate = "100000/second"
 schema = { const = true }
 """
 """The rules of an application for audience questions, with limits that no benchmark reaches."""
-ROOMS = """
-[keys."messages/{room}/{id}"]
-list = ["admin of rooms/{room} is {me}", 'type of rooms/{room} is "public"']
-"""
-"""Access rules under which the right to watch a room's messages depends on two fields of the room:
-``admin``, which is compared with the user's id, and ``type``."""
-FIELD_WATCHES = 2_000
-REQUIRE = """
-require = ["new.author == me or 'moderator' in roles", "get('settings/questions').open == true"]
-"""
 QUESTION = {"text": "Why is the sky blue?"}
 _ASK = b'{"text":"Why?"}'
 _WAIT_SECONDS = 600.0
@@ -161,17 +151,6 @@ def _questions(bench: Bench, ours: Node, other: Node) -> Row:
     return Row("rules-write", title, "µs", *take_turns(turns, bench.settings.rounds))
 
 
-def _requirements(bench: Bench, ours: Node, other: Node) -> Row:
-    for node, more in ((ours, REQUIRE), (other, "")):
-        admit_visitors(node, RULES.replace(COUNTS, COUNTS + more))
-        with closing_all(node.connect(1)) as (writer,):
-            setting = once(node.dialect.set(b"settings/questions", b'{"open":true}'))
-            bench.engine.drive([Channel(writer, setting, 0, 1)], 3600.0)
-    turns = [_writes(bench, node, visitor, _question) for node in (ours, other)]
-    title = "A question with two requirements and a look-up beside one without"
-    return Row("rules-require", title, "µs", *take_turns(turns, bench.settings.rounds))
-
-
 def _votes(bench: Bench, ours: Node, other: Node) -> Row:
     for node, votes in ((ours, bench.settings.keys), (other, FEW_VOTES)):
         _fill(bench, node, b"votes/0/u%d", b"true", votes)
@@ -201,24 +180,6 @@ def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
         return Row("rules-delivery", title, "µs", *take_turns(turns, bench.settings.rounds))
 
 
-def _rename_room(client: int, number: int) -> tuple[str, dict[str, Any]]:
-    return "set", {"key": "rooms/1", "value": {"type": "public", "name": f"{client}.{number}"}}
-
-
-def _fields(bench: Bench, ours: Node, other: Node) -> Row:
-    users = min(FIELD_WATCHES, bench.settings.keys)
-    for node in (ours, other):
-        admit_visitors(node, ROOMS)
-        _fill(bench, node, b"rooms/%d", b'{"type":"public"}', 100)
-    with ExitStack() as opened:
-        for number in range(users):
-            page = opened.enter_context(visitor(ours, number))
-            json_dialect.call(page, json_dialect.framed("watch", patterns=["messages/1/*"]))
-        turns = [_writes(bench, node, _back_end, _rename_room) for node in (ours, other)]
-        title = f"A write to a key whose fields {users:,} watches depend on, beside no watches"
-        return Row("rules-field", title, "µs", *take_turns(turns, bench.settings.rounds))
-
-
 # -- waits -----------------------------------------------------------------------------------------
 
 
@@ -239,7 +200,8 @@ def _wait(node: Node, name: str, title: str, work: Callable[[], object]) -> Iter
 
 
 def _waits(bench: Bench) -> Iterator[Row]:
-    keys = bench.settings.keys
+    # A recount of a million keys would take minutes.
+    keys = bench.settings.keys // 10
     with sets.nodes(bench, 2) as (primary, secondary):
         _fill(bench, primary, b"questions/%07d", _ASK, keys)
         admit_visitors(primary, RULES.replace(COUNTS, ""))
@@ -265,7 +227,7 @@ def _waits(bench: Bench) -> Iterator[Row]:
 def run(bench: Bench) -> Iterator[Row]:
     """Measure the CPU time that access rules add, and client latency during index builds and
     recounts."""
-    for measure in (_questions, _requirements, _deliveries, _fields, _votes):
+    for measure in (_questions, _deliveries, _votes):
         bench.say(f"rules: {measure.__name__.strip('_')}")
         with bench.node() as ours, bench.node() as other:
             yield measure(bench, ours, other)

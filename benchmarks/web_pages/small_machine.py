@@ -64,6 +64,8 @@ ROWS = (
     ("outage", "Outage of a deployment for the median client", "s"),
 )
 WARM_UP_VISITORS = 2_000
+FLOOD_SECONDS = 1.0
+"""How long an attacker tries to send to a node that has stopped reading from it."""
 
 
 class Machine(NamedTuple):
@@ -77,8 +79,8 @@ class Machine(NamedTuple):
 MACHINES = (
     Machine(256, 55_000, 150),
     Machine(512, 250_000, 1_200),
-    Machine(2048, 1_500_000, 7_000),
 )
+LARGER_MACHINE = Machine(2048, 1_500_000, 7_000)
 
 
 class _Server(Node):
@@ -125,9 +127,14 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     results = [_measure(bench, tree) for tree in trees]
     for name, title, unit in ROWS:
         yield Row(f"small-{name}", title, unit, *(result[name] for result in results))
-    for machine in MACHINES:
-        if earlier is None and machine.keys <= 2 * bench.settings.keys:
+    if earlier is None:
+        for machine in MACHINES:
             yield _peak(bench, machine)
+
+
+def run_larger(bench: Bench) -> Iterator[Row]:
+    """Measure the peak on a machine of 2 GiB, which takes several minutes."""
+    yield _peak(bench, LARGER_MACHINE)
 
 
 @contextlib.contextmanager
@@ -154,7 +161,7 @@ def _measure(bench: Bench, tree: Path) -> dict[str, Side]:
             "idle": Side([server.anonymous_memory() / MIB]),
             "application": Side([server.anonymous_memory("app_process") / MIB]),
             "outage": Side([_outage(server, tree) for _ in range(bench.settings.rounds)]),
-            "visitor": Side([_left_by_visitor(server, 2 * bench.settings.hostile)]),
+            "visitor": Side([_left_by_visitor(server, bench.settings.hostile)]),
         }
 
 
@@ -261,4 +268,6 @@ def _flood(connect: attacks.Connect, count: int) -> None:
         for _ in range(count):
             # The node closes connections of the attacker at its limits.
             with contextlib.suppress(OSError):
-                connect(HOSTILE).socket.sendall(data)
+                attacker = connect(HOSTILE)
+                attacker.socket.settimeout(FLOOD_SECONDS)
+                attacker.socket.sendall(data)

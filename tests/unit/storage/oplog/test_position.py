@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import io
-from pathlib import Path
 from typing import BinaryIO
 
 import pytest
 
-from benchmarks.single_node.oplog_position import measure
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
@@ -86,9 +84,3 @@ def test_appending_and_reopening_build_the_same_table_of_offsets(
     Counted.taken = 0
     next(log.read(5900))
     assert Counted.taken > 6 * INDEX_EVERY
-
-
-def test_the_seek_benchmark_runs_and_returns_one_time_per_lookup(tmp_path: Path) -> None:
-    times = measure(str(tmp_path), 300_000, 20)
-    assert len(times) == 20
-    assert all(0 < taken < 10_000 for taken in times)
