@@ -12,14 +12,12 @@ from __future__ import annotations
 
 import json
 import multiprocessing
-import queue
 import random
 import socket
 import statistics
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from multiprocessing.connection import Connection
 from typing import NamedTuple
@@ -36,6 +34,7 @@ from benchmarks.harness.wire import key_of, random_sets
 from benchmarks.single_node.million import read_some
 from benchmarks.single_node.processor import Turn, cost, processor_seconds, take_turns, until_idle
 from benchmarks.single_node.throughput import fill
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.launcher import own_cores, pin
 
 RATE = 500
@@ -49,7 +48,7 @@ PATIENCE = 900.0
 _LOGIN = b"other-site other-site-token"
 
 
-class Line:
+class Line(FaultProxy):
     """A TCP proxy in front of a node, which adds latency and can be cut.
 
     :param delay: the latency in each direction, in seconds.
@@ -57,79 +56,23 @@ class Line:
     """
 
     def __init__(self, node: Node, delay: float) -> None:
-        self._address = node.web_address
-        self._delay = delay
-        self._listener = socket.create_server((HOST, 0))
-        self.url = f"ws://{HOST}:{self._listener.getsockname()[1]}/v1/ws"
-        self._ends: list[socket.socket] = []
-        self._is_up = threading.Event()
-        self._has_caller = threading.Event()
-        self._is_up.set()
-        _in_thread(self._accept)
+        super().__init__(node.web_address[1])
+        self.request_delay = self.response_delay = delay
+        self.url = f"ws://{HOST}:{self.port}/v1/ws"
 
     def cut(self) -> None:
         """Break the connection, and wait until the other site reconnects.
 
         The new connection is held until :meth:`heal`, so the reconnect back-off is not measured.
         """
-        self._is_up.clear()
-        self._has_caller.clear()
-        self._hang_up()
-        sets.wait_until(self._has_caller.is_set, "the next attempt of the link")
+        accepted = self.accepted
+        self.switch("delays")
+        self.disconnect()
+        sets.wait_until(lambda: self.accepted > accepted, "the next attempt of the link")
 
     def heal(self) -> None:
         """Forward connections again."""
-        self._is_up.set()
-
-    def close(self) -> None:
-        """Break the connection, and refuse all further ones."""
-        self._ends.append(self._listener)
-        self._hang_up()
-
-    def _hang_up(self) -> None:
-        while self._ends:
-            with self._ends.pop() as end, suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
-    def _accept(self) -> None:
-        while True:
-            caller, _ = self._listener.accept()
-            self._has_caller.set()
-            self._is_up.wait()
-            called = socket.create_connection(self._address)
-            self._ends += [caller, called]
-            for source, target in ((caller, called), (called, caller)):
-                target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                under_way = queue.SimpleQueue[tuple[float, bytes]]()
-                _in_thread(partial(self._read, source, under_way))
-                _in_thread(partial(self._write, target, under_way))
-
-    def _read(
-        self, source: socket.socket, under_way: queue.SimpleQueue[tuple[float, bytes]]
-    ) -> None:
-        try:
-            while data := source.recv(1 << 18):
-                under_way.put((time.monotonic() + self._delay, data))
-        finally:
-            under_way.put((0.0, b""))
-
-    def _write(
-        self, target: socket.socket, under_way: queue.SimpleQueue[tuple[float, bytes]]
-    ) -> None:
-        for due, data in iter(under_way.get, (0.0, b"")):
-            time.sleep(max(0.0, due - time.monotonic()))
-            target.sendall(data)
-        target.shutdown(socket.SHUT_WR)
-
-
-def _in_thread(work: Callable[[], None]) -> None:
-    """Run a socket loop in a thread, which ends silently when one of its sockets is closed."""
-
-    def run() -> None:
-        with suppress(OSError):
-            work()
-
-    threading.Thread(target=run, daemon=True).start()
+        self.switch("open")
 
 
 class Pair(NamedTuple):

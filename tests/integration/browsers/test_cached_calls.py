@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from nuntwist.net.http.nuntwist_js import module_response
-from tests.support.browsers.network import Network
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import Process
 from tests.support.processes.spending import spending_node
 
@@ -42,7 +42,7 @@ def test_the_last_result_shows_offline_to_its_user(any_browser: Browser, node: P
     for name in ("nuntwist.js", "nuntwist-cache.js"):
         files[name] = module_response(f"/{name}".encode())[0].decode()
     tab = any_browser.open(f"{any_browser.serve(files)}/page.html")
-    with closing(Network(node.address("HTTP")[1])) as network:
+    with closing(FaultProxy(node.address("HTTP")[1])) as network:
         tab.run(START + SPEND, network.url)
         wait_until_stored(tab, "cache", '{"Unknown":5}')
 

@@ -10,8 +10,8 @@ import pytest
 
 from nuntwist.client import connect
 from nuntwist.net.http.nuntwist_js import module_response
-from tests.support.browsers.network import Network
 from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
@@ -108,8 +108,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 
 @pytest.fixture
-def network(node: Process) -> Iterator[Network]:
-    with closing(Network(node.address("HTTP")[1])) as network:
+def network(node: Process) -> Iterator[FaultProxy]:
+    with closing(FaultProxy(node.address("HTTP")[1])) as network:
         yield network
 
 
@@ -132,7 +132,7 @@ def visit(
     return result["user"], result["value"]
 
 
-def other_address(network: Network) -> str:
+def other_address(network: FaultProxy) -> str:
     return network.url.replace("127.0.0.1", "localhost")
 
 
@@ -141,7 +141,7 @@ def other_address(network: Network) -> str:
     [("page", "1.1.0"), ("page", "new"), ("worker", "new"), ("forbidden", "new"), ("full", "new")],
 )
 def test_the_user_is_kept_when_node_addresses_are_added_reordered_or_removed(
-    tab: Tab, network: Network, host: str, version: str
+    tab: Tab, network: FaultProxy, host: str, version: str
 ) -> None:
     first = network.url
     second = other_address(network)
@@ -156,7 +156,7 @@ def test_the_user_is_kept_when_node_addresses_are_added_reordered_or_removed(
 
 
 def test_users_that_version_1_1_stored_for_different_url_lists_stay_separate(
-    tab: Tab, network: Network
+    tab: Tab, network: FaultProxy
 ) -> None:
     first = network.url
     second = other_address(network)
@@ -168,7 +168,7 @@ def test_users_that_version_1_1_stored_for_different_url_lists_stay_separate(
 
 @pytest.mark.parametrize("host", ["lost", "worker"])
 def test_stored_writes_are_sent_when_local_storage_is_cleared_or_unavailable(
-    tab: Tab, network: Network, host: str
+    tab: Tab, network: FaultProxy, host: str
 ) -> None:
     url = [network.url]
     user, _ = visit(tab, "read", url)
@@ -183,7 +183,7 @@ def test_stored_writes_are_sent_when_local_storage_is_cleared_or_unavailable(
 
 @pytest.mark.parametrize("host", ["page", "worker"])
 def test_signing_out_before_connecting_clears_data_stored_under_another_url_list(
-    tab: Tab, network: Network, host: str
+    tab: Tab, network: FaultProxy, host: str
 ) -> None:
     url = [network.url]
     longer = [*url, other_address(network)]
@@ -197,13 +197,15 @@ def test_signing_out_before_connecting_clears_data_stored_under_another_url_list
     assert visit(tab, "read", url, host=host) == successor
 
 
-def test_a_page_and_workers_that_start_together_are_one_user(tab: Tab, network: Network) -> None:
+def test_a_page_and_workers_that_start_together_are_one_user(tab: Tab, network: FaultProxy) -> None:
     together = "Promise.all([inWorker, inWorker, step].map((run) => run(...args)))"
     results = tab.evaluate(together, "read", network.url)
     assert len({result["user"] for result in results}) == 1
 
 
-def test_writes_are_not_durable_if_their_user_cannot_be_stored(tab: Tab, network: Network) -> None:
+def test_writes_are_not_durable_if_their_user_cannot_be_stored(
+    tab: Tab, network: FaultProxy
+) -> None:
     script = """
         const { open } = IDBFactory.prototype;
         const fail = () => { throw new Error("full"); };
@@ -219,7 +221,7 @@ def test_writes_are_not_durable_if_their_user_cannot_be_stored(tab: Tab, network
 
 
 def test_the_token_of_another_anonymous_visitor_logs_in_and_is_not_stored(
-    tab: Tab, network: Network
+    tab: Tab, network: FaultProxy
 ) -> None:
     own_user, _ = visit(tab, "read", [network.url])
     script = """

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import Admin
-from tests.support.browsers.network import Network
 from tests.support.browsers.webdriver import Browser, Tab
 from tests.support.documents import ROOT, blocks
 from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.command_line import nun_db, url
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.wire import create_with_rules
@@ -66,7 +66,7 @@ def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
 ) -> None:
     archive = str(tmp_path / "backup.nun")
-    with Process(tmp_path) as node, closing(Network(node.address("HTTP")[1])) as network:
+    with Process(tmp_path) as node, closing(FaultProxy(node.address("HTTP")[1])) as network:
         create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
         ann = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
         ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{network.url}")
@@ -128,7 +128,7 @@ def test_a_failover_during_typing_loses_no_text(
 def test_the_last_keystrokes_survive_pagehide(
     any_browser: Browser, files: dict[str, str], tmp_path: Path, state: str
 ) -> None:
-    with Process(tmp_path) as node, closing(Network(node.address("HTTP")[1])) as network:
+    with Process(tmp_path) as node, closing(FaultProxy(node.address("HTTP")[1])) as network:
         create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
         tab = any_browser.open(f"{any_browser.serve(files)}/index.html?{network.url}")
         expect_synced(tab, "")
@@ -148,7 +148,7 @@ def test_stored_edits_that_build_on_lost_updates_are_reported_without_a_cache(
     uncached = {name: text.replace("persist:!0", "persist:!1") for name, text in files.items()}
     assert uncached != files
     archive = str(tmp_path / "backup.nun")
-    with Process(tmp_path) as node, closing(Network(node.address("HTTP")[1])) as network:
+    with Process(tmp_path) as node, closing(FaultProxy(node.address("HTTP")[1])) as network:
         create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
         ann = any_browser.open(f"{any_browser.serve(uncached)}/index.html?{network.url}")
         expect_synced(ann, "")

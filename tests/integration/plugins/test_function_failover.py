@@ -18,8 +18,9 @@ from websockets.sync.client import connect as open_websocket
 
 from nuntwist.client import Admin, Database, connect
 from tests.support.processes.command_line import fetch, url
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, no_trace_of_trouble, wait_until
-from tests.support.processes.replica_set import Nodes, Switch
+from tests.support.processes.replica_set import Nodes
 from tests.support.processes.workers import worker_of
 from tests.support.servers import nats
 
@@ -148,14 +149,14 @@ def test_pending_calls_and_running_jobs_survive_a_killed_primary(tmp_path: Path,
         primary.create("app")
         observer = stack.enter_context(connect(url(primary), "app", token="tok", timeout=LIMIT))
 
-        # The caller reaches the primary through a proxy (`Switch`), which forwards the calls but
+        # The caller reaches the primary through a proxy, which forwards the calls but
         # drops their responses.
-        switch = stack.enter_context(closing(Switch([primary.address("HTTP")[1]])))
-        urls = [f"http://127.0.0.1:{switch.ports[0]}", *map(url, survivors)]
+        proxy = stack.enter_context(closing(FaultProxy(primary.address("HTTP")[1])))
+        urls = [proxy.url, *map(url, survivors)]
         pool = stack.enter_context(ThreadPoolExecutor(CALLS))
         pid = worker_of(primary) if has_workers else primary.pid
         db = stack.enter_context(connect_to_process(urls, pid=pid, port=primary.address("HTTP")[1]))
-        switch.cut.add((0, -1))
+        proxy.switch("drops answers")
         calls = [pool.submit(db.call, "order") for _ in range(CALLS)]
         wait_until(lambda: observer.count("started/*") == CALLS, "the first runs")
         assert not any(call.done() for call in calls)

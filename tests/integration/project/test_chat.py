@@ -20,7 +20,7 @@ from nuntwist.client import Database, connect
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.network import Network, serving
+from tests.support.browsers.network import serving
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser
 from tests.support.browsers.webdriver import any_browser as any_browser  # a fixture
@@ -29,6 +29,7 @@ from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
 from tests.support.processes.command_line import nun_db
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 from tests.support.processes.wire import create_with_rules
 
@@ -192,7 +193,7 @@ def share_a_note(ann: Page, ben: Page, cem: Page) -> None:
         expect_note(page, "Agenda: colours")
 
 
-def reload_offline(ann: Page, cem: Page, db: Database, network: Network) -> None:
+def reload_offline(ann: Page, cem: Page, db: Database, network: FaultProxy) -> None:
     for update in db.query("notes/*").values():
         if isinstance(update, str):
             wait_until_stored(cem, "cache", update)
@@ -275,7 +276,7 @@ def delete_accounts(ann: Page, ben: Page, cem: Page, db: Database) -> None:
 def test_three_users_chat_share_a_note_go_offline_and_delete_their_accounts(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
-    with started(tmp_path, public) as (port, db), closing(Network(port)) as network:
+    with started(tmp_path, public) as (port, db), closing(FaultProxy(port)) as network:
         url = f"http://127.0.0.1:{port}"
         ann = open_page(f"{url}/chat/public/")
         submit(ann, "Your name", "Ann")

@@ -184,7 +184,7 @@ def test_a_node_that_joins_late_gets_a_full_sync(nodes: Nodes) -> None:
 @steadily(Nodes.forget)
 def test_a_joining_node_with_its_own_data_sets_that_data_aside(nodes: Nodes) -> None:
     """When two replica sets with data meet, the one that has run longer wins."""
-    nodes.switch.refuses = True
+    nodes.switch.refuse()
     nodes.start(0, 2)
     wait_until(lambda: len(nodes.primaries()) == 2, "two lone primaries")
     nodes.admin(0, "create-db d t", "use-db d t", "set k first")

@@ -154,7 +154,7 @@ def test_a_slow_network_causes_no_election(nodes: Nodes) -> None:
     nodes.admin(primary, "create-db d t").close()
     nodes.wait_until_equal()
     before = elections(nodes)
-    nodes.switch.delay = DELAY
+    nodes.switch.set_delay(DELAY)
     use = ("use-db d t", "write-concern majority 4000", "read-concern linearizable")
     clients = [nodes.admin(place, *use) for place in range(3)]
     end, number = time.monotonic() + SLOW_SECONDS, 0
@@ -163,7 +163,7 @@ def test_a_slow_network_causes_no_election(nodes: Nodes) -> None:
         assert_written(clients[number % 3], number)
         assert elections(nodes) == before
     assert nodes.primaries() == [primary]
-    nodes.switch.delay = 0.0
+    nodes.switch.set_delay(0.0)
     nodes.wait_until_equal()
     for process in nodes.processes:
         no_trace_of_trouble(process.log)

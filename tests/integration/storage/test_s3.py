@@ -22,6 +22,7 @@ from botocore.exceptions import ConnectionClosedError
 from nuntwist.errors import StorageUnavailable
 from nuntwist.storage.snapshots.stores.s3 import Prefix, connect
 from tests.support.cases import CAMPAIGN
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import (
     LIMIT,
@@ -36,7 +37,6 @@ from tests.support.servers.s3 import (
     BUCKET,
     KEY_ID,
     SECRET,
-    Proxy,
     Seaweed,
     entries_of,
     manifests,
@@ -56,8 +56,8 @@ NEVER = "100000"
 
 
 @pytest.fixture
-def proxy(s3: Seaweed) -> Iterator[Proxy]:
-    with Proxy(s3.address) as one:
+def proxy(s3: Seaweed) -> Iterator[FaultProxy]:
+    with closing(FaultProxy(s3.address[1])) as one:
         yield one
 
 
@@ -289,11 +289,13 @@ def test_a_node_moves_its_snapshots_to_s3_and_back_to_disk(
 # -- trouble while it runs -------------------------------------------------------------------------
 
 
-def test_a_slow_s3_server_does_not_delay_clients(start: Start, proxy: Proxy, prefix: str) -> None:
+def test_a_slow_s3_server_does_not_delay_clients(
+    start: Start, proxy: FaultProxy, prefix: str
+) -> None:
     node = start(variables=snapshot_settings(proxy.url, prefix, NUN_DECLUTTER_INTERVAL=NEVER))
     for number in range(5):
         node.create(f"d{number}")
-    proxy.delay = 0.3
+    proxy.response_delay = 0.3
     writing = Writing(node, "d0")
     began = time.monotonic()
     assert take(node) == "valid auth\n;empty"
@@ -328,7 +330,7 @@ def test_an_interrupted_upload_does_not_replace_the_object(
 
 
 def test_connections_to_s3_that_are_cut_during_snapshots_corrupt_nothing(
-    s3: Seaweed, start: Start, proxy: Proxy, prefix: str
+    s3: Seaweed, start: Start, proxy: FaultProxy, prefix: str
 ) -> None:
     node = start(variables=snapshot_settings(proxy.url, prefix, NUN_DECLUTTER_INTERVAL="0.05"))
     for name in ("d", "e"):
@@ -345,14 +347,14 @@ def test_connections_to_s3_that_are_cut_during_snapshots_corrupt_nothing(
         # slow machine.
         time.sleep(rng.random() * 0.06 * 2 ** (cuts // CUTS))
         cuts += 1
-        proxy.cut()
+        proxy.switch("refuses")
         if cuts == 1:
             # Keep the first cut until a snapshot has failed, because after a short cut the retry of
             # an S3 request may succeed.
             wait_until(lambda: "the previous one stays: s3://" in node.log, "a failure")
         found = manifests(objects_under(s3.client, prefix))
         seen.add(tuple(one.header.index for _, one in sorted(found.items())))
-        proxy.mend()
+        proxy.switch("open")
     held_up = max(writer.end() for writer in writers)
     print(f"cut {cuts} times: writes held up for {held_up:.0%} of the time, {len(seen)} states")
     assert held_up < HELD_UP
@@ -368,7 +370,7 @@ def test_connections_to_s3_that_are_cut_during_snapshots_corrupt_nothing(
 
 
 def test_an_s3_server_that_is_killed_during_snapshots_corrupts_nothing(
-    s3: Seaweed, start: Start, proxy: Proxy, prefix: str
+    s3: Seaweed, start: Start, proxy: FaultProxy, prefix: str
 ) -> None:
     node = start(variables=snapshot_settings(proxy.url, prefix, NUN_DECLUTTER_INTERVAL="0.05"))
     node.create("d")
@@ -379,10 +381,10 @@ def test_an_s3_server_that_is_killed_during_snapshots_corrupts_nothing(
         s3.kill()
         if number == 0:
             wait_until(lambda: "the previous one stays: s3://" in node.log, "a failure")
-        proxy.cut()
+        proxy.switch("refuses")
         s3.start()
         manifests(objects_under(s3.client, prefix))
-        proxy.mend()
+        proxy.switch("open")
     wait_until(lambda: "snapshots can be written again" in node.log, "a snapshot")
     held_up = writing.end()
     print(f"killed {KILLS} times: writes held up for {held_up:.0%} of the time")
@@ -431,10 +433,10 @@ MANY = 500
 
 
 def test_a_node_starts_from_five_hundred_small_databases_in_s3(
-    s3: Seaweed, start: Start, proxy: Proxy, tmp_path: Path, prefix: str
+    s3: Seaweed, start: Start, proxy: FaultProxy, tmp_path: Path, prefix: str
 ) -> None:
     put_many(s3.client, prefix, MANY)
-    proxy.delay = 0.02
+    proxy.response_delay = 0.02
     before = time.monotonic()
     node = start(variables=snapshot_settings(proxy.url, prefix, NUN_S3_MAX_INFLIGHT_REQUESTS="20"))
     took = time.monotonic() - before

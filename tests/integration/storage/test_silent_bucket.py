@@ -10,10 +10,11 @@ from secrets import token_hex
 import pytest
 
 from tests.support.file_transfers import RULES, call
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import LIMIT, wait_until
 from tests.support.processes.wire import create_with_rules
-from tests.support.servers.s3 import BUCKET, Proxy, Seaweed, snapshot_settings
+from tests.support.servers.s3 import BUCKET, Seaweed, snapshot_settings
 
 ENDLESS_RETRIES = "20"
 """These attempts and their back-off take much longer than a test waits for a node to exit."""
@@ -46,12 +47,12 @@ def test_a_stop_does_not_wait_for_an_upload(start: Start) -> None:
 
 @pytest.mark.parametrize("is_copying", [False, True])
 def test_a_stop_gives_up_copying_snapshots(start: Start, s3: Seaweed, is_copying: bool) -> None:
-    with Proxy(s3.address) as proxy:
+    with closing(FaultProxy(s3.address[1])) as proxy:
         settings = snapshot_settings(proxy.url, token_hex(4), NUN_S3_RETRY=ENDLESS_RETRIES)
         if is_copying:
             settings["NUN_DECLUTTER_INTERVAL"] = "1"
         node = start(variables=settings, setup=SHORT_TIMEOUTS)
-        proxy.delay = LIMIT
+        proxy.response_delay = LIMIT
         passed = proxy.passed
         node.create("d")
         if is_copying:
@@ -59,5 +60,5 @@ def test_a_stop_gives_up_copying_snapshots(start: Start, s3: Seaweed, is_copying
         assert node.stop() == 0
         assert "the node is stopping" in node.log
         assert "Traceback" not in node.log
-        proxy.delay = 0.0
+        proxy.response_delay = 0.0
         node.start().select("d").close()

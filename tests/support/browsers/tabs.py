@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.browsers.browser import BROWSER_OPTIONS, CHROMIUM, SECONDS, playwright
-from tests.support.browsers.network import Mode, Network, serving
+from tests.support.browsers.network import serving
+from tests.support.processes.fault_proxy import FaultProxy, Mode
 from tests.support.processes.harness import ROOT, Process
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import Wire, create_with_rules
@@ -111,7 +112,7 @@ class Tabs:
     """A browser with its tabs and their writes. A closed tab is reopened when it is next used."""
 
     def __init__(
-        self, launch: Callable[[], Any], node: Process, network: Network, url: str
+        self, launch: Callable[[], Any], node: Process, network: FaultProxy, url: str
     ) -> None:
         self.node, self.network = node, network
         self.writes: list[Write] = []
@@ -388,7 +389,7 @@ def open_tabs(directory: Path, module: Mapping[str, str] = MODULE) -> Iterator[T
         variables = {"NUN_HTTP_ADDR": f"127.0.0.1:{port}"}
         node = stack.enter_context(Process(directory / "node", variables=variables))
         create_with_rules(node, "tabs", RULES)
-        network = stack.enter_context(closing(Network(port)))
+        network = stack.enter_context(closing(FaultProxy(port)))
         origin = stack.enter_context(serving({**module, **pages}))
         chromium = stack.enter_context(playwright.sync_playwright()).chromium
 

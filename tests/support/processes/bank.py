@@ -3,14 +3,13 @@
 Teller threads move money between accounts. Each transaction also increments a key of its own, so a
 lost or repeated transaction is visible at the end. Watcher threads check that the balances add up
 to zero in every state that they see, and resume on another node several times a second. Each node
-connects to the engine through its own TCP relays.
+connects to the engine through its own TCP proxies.
 """
 
 from __future__ import annotations
 
 import random
 import signal
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from nuntwist.client import OutcomeUnknown, Unavailable, connect
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import LIMIT, Process, wait_until
 from tests.support.processes.ports import free_ports
 
@@ -29,48 +29,6 @@ TELLERS, WATCHERS = 3, 2
 
 Fault = Callable[[], Any]
 """A function that returns a context manager, which injects a fault and repairs it on exit."""
-
-
-class Relay:
-    """A TCP proxy to a local port.
-
-    While the event ``passes`` is clear, the relay silently holds back all data, like a network that
-    drops packets. That data is delivered when the event is set again.
-    """
-
-    def __init__(self, target: int, passes: threading.Event) -> None:
-        self._target, self._passes = target, passes
-        self._listener = socket.create_server(("127.0.0.1", free_ports(1)[0]))
-        self.port: int = self._listener.getsockname()[1]
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def close(self) -> None:
-        self._passes.set()
-        with self._listener, suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)
-
-    def _accept(self) -> None:
-        with suppress(OSError):
-            while True:
-                near, _ = self._listener.accept()
-                threading.Thread(target=self._serve, args=(near,), daemon=True).start()
-
-    def _serve(self, near: socket.socket) -> None:
-        with near, suppress(OSError), socket.create_connection(("127.0.0.1", self._target)) as far:
-            back = threading.Thread(target=self._pass, args=(far, near), daemon=True)
-            back.start()
-            self._pass(near, far)
-            back.join()
-
-    def _pass(self, source: socket.socket, target: socket.socket) -> None:
-        with suppress(OSError):
-            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(1 << 16):
-                self._passes.wait()
-                target.sendall(data)
-        self._passes.wait()
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
 
 
 class Bank:
@@ -91,15 +49,13 @@ class Bank:
         self._stack = ExitStack()
         self.nodes: list[Process] = []
         self.urls: list[str] = []
-        self._passes: dict[Process, threading.Event] = {}
+        self._proxies: dict[Process, list[FaultProxy]] = {}
         for place, role in enumerate(({}, {}, {"NUN_ROLE": "reader"})):
-            passes = threading.Event()
-            passes.set()
-            relays = [Relay(port, passes) for port in ports]
-            for relay in relays:
-                self._stack.callback(relay.close)
+            proxies = [FaultProxy(port) for port in ports]
+            for proxy in proxies:
+                self._stack.callback(proxy.close)
             # Rotate the list, so that each node tries a different engine server first.
-            turned = [relays[(place + step) % len(relays)].port for step in range(len(relays))]
+            turned = [proxies[(place + step) % len(proxies)].port for step in range(len(proxies))]
             tcp, http = (f"127.0.0.1:{port}" for port in free_ports(2))
             variables = {"NUN_OPLOG": url_of(*turned), "NUN_SET_NAME": SET_NAME, **role}
             variables |= {"NUN_TCP_ADDR": tcp, "NUN_EXTERNAL_ADDR": tcp, "NUN_HTTP_ADDR": http}
@@ -107,7 +63,7 @@ class Bank:
                 Process(directory / f"node-{place}", variables=variables, setup=setup)
             )
             self.urls.append(f"http://{http}")
-            self._passes[self.nodes[-1]] = passes
+            self._proxies[self.nodes[-1]] = proxies
         self.answered: set[str] = set()
         self.unknown: set[str] = set()
         self.outages: dict[str, list[float]] = {}
@@ -270,11 +226,12 @@ class Bank:
     @contextmanager
     def cut_off(self, *nodes: Process) -> Iterator[None]:
         """Hold back all data between the given nodes and the engine that stores the log."""
-        for node in nodes:
-            self._passes[node].clear()
+        proxies = [proxy for node in nodes for proxy in self._proxies[node]]
+        for proxy in proxies:
+            proxy.switch("delays")
         yield
-        for node in nodes:
-            self._passes[node].set()
+        for proxy in proxies:
+            proxy.switch("open")
 
     def suffer(self, fault: Fault, at_least: float = 0.0) -> None:
         """Inject a fault, repair it, and wait until all nodes have caught up.

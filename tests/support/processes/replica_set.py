@@ -1,6 +1,6 @@
-"""A replica set of real nodes, connected through a proxy that can cut and delay their traffic.
+"""A replica set of real nodes, connected through proxies that can cut and delay their traffic.
 
-The proxy is called the *switch*. Each node advertises a port of the switch as its address, so all
+The proxies form the *switch*. Each node advertises a port of the switch as its address, so all
 peer connections pass through it, and the first line of a connection identifies the caller. When a
 route is cut, the switch silently discards its data, like a firewall. A connection that has lost
 data stays dead. A node's *place* is its position in the list of nodes.
@@ -10,154 +10,71 @@ from __future__ import annotations
 
 import json
 import re
-import selectors
 import shutil
 import signal
-import socket
-import threading
-import time
-from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Lines, Process, wait_until
 from tests.support.processes.ports import free_ports
 
 _FIRST = re.compile(rb"peer \d+ ([0-9a-f]{16})")
-PIECE = 1 << 16
-
-
-class _End:
-    """One end of a connection that passes through the ``Switch`` proxy."""
-
-    def __init__(self, own: socket.socket, other: socket.socket, way: list[int | str]) -> None:
-        self.own, self.other = own, other
-        self.way = way
-        """The sending node and the receiving node. Each is given as its position in the list of
-        nodes, or as the node id from the handshake."""
-        self.waiting: deque[tuple[float, bytes]] = deque()
-        self.deaf = False
 
 
 class Switch:
-    """A TCP proxy for the traffic between the nodes.
+    """A ``FaultProxy`` in front of each node, with faults by pair of nodes.
 
     :param targets: the real port of each node.
     :ivar cut: the (sender, receiver) pairs between which all data is dropped.
-    :ivar delay: the latency that is added to all data, in seconds.
-    :ivar refuses: whether new connections are closed at once, as if the nodes were down.
+    :ivar places: the place of each node, by the id in its handshake.
     """
 
     def __init__(self, targets: list[int]) -> None:
         self.cut: set[tuple[int, int]] = set()
-        self.delay = 0.0
-        self.refuses = False
         self.places: dict[str, int] = {}
-        self._targets = targets
-        self._selector = selectors.DefaultSelector()
-        self._listeners = [socket.create_server(("127.0.0.1", 0), backlog=64) for _ in targets]
-        self.ports: list[int] = [one.getsockname()[1] for one in self._listeners]
-        for place, listener in enumerate(self._listeners):
-            listener.setblocking(False)
-            self._selector.register(listener, selectors.EVENT_READ, place)
-        self._ends: dict[socket.socket, _End] = {}
-        self._closed = False
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
+        self._proxies = [
+            FaultProxy(port, partial(self._is_cut, place)) for place, port in enumerate(targets)
+        ]
+        self.ports = [proxy.port for proxy in self._proxies]
 
     def isolate(self, place: int) -> None:
         """Drop all data to and from a node."""
-        for other in range(len(self._targets)):
+        for other in range(len(self.ports)):
             self.cut |= {(place, other), (other, place)}
+
+    def refuse(self) -> None:
+        """Close all connections until :meth:`heal` is called, as if the nodes were down."""
+        for proxy in self._proxies:
+            proxy.switch("refuses")
+
+    def set_delay(self, seconds: float) -> None:
+        """Set the latency of all data."""
+        for proxy in self._proxies:
+            proxy.request_delay = proxy.response_delay = seconds
 
     def heal(self) -> None:
         """Restore the network for new connections. Connections that were cut stay dead."""
-        for end in tuple(self._ends.values()):
+        for proxy in self._proxies:
             # Data that was sent during the cut may still be unread, and must be dropped too.
-            end.deaf = end.deaf or self._is_cut(end)
+            proxy.mute_cut_connections()
+            proxy.switch("open")
         self.cut.clear()
-        self.refuses = False
 
     def close(self) -> None:
-        """Stop the proxy and close all its sockets."""
-        self._closed = True
-        self._thread.join(5.0)
+        """Stop the proxies and close all their sockets."""
+        for proxy in self._proxies:
+            proxy.close()
 
-    def _run(self) -> None:
-        while not self._closed:
-            wait = 0.002 if any(end.waiting for end in self._ends.values()) else 0.02
-            for key, _ in self._selector.select(wait):
-                if isinstance(key.data, int):
-                    self._accept(key.fileobj, key.data)
-                else:
-                    self._read(key.data)
-            self._deliver()
-        for one in [*self._ends, *self._listeners]:
-            one.close()
-
-    def _accept(self, listener: Any, place: int) -> None:
-        with suppress(OSError):
-            caller, _ = listener.accept()
-            if self.refuses:
-                caller.close()
-                return
-            try:
-                called = socket.create_connection(("127.0.0.1", self._targets[place]), 1.0)
-            except OSError:
-                caller.close()
-                return
-            for own, other, way in (
-                (caller, called, ["", place]),
-                (called, caller, [place, ""]),
-            ):
-                own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                end = self._ends[own] = _End(own, other, way)
-                self._selector.register(own, selectors.EVENT_READ, end)
-
-    def _read(self, end: _End) -> None:
-        try:
-            data = end.own.recv(PIECE)
-        except OSError:
-            data = b""
-        if data and end.way[0] == "":
-            first = _FIRST.match(data)
-            if first is not None:
-                end.way[0] = self._ends[end.other].way[1] = first[1].decode()
-        end.deaf = end.deaf or self._is_cut(end)
-        if data and end.deaf:
-            return
-        end.waiting.append((time.monotonic() + self.delay, data))
-        if not data:
-            self._selector.unregister(end.own)
-
-    def _is_cut(self, end: _End) -> bool:
-        return tuple(map(self._place, end.way)) in self.cut
-
-    def _place(self, node: int | str) -> int:
-        return node if isinstance(node, int) else self.places.get(node, -1)
-
-    def _deliver(self) -> None:
-        now = time.monotonic()
-        for end in tuple(self._ends.values()):
-            while end.waiting and end.waiting[0][0] <= now:
-                _, data = end.waiting.popleft()
-                try:
-                    end.other.sendall(data)
-                except OSError:
-                    data = b""
-                if not data:
-                    self._end(end)
-                    break
-
-    def _end(self, end: _End) -> None:
-        for one in (end.own, end.other):
-            self._ends.pop(one, None)
-            with suppress(KeyError, ValueError):
-                self._selector.unregister(one)
-            one.close()
+    def _is_cut(self, called: int, greeting: bytes, is_response: bool) -> bool:
+        handshake = _FIRST.match(greeting)
+        caller = self.places.get(handshake[1].decode()) if handshake else None
+        route = (called, caller) if is_response else (caller, called)
+        return route in self.cut
 
 
 class NodeSet:
@@ -380,7 +297,7 @@ class Nodes(NodeSet):
     def heal(self) -> None:
         """Make the proxy stop dropping and delaying traffic."""
         self.switch.heal()
-        self.switch.delay = 0.0
+        self.switch.set_delay(0.0)
 
     def close_network(self) -> None:
         """Stop the proxy between the nodes."""

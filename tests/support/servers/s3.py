@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-import socket
 import subprocess
-import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -126,86 +124,6 @@ class Seaweed:
             self._child.kill()
             self._child.wait()
             self._child = None
-
-
-class Proxy:
-    """A TCP proxy that can delay responses or refuse connections; a context manager.
-
-    :ivar delay: the seconds by which each chunk from the server is delayed.
-    :ivar url: the proxy's URL.
-    :ivar passed: the number of chunks forwarded so far.
-    """
-
-    def __init__(self, target: tuple[str, int]) -> None:
-        self.delay = 0.0
-        self.passed = 0
-        self._target = target
-        self._closed = False
-        self._open = True
-        self._pairs: set[socket.socket] = set()
-        self._lock = threading.Lock()
-        self._listener = socket.create_server(("127.0.0.1", 0), backlog=128)
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
-        self._thread = threading.Thread(target=self._accept, daemon=True)
-        self._thread.start()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._closed = True
-        self.cut()
-        self._listener.close()
-
-    def cut(self) -> None:
-        """Close all connections, and refuse new ones until :meth:`mend` is called."""
-        with self._lock:
-            self._open = False
-            for pair in self._pairs:
-                with suppress(OSError):
-                    pair.shutdown(socket.SHUT_RDWR)
-
-    def mend(self) -> None:
-        """Accept connections again."""
-        with self._lock:
-            self._open = True
-
-    def _accept(self) -> None:
-        while not self._closed:
-            try:
-                near, _ = self._listener.accept()
-            except OSError:
-                return
-            with self._lock:
-                if not self._open:
-                    near.close()
-                    continue
-                try:
-                    far = socket.create_connection(self._target, 5)
-                except OSError:
-                    near.close()
-                    continue
-                self._pairs |= {near, far}
-            for one in (near, far):
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=self._pass, args=(near, far, False), daemon=True).start()
-            threading.Thread(target=self._pass, args=(far, near, True), daemon=True).start()
-
-    def _pass(self, source: socket.socket, target: socket.socket, responses: bool) -> None:
-        with suppress(OSError):
-            while data := source.recv(1 << 16):
-                if responses and self.delay:
-                    time.sleep(self.delay)
-                target.sendall(data)
-                self.passed += 1
-        for one in (source, target):
-            with suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
-        if responses:
-            with self._lock:
-                self._pairs -= {source, target}
-            source.close()
-            target.close()
 
 
 def snapshot_settings(url: str, prefix: str, **more: str) -> dict[str, str]:
