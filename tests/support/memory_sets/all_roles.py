@@ -27,7 +27,6 @@ from nuntwist.testing import (
     MemoryTransport,
     PageConnection,
 )
-from nuntwist.testing.clock import Process
 from tests.simulation.node import CHECK_SECONDS, SimulatedNode, address_of
 from tests.support.inputs.examples import DATABASE, Example
 from tests.support.memory_nodes.plugins import APPS, Commands
@@ -150,12 +149,9 @@ class AllRoles(QuietSet):
             config = replace(
                 KINDS[kind],
                 replicate_addresses=members,
-                external_address=address_of(place),
                 role="reader" if place == READER else "member",
             )
-            rng, process = random.Random(place), partial(Process, self.clock)
-            node = SimulatedNode(place, config, self.network, rng, process, self.engine)
-            self.nodes[place] = node
+            node = self.add(place, config, random.Random(place), self.engine)
             node.plugins = (Commands(), *APPS)
             node.limits = replace(node.limits, snapshot_commit=2.0)
         self.start(PRIMARY)

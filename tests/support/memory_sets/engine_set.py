@@ -7,8 +7,6 @@ import random
 from dataclasses import replace
 
 from nuntwist.config import NodeConfig
-from nuntwist.testing.clock import Process
-from tests.simulation.node import SimulatedNode, address_of
 from tests.support.memory_sets.memory_engine import MemoryEngine, StoredLog
 from tests.support.memory_sets.quiet_set import QuietSet
 
@@ -46,16 +44,12 @@ class EngineSet(QuietSet):
         old = self.nodes.get(place)
         if old is not None and old.running:
             old.crash()
-        config = replace(
-            NodeConfig(oplog_url="memory://"),
-            external_address=address_of(place),
-            role="member" if place <= self._size else "reader",
+        config = NodeConfig(
+            oplog_url="memory://", role="member" if place <= self._size else "reader"
         )
         generation = 0 if old is None else old.generation + 1
         rng = random.Random(f"{self._seed} {place} {generation}")
-        node = self.nodes[place] = SimulatedNode(
-            place, config, self.network, rng, lambda: Process(self.clock), self.engine
-        )
+        node = self.add(place, config, rng, self.engine)
         node.generation = generation
         node.limits = replace(node.limits, **self._limits)
         if self._replay is not None:

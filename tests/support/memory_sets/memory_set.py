@@ -1,25 +1,28 @@
-"""An in-memory replica set: real nodes that exchange encoded messages on one simulated clock."""
+"""An in-memory replica set in which the test opens each connection, and the latency is constant.
+
+:mod:`nuntwist.server.replicas` builds each node's replication, as in a real process.
+"""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.openid import Fetch, no_network
 from nuntwist.base.limits import Limits
-from nuntwist.cluster.bully.election.kinds import BULLY
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.cluster.bully.member import Member
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.peers.connection import PeerProtocol
-from nuntwist.cluster.peers.handshake import Handshake, Peer
-from nuntwist.cluster.peers.table import CHECK_SECONDS, SetOptions, Timing
-from nuntwist.interfaces import IElectionKind, IOplog
+from nuntwist.cluster.peers.table import CHECK_SECONDS, Timing
+from nuntwist.config import NodeConfig
+from nuntwist.interfaces import IOplog
 from nuntwist.protocol.calls.requests import Concern
-from nuntwist.server.replicas import parts_of
+from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -27,6 +30,8 @@ from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.held_threads import Threads
 
 KEY = b"k" * 32
+SILENCE_SECONDS = 1.0
+"""A silent connection is closed after this time, which keeps the tests of partitions short."""
 
 
 class Pipe(MemoryTransport):
@@ -69,21 +74,19 @@ class Pipe(MemoryTransport):
             self.protocol.connectionLost(Failure(ConnectionDone()))
 
 
-class Inviter:
-    """Opens one node's outgoing peer connections, but only to the addresses that an operator has
-    told the node to connect to."""
+class _ScriptedReplicas(BullyReplicas):
+    """The replication of a node that leaves dialling to its ``MemorySet``."""
 
-    def __init__(self, nodes: MemorySet, me: int) -> None:
-        self.nodes, self.me = nodes, me
+    dial: Callable[[], None]
 
     def connect(self) -> None:
-        self.nodes.reach(self.me)
+        self.dial()
 
-    def unconnected_peer(self) -> str | None:
-        return None
-
-    def is_alias(self, address: str) -> bool:
-        return False
+    def build_protocol(self, connecting: bool) -> PeerProtocol:
+        """Return the protocol for one end of a new peer connection."""
+        manager = self._manager
+        manager.silence = SILENCE_SECONDS
+        return manager._make(connecting, lambda connection, why: None, manager._gone)
 
 
 class MemorySet:
@@ -96,8 +99,7 @@ class MemorySet:
     :ivar arrived: called with the ids of the sender and the receiver after each delivery.
     :param check_every: the seconds between two comparisons of the nodes' states.
     :param durability: the durability setting of all nodes, ``os`` or ``disk``.
-    :param kind: the election strategy.
-    :param fixed: the id of the fixed primary, for a strategy that uses one.
+    :param fixed: the id of the fixed primary; by default the primary is elected.
     :param plugins: returns the plugins for a node id.
     :param readers: the number of readers in addition to the members. They have the highest ids.
     """
@@ -109,7 +111,6 @@ class MemorySet:
         durability: str = "os",
         limits: Limits | None = None,
         concern: Concern | None = None,
-        kind: IElectionKind = BULLY,
         fixed: int | None = None,
         check_every: float = CHECK_SECONDS,
         plugins: Callable[[int], Sequence[object]] = lambda me: (),
@@ -117,9 +118,8 @@ class MemorySet:
     ) -> None:
         self.readers = list(range(size + 1, size + readers + 1))
         self.plugins = plugins
-        self.kind = kind
         self.check_every = check_every
-        self.fixed = None if fixed is None else f"node-{fixed}:3014"
+        self.fixed = "" if fixed is None else f"node-{fixed}:3014"
         self.concern = concern or Concern(False, 1000)
         self.durability, self.limits = durability, limits
         self.clock = HeapClock()
@@ -135,6 +135,7 @@ class MemorySet:
         self.threads: dict[int, Threads] = {}
         self.nodes: dict[int, MemoryNode] = {}
         self.members: dict[int, Member] = {}
+        self._replicas: dict[int, _ScriptedReplicas] = {}
         self.names: dict[int, str] = {}
         self.pipes: dict[tuple[int, int], Pipe] = {}
         self.dead: set[int] = set()
@@ -165,33 +166,29 @@ class MemorySet:
         identity.node_id = node.node.info.node_id = me
         self.nodes[me] = node
         node.node.info.process_id = int(1_000 * self.clock.seconds()) + me
-        others = tuple(
-            f"node-{other}:3014" for other in self.ids if other not in (me, *self.readers)
+        node.node.info.address = self._address(me)
+        members = [other for other in self.ids if other not in self.readers]
+        config = NodeConfig(
+            replicate_addresses=tuple(map(self._address, members)),
+            role="reader" if me in self.readers else "member",
+            election=self.fixed or "bully",
+            durability=self.durability,
+            write_concern="majority" if self.concern.majority else "primary",
         )
-        member = self.members[me] = Member(
-            identity,
-            parts_of(node.node, disk, threads),
-            SetOptions(
-                f"node-{me}:3014",
-                others,
-                "auto",
-                self.fixed,
-                self.timing,
-                KEY,
-                self.check_every,
-                plugins=tuple(plugin.name for plugin in node.node.plugins),
-                is_reader=me in self.readers,
-            ),
-            self.kind,
-            self.clock,
-            self.rng,
-            Inviter(self, me),
+        world = World(
+            self.rng, lambda address: None, "boot", lambda: KEY, threads, self.check_every
         )
-        node.node.pipeline.journal.majority = self.concern.majority
+        replicas = _ScriptedReplicas(config, node.node, identity, disk, self.clock, world)
+        replicas.dial = partial(self.reach, me)
+        node.replicas = self._replicas[me] = replicas
+        self.members[me] = replicas.member
+        # No setting changes the timeout of the default write concern.
         node.node.pipeline.batches.concerns.default = self.concern
-        node.node.replica_set = member.status
-        member.start()
+        replicas.start()
         self.clock.callLater(1.0, self._tick, me, oplog)
+
+    def _address(self, me: int) -> str:
+        return self.names.get(me, f"node-{me}:3014")
 
     def _tick(self, me: int, oplog: IOplog) -> None:
         if self.nodes[me].oplog is oplog and me not in self.dead:
@@ -202,7 +199,7 @@ class MemorySet:
         """Connect node ``me`` to the nodes that an operator has told it to connect to."""
         invited = self.members[me].discovery.invited
         for other in self.members:
-            if other != me and self.names.get(other, f"node-{other}:3014") in invited:
+            if other != me and self._address(other) in invited:
                 self.connect(me, other)
         invited.clear()
 
@@ -213,18 +210,7 @@ class MemorySet:
         pipes = Pipe(self, one), Pipe(self, other)
         pipes[0].other, pipes[1].other = pipes[1], pipes[0]
         for pipe, connecting in zip(pipes, (True, False), strict=True):
-            member = self.members[pipe.place]
-            address = self.names.get(pipe.place, f"node-{pipe.place}:3014")
-            me = Peer(member.peers.me, address, member.run)
-            pipe.protocol = PeerProtocol(
-                Handshake(me, KEY, self.rng, connecting),
-                self.members[pipe.place],
-                self.clock,
-                self.timing.beat,
-                2 * self.timing.suspicion,
-                lambda connection, why: None,
-                lambda connection: None,
-            )
+            pipe.protocol = self._replicas[pipe.place].build_protocol(connecting)
         for pipe in pipes:
             assert pipe.protocol is not None
             pipe.protocol.makeConnection(pipe)

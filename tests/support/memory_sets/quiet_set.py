@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.config import NodeConfig
@@ -13,6 +14,7 @@ from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import ask
 from tests.simulation.network import Network
 from tests.simulation.node import SimulatedNode, address_of
+from tests.support.memory_sets.memory_engine import MemoryEngine
 
 
 class QuietSet:
@@ -29,19 +31,20 @@ class QuietSet:
         seed_addresses = tuple(address_of(place) for place in self.places)
         log_size = settings.pop("max_oplog_bytes", NodeConfig().max_oplog_bytes)
         config = replace(NodeConfig(replicate_addresses=seed_addresses), **settings)  # type: ignore[arg-type]  # any setting
-        self.nodes = {
-            place: SimulatedNode(
-                place,
-                replace(config, external_address=address_of(place)),
-                self.network,
-                random.Random(f"{seed} {place}"),
-                lambda: Process(self.clock),
-            )
-            for place in self.places
-        }
-        for node in self.nodes.values():
+        self.nodes: dict[int, SimulatedNode] = {}
+        for place in self.places:
+            node = self.add(place, config, random.Random(f"{seed} {place}"))
             # Bypass validation, because tests need a smaller log limit than NodeConfig allows.
             object.__setattr__(node._config, "max_oplog_bytes", log_size)
+
+    def add(
+        self, place: int, config: NodeConfig, rng: random.Random, engine: MemoryEngine | None = None
+    ) -> SimulatedNode:
+        """Add a stopped node without data as number ``place``, and return it."""
+        config = replace(config, external_address=address_of(place))
+        make_process = partial(Process, self.clock)
+        self.nodes[place] = SimulatedNode(place, config, self.network, rng, make_process, engine)
+        return self.nodes[place]
 
     def start(self, *places: int) -> None:
         """Start the given nodes simultaneously, or all nodes if none is given."""

@@ -6,7 +6,6 @@ import errno
 
 import pytest
 
-from nuntwist.cluster.bully.election.kinds import FIXED
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.cluster.bully.membership.members import Invitation
 from nuntwist.cluster.bully.replication.messages import Truncate
@@ -459,7 +458,7 @@ def test_a_primary_whose_disk_is_full_hands_over(three: MemorySet) -> None:
 
 @pytest.mark.parametrize("named", [False, True])
 def test_a_primary_with_a_full_disk_keeps_its_role_if_it_has_no_successor(named: bool) -> None:
-    three = MemorySet(kind=FIXED, fixed=1) if named else MemorySet()
+    three = MemorySet(fixed=1) if named else MemorySet()
     three.run(3.0)
     client = three.nodes[1].admin("create-db d t", "use-db d t")
     if not named:

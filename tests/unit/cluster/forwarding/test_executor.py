@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from nuntwist.access.policy import Principal
 from nuntwist.base.log_entry import KEY
-from nuntwist.cluster.bully.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import NOT_KNOWN
 from nuntwist.cluster.forwarding.forwarder import NOT_SAVED
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
@@ -330,7 +329,7 @@ def test_the_eviction_order_of_sessions_survives_a_restart(monkeypatch: pytest.M
 
 
 def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None:
-    nodes = MemorySet(kind=FIXED, fixed=1)
+    nodes = MemorySet(fixed=1)
     nodes.run(2.0)
     nodes.nodes[1].admin("create-db d t")
     nodes.run(0.1)

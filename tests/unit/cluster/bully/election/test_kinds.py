@@ -118,8 +118,12 @@ class Leased:
         return succeed(None) if is_primary else fail(CommandError(b"no primary"))
 
 
-def test_a_replica_set_fails_over_with_an_election_based_on_leases() -> None:
-    nodes = MemorySet(kind=Coordinator())
+def test_a_replica_set_fails_over_with_an_election_based_on_leases(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    coordinator = Coordinator()
+    monkeypatch.setattr("nuntwist.server.replicas.find_election", lambda name: coordinator)
+    nodes = MemorySet()
     nodes.run(5.0)
     (old,) = [me for me in nodes.ids if nodes.members[me].primary.leads]
     client = nodes.nodes[old].admin("create-db d t", "use-db d t", "read-concern linearizable")
@@ -199,7 +203,7 @@ def test_an_invalid_election_setting_is_refused(text: str, sentence: str) -> Non
 
 
 def test_the_named_node_is_the_primary_and_the_others_join_it() -> None:
-    nodes = MemorySet(kind=FIXED, fixed=2)
+    nodes = MemorySet(fixed=2)
     nodes.run(5.0)
     assert (nodes.primary(), nodes.secondaries()) == (2, [1, 3])
     nodes.kill(2)
@@ -221,7 +225,7 @@ def test_a_former_lone_primary_joins_the_node_that_is_named_as_fixed_primary() -
     nodes.nodes[1].admin("create-db d t", "use-db d t", "set k 1")
     # Node 2 needs data too, because a node with data does not join an empty replica set.
     nodes.nodes[2].admin("create-db e t")
-    nodes.kind, nodes.fixed = FIXED, "node-2:3014"
+    nodes.fixed = "node-2:3014"
     for me in nodes.ids:
         nodes.kill(me)
     nodes.cut.clear()
@@ -233,7 +237,7 @@ def test_a_former_lone_primary_joins_the_node_that_is_named_as_fixed_primary() -
 
 
 def test_an_isolated_node_waits_for_the_fixed_primary_and_creates_no_replica_set() -> None:
-    nodes = MemorySet(2, kind=FIXED, fixed=2)
+    nodes = MemorySet(2, fixed=2)
     nodes.isolate(1)
     nodes.run(10.0)
     assert nodes.members[1].peers.set_id == 0
