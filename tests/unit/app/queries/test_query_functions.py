@@ -30,6 +30,8 @@ rate = "5/hour"
 call = "anyone"
 [keys."rooms/{room}/{id}"]
 list = "exists members/{room}/{me}/*"
+[keys.report]
+read = "role staff"
 [keys."n/{id}"]
 list = "anyone"
 write = "anyone"
@@ -254,6 +256,46 @@ def test_a_token_with_other_claims_gets_another_result() -> None:
     page.call("login", database="d", token=token)
     watch(page)
     assert results(page) == [None, "gold"]
+
+
+@pytest.mark.parametrize(
+    ("claims", "expected"),
+    [({"roles": ["staff"]}, [["staff"], None]), ({"plan": "gold"}, [[], "gold"])],
+)
+def test_two_sessions_of_a_user_share_no_result_if_their_tokens_differ(
+    claims: dict[str, Any], expected: list[Any]
+) -> None:
+    site = QuerySite(lambda context: [sorted(context.roles), context.claims.get("plan")])
+    privileged = site.node.page("d", signed(sub="ann", permissions=None, **claims))
+    watch(privileged)
+    assert results(site.watcher("ann")) == [[[], None]]
+    assert results(privileged) == [expected]
+
+
+def test_a_query_does_not_rerun_for_a_revoked_session() -> None:
+    site = QuerySite(lambda context: context.get("x"))
+    page = site.watcher()
+    page.protocol.session.status.revoke()
+    site.set({"x": 1})
+    assert len(site.runs) == 1
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_a_query_that_waits_for_an_index_does_not_run_for_a_revoked_session(
+    is_revoked: bool,
+) -> None:
+    def body(context: QueryContext) -> Any:
+        if is_revoked:
+            # The first run finds no index, so the session is revoked before the second.
+            page.protocol.session.status.revoke()
+        return list(context.query("n/*", order_by="at", limit=1))
+
+    site = QuerySite(body)
+    site.fill(3_000)
+    page = site.visitor("ann")
+    send(page, "watch", call={"name": "private"})
+    site.node.clock.advance(1.0)
+    assert len(site.runs) == (1 if is_revoked else 2)
 
 
 def test_a_run_waits_for_a_large_index_even_if_the_function_catches_errors() -> None:
