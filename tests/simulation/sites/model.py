@@ -3,8 +3,7 @@
 A write is identified by its *dot*: (replica id, log index). A site stores the *entries* of each
 key, and a *version vector*. If the vector covers an entry that the site does not have, a later
 write has replaced that entry. The consecutive increments of one replica id form a *run* with one
-total, and a set or a removal cancels the totals that it has seen (its *cuts*). Each :class:`Switch`
-disables one rule, so that a test can show that the rule is needed.
+total, and a set or a removal cancels the totals that it has seen (its *cuts*).
 
 Arbiters, rights, local keys and storage are not modelled. Neither are counted fields, which are not
 part of an entry.
@@ -15,7 +14,6 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
 BASE: Final = 400
@@ -28,68 +26,6 @@ VersionVector: TypeAlias = Mapping[int, int]
 Id: TypeAlias = tuple[int, int]
 """The id of a write: its replica id and log index. A series of increments by one replica has the id
 of its first increment."""
-
-
-class Switch(Enum):
-    """Bugs that a test can plant in the model, each of which breaks one merge rule."""
-
-    SAME_REPLICA_ID = auto()
-    """Planted bug: a site keeps its replica id after it has lost the end of its log, so it reuses
-    the ids of lost writes."""
-    EPOCH_POSITION = auto()
-    """Planted bug: a log position contains the epoch instead of the replica id. That is ambiguous,
-    because a restored data directory reuses epochs."""
-    NO_VECTOR = auto()
-    """Planted bug: a merge accepts writes that the site's version vector already covers, so
-    replaced values come back."""
-    DROP_SIBLINGS = auto()
-    """Planted bug: a merge keeps only the winning value, and drops concurrent values."""
-    POSITION_FIRST = auto()
-    """Planted bug: the receiver logs the source's log position at the start of a sync instead of at
-    its end, so an interrupted sync loses keys."""
-    VECTOR_AT_END = auto()
-    """Planted bug: the receiver adopts the version vector that the source has at the end of a sync
-    instead of at its start, so the vector may cover writes that were not sent."""
-    NO_CONTEXTS = auto()
-    """Planted bug: a merged key does not store the version vector of the site that sent it."""
-    NO_SWEEP = auto()
-    """Planted bug: after a sync that lists all of the source's keys, the receiver keeps the
-    unlisted keys, although the source has removed them."""
-    NO_RESPONSE = auto()
-    """Planted bug: a site that receives an outdated write does not send the current state of the
-    key back."""
-    LOG_ALL = auto()
-    """Planted bug: a merge that changes nothing is logged, so the sites send the key back and forth
-    forever."""
-    COUNT_BOOKKEEPING = auto()
-    """Planted bug: the end of a sync counts as a write, so each sync triggers another one."""
-    NO_TOTALS = auto()
-    """Planted bug: an increment is replicated as a ``set`` of the new sum, so concurrent increments
-    are lost."""
-    NO_CUTS = auto()
-    """Planted bug: a ``set`` or a removal does not record which increments it overwrites, so they
-    come back."""
-    NO_FRESH_RUN = auto()
-    """Planted bug: after a ``set`` or a removal has cancelled all increments of a replica, its next
-    increment adds to the old total instead of starting a new one."""
-    EARLY_HORIZON = auto()
-    """Planted bug: the tombstone of a removed counter is dropped before all sites know of the
-    removal."""
-    LINK_A_BACKUP = auto()
-    """Planted bug: a database stays linked after it is restored from a backup, although the backup
-    lacks the ids of the writes."""
-    TORN_SNAPSHOT = auto()
-    """Planted bug: a database stays linked after it loads a snapshot whose version vector is newer
-    than its keys."""
-    EXPIRE_ALL = auto()
-    """Planted bug: an expiry removes the whole key, including concurrent writes that have not
-    expired."""
-    NO_RENEWAL = auto()
-    """Planted bug: the TTL of an increment applies only to that replica's share of the counter,
-    instead of the whole value."""
-    EXPIRY_DROPS_CUTS = auto()
-    """Planted bug: an expiry forgets which increments the expired values had overwritten, so those
-    increments come back."""
 
 
 class Entry(NamedTuple):
@@ -146,7 +82,6 @@ class Record(NamedTuple):
     """
 
     replica_id: int
-    epoch: int
     key: str | None
     keys: Mapping[str, Held]
     vector: VersionVector
@@ -157,14 +92,12 @@ class Record(NamedTuple):
 class Surroundings:
     """The state that all sites of the model share.
 
-    :ivar off: the rules that are disabled.
     :ivar replica_ids: the last replica id that was assigned.
     :ivar skips_copies: whether a sync omits the entries that the source has copied from the
         receiver. A real site omits some of them, so the rules must hold both ways.
     """
 
     rng: random.Random
-    off: frozenset[Switch] = frozenset()
     now: int = 1000
     replica_ids: int = 0
     skips_copies: bool = False
@@ -248,36 +181,32 @@ class Site:
     """
 
     def __init__(self, name: int, around: Surroundings) -> None:
-        self.name, self.around, self.off = name, around, around.off
+        self.name, self.around = name, around
         self.skew = around.rng.choice((0, 0, -500, 30, 500))
         self.log: list[Record] = []
-        self.first = self.replica_id = self.epoch = 0
+        self.first = self.replica_id = 0
         self.has_changed = False
         self.copied_from: dict[int, int] = {}
         self._load()
         self._begin_term()
 
     def _load(self) -> None:
-        last = self.log[-1] if self.log else Record(0, 0, None, {}, {}, {})
+        last = self.log[-1] if self.log else Record(0, None, {}, {}, {})
         self.keys, self.vector, self.positions = dict(last.keys), last.vector, last.positions
 
     def _begin_term(self) -> None:
-        if not self.replica_id or Switch.SAME_REPLICA_ID not in self.off:
-            self.around.replica_ids += 1
-            self.replica_id = self.around.replica_ids
-        self.epoch = (self.log[-1].epoch if self.log else 0) + 1
+        self.around.replica_ids += 1
+        self.replica_id = self.around.replica_ids
         self._append(None)
 
     def _append(self, key: str | None) -> None:
         keys = dict(self.keys)
-        self.log.append(Record(self.replica_id, self.epoch, key, keys, self.vector, self.positions))
+        self.log.append(Record(self.replica_id, key, keys, self.vector, self.positions))
         self.has_changed = True
 
     def name_of(self, index: int) -> int:
-        """Return the id that a log position carries along with its log index (normally the replica
-        id). It distinguishes diverged logs that have the same log index."""
-        record = self.log[index - 1]
-        return record.epoch if Switch.EPOCH_POSITION in self.off else record.replica_id
+        """Return the replica id at a log index, which distinguishes diverged logs."""
+        return self.log[index - 1].replica_id
 
     def entries(self, key: str) -> Entries:
         """Return the entries of a key."""
@@ -291,7 +220,7 @@ class Site:
         beyond = {
             replica_id: n for replica_id, n in context.items() if n > self.vector.get(replica_id, 0)
         }
-        held = Held(frozenset(entries), {} if Switch.NO_CONTEXTS in self.off else beyond)
+        held = Held(frozenset(entries), beyond)
         if held == EMPTY:
             self.keys.pop(key, None)
         else:
@@ -310,7 +239,7 @@ class Site:
 
     def write(self, key: str, value: int | None, expires: int = 0) -> None:
         """Set a key, or remove it with None."""
-        entries = [] if Switch.NO_CUTS in self.off else [e for e in self.entries(key) if e.run]
+        entries = [e for e in self.entries(key) if e.run]
         cuts = tuple(sorted((e.run, e.n, e.total) for e in entries if e.run))
         new = self._new_entry()._replace(value=value, cuts=cuts, expires=expires)
         if value is not None or cuts:
@@ -321,9 +250,6 @@ class Site:
         """Add to this replica's share of a counter. Without ``expires``, the key keeps its
         deadline."""
         held = self.entries(key)
-        if Switch.NO_TOTALS in self.off:
-            self.write(key, (shown(held) or 0) + by)
-            return
         own = next((e for e in held if e.run and e.replica_id == self.replica_id), None)
         new = self._new_entry()
         stamp, remaining = max([new.stamp, *(e.stamp + 1 for e in held)]), shown_deadline(held)
@@ -332,10 +258,10 @@ class Site:
         )
         if own is not None and own.run:
             is_cancelled = best_cuts(held).get(own.run, (0, 0))[0] >= own.n
-            if not is_cancelled or Switch.NO_FRESH_RUN in self.off:
+            if not is_cancelled:
                 new = new._replace(run=own.run, total=own.total + by, renews=own.renews)
         others = held - {own}
-        if new.expires != remaining and Switch.NO_RENEWAL not in self.off:
+        if new.expires != remaining:
             new = new._replace(renews=frozenset(e[:2] for e in visible(held)))
         has_deadline = new.expires or any(e.expires for e in others)
         new = new._replace(renews=new.renews & {e[:2] for e in others if has_deadline})
@@ -349,9 +275,9 @@ class Site:
     def expire(self, key: str) -> None:
         """Remove the writes whose deadline has passed."""
         held = self.entries(key)
-        due = set(held) if Switch.EXPIRE_ALL in self.off else self.due(key)
+        due = self.due(key)
         totals = [e for e in held if e.run]
-        best = {} if Switch.EXPIRY_DROPS_CUTS in self.off else best_cuts(held)
+        best = best_cuts(held)
         best |= {e.run: (e.n, e.total) for e in due if e.run}
         cuts = tuple(sorted((e.run, *best[e.run]) for e in totals if e.run and e.run in best))
         removal = self._new_entry()._replace(cuts=cuts)
@@ -369,11 +295,9 @@ class Site:
         """Merge another site's entries and version vector of a key."""
         mine, known = self.entries(key), self.context(key)
         remaining = {e for e in mine if e in theirs or not covers(context, e)}
-        remaining |= {e for e in theirs if Switch.NO_VECTOR in self.off or not covers(known, e)}
-        if Switch.DROP_SIBLINGS in self.off:
-            remaining -= set(ranked(remaining)[1:])
-        is_stale = Switch.NO_RESPONSE not in self.off and not theirs <= remaining
-        if remaining != mine or is_stale or Switch.LOG_ALL in self.off:
+        remaining |= {e for e in theirs if not covers(known, e)}
+        is_stale = not theirs <= remaining
+        if remaining != mine or is_stale:
             self._put(key, remaining, join(known, context))
 
     def finish(self, source: int, vector: VersionVector, position: Position) -> None:
@@ -383,34 +307,21 @@ class Site:
         self.positions = {**self.positions, source: position}
         for key, held in list(self.keys.items()):
             self._hold(key, *held)
-        if Switch.COUNT_BOOKKEEPING in self.off:
-            self._new_entry()
         self._append(None)
 
     def go_back(self, length: int) -> None:
         """Keep only the start of the log, as after a failover, a power loss or a restore."""
-        later = self.vector
         del self.log[length:]
         self.copied_from = {}
         self.first = min(self.first, length)
         self._load()
-        if Switch.TORN_SNAPSHOT in self.off:
-            self.vector = later
-        if Switch.LINK_A_BACKUP in self.off:
-            backup = {key: (shown(self.entries(key)) or 0) >> BASE << BASE for key in self.keys}
-            self.log, self.first = [], 0
-            self._load()
-            self._begin_term()
-            for key, value in backup.items():
-                if value:
-                    self.write(key, value)
         self._begin_term()
 
 
 def sync_steps(source: Site, target: Site) -> Iterator[None]:
     """Run one sync step by step. Between steps the caller may change the sites or abort the
     sync."""
-    off, had = source.off, target.positions.get(source.name, Position(0, 0, {}))
+    had = target.positions.get(source.name, Position(0, 0, {}))
     is_known = 0 < had.end <= len(source.log) and source.name_of(had.end) == had.name
     is_full = not is_known or had.end < source.first
     logged = enumerate(source.log[had.end :], had.end + 1)
@@ -422,8 +333,6 @@ def sync_steps(source: Site, target: Site) -> Iterator[None]:
     if not is_full and not names and had.vector == vector:
         return
     position = Position(source.name_of(end), end, vector)
-    if Switch.POSITION_FIRST in off:
-        target.finish(source.name, {}, position)
     order = sorted(names)
     source.around.rng.shuffle(order)
     for key in order:
@@ -435,9 +344,9 @@ def sync_steps(source: Site, target: Site) -> Iterator[None]:
         is_copy = len(target.log) > before and target.entries(key) == entries
         if is_copy and source.around.skips_copies:
             target.copied_from[len(target.log)] = source.replica_id
-    if is_full and Switch.NO_SWEEP not in off:
+    if is_full:
         for key in sorted(set(target.keys) - names):
             yield
             target.merge(key, frozenset(), vector)
     yield
-    target.finish(source.name, source.vector if Switch.VECTOR_AT_END in off else vector, position)
+    target.finish(source.name, vector, position)

@@ -1,4 +1,4 @@
-"""Random histories of the model: ``python -m tests.simulation.sites.model_run [SEEDS [SWITCH]]``.
+"""Random histories of the model.
 
 Three or four sites write, exchange syncs, lose connections, trim their logs and lose the ends of
 their logs. Then the links are healed, and the sites must become equal and stop sending changes.
@@ -7,8 +7,7 @@ their logs. Then the links are healed, and the sites must become equal and stop 
 from __future__ import annotations
 
 import random
-import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final
 
@@ -18,7 +17,6 @@ from tests.simulation.sites.model import (
     EMPTY,
     Site,
     Surroundings,
-    Switch,
     ranked,
     shown,
     shown_deadline,
@@ -61,7 +59,6 @@ def read(site: Site, key: str) -> Reading:
 class ModelRun:
     """One random history of the model.
 
-    :param off: the rules to disable.
     :param make_site: creates a site. A test may pass a subclass that observes the steps.
     :param skips_copies: whether a sync omits what its source has copied from the receiver.
     :param has_ttls: whether some writes have a TTL.
@@ -70,14 +67,13 @@ class ModelRun:
     def __init__(
         self,
         seed: int,
-        off: Iterable[Switch] = (),
         make_site: Callable[[int, Surroundings], Site] = Site,
         skips_copies: bool = False,
         has_ttls: bool = False,
     ) -> None:
         self._has_ttls = has_ttls
         self._rng = rng = random.Random(seed)
-        self._around = Surroundings(rng, frozenset(off), skips_copies=skips_copies)
+        self._around = Surroundings(rng, skips_copies=skips_copies)
         self._sites = [make_site(name, self._around) for name in range(rng.choice((3, 4)))]
         self._edges = edges_of(rng.choice(SHAPES), len(self._sites), rng)
         self._steps = rng.choice((30, 60, 120, 200))
@@ -194,7 +190,7 @@ class ModelRun:
             self._exchange_all()
             self._exchange_all()
         is_known = all(other.entries(key) == site.entries(key) for other in self._sites)
-        if is_removed_counter() and (is_known or Switch.EARLY_HORIZON in site.off):
+        if is_removed_counter() and is_known:
             site.forget(key)
             number = len(self._writes) + 1
             self._writes.append(Write(number, site.name, key, "forget", index=len(site.log)))
@@ -245,23 +241,3 @@ class ModelRun:
         has_context = any(site.keys.get(key, EMPTY).context for site in self._sites)
         if has_context and not any(write.is_lost for write in self._writes):
             raise Violation(f"a context of {key} is left")
-
-
-def main(seeds: str = "1000", *switches: str) -> int:
-    """Run some seeds, and print those that fail. Odd seeds set ``skips_copies``. Half of the
-    seeds have TTLs.
-
-    :return: the exit status: 0 if no seed has failed, otherwise 1.
-    """
-    off, failed = [Switch[name.upper()] for name in switches], 0
-    for seed in range(int(seeds)):
-        run = ModelRun(seed, off, skips_copies=seed % 2 == 1, has_ttls=seed % 4 >= 2)
-        if (failure := run.run()) is not None:
-            failed += 1
-            print(f"seed {seed}: {failure}")
-    print(f"{seeds} seeds, {failed} failed")
-    return int(bool(failed))
-
-
-if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))

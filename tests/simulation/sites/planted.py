@@ -1,8 +1,4 @@
-"""Bugs that tests plant in real sites. Each function that takes only ``patch`` plants one.
-
-Most are described in :class:`tests.simulation.sites.model.Switch` and
-:class:`tests.simulation.sites.model_sync.Without`.
-"""
+"""Bugs that tests plant in real sites. Each function that takes only ``patch`` plants one."""
 
 from __future__ import annotations
 
@@ -63,6 +59,9 @@ def change_dots_in_merges(patch: Patch, dots_of: Callable[[Entries], set[object]
 
 
 def same_replica_id(patch: Patch) -> None:
+    """Planted bug: a site keeps its replica id after it has lost the end of its log, so it reuses
+    the ids of lost writes."""
+
     def keep_replica_id(site: Site) -> None:
         site.replica_id = next(iter(site.links.own.values()), site.replica_id)
         if site.links.own:
@@ -72,6 +71,9 @@ def same_replica_id(patch: Patch) -> None:
 
 
 def epoch_position(patch: Patch) -> None:
+    """Planted bug: a log position contains the epoch instead of the replica id. That is ambiguous,
+    because a restored data directory reuses epochs."""
+
     def position(self: Exchange, index: int) -> Position:
         epoch = self._journal.oplog.epoch_at(index)
         return Position() if epoch is None else Position(f"{epoch.number:x}", index)
@@ -80,6 +82,9 @@ def epoch_position(patch: Patch) -> None:
 
 
 def no_vector(patch: Patch) -> None:
+    """Planted bug: a merge accepts writes that the site's version vector already covers, so
+    replaced values come back."""
+
     def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
         new = [one for one in theirs if (one.replica_id, one.index) not in crdt.dots_of(mine)]
         return [*original(mine, known, [one for one in theirs if one not in new], {}), *new]
@@ -90,6 +95,8 @@ def no_vector(patch: Patch) -> None:
 
 
 def drop_siblings(patch: Patch) -> None:
+    """Planted bug: a merge keeps only the winning value, and drops concurrent values."""
+
     def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
         remaining = original(mine, known, theirs, context)
         return [one for one in remaining if one not in crdt.ranked(remaining)[1:]]
@@ -99,6 +106,9 @@ def drop_siblings(patch: Patch) -> None:
 
 
 def position_first(patch: Patch) -> None:
+    """Planted bug: the receiver logs the source's log position at the start of a sync instead of at
+    its end, so an interrupted sync loses keys."""
+
     def with_position(exchange: Exchange, chunk: Chunk) -> Chunk:
         early = Finish(exchange._position(exchange._journal.visible), {})
         return structs.replace(chunk, finish=chunk.finish or early)
@@ -107,6 +117,9 @@ def position_first(patch: Patch) -> None:
 
 
 def vector_at_end(patch: Patch) -> None:
+    """Planted bug: the receiver adopts the version vector that the source has at the end of a sync
+    instead of at its start, so the vector may cover writes that were not sent."""
+
     def with_later_vector(exchange: Exchange, chunk: Chunk) -> Chunk:
         return structs.replace(
             chunk, finish=chunk.finish and Finish(chunk.finish.position, chunk.vector)
@@ -116,6 +129,7 @@ def vector_at_end(patch: Patch) -> None:
 
 
 def no_contexts(patch: Patch) -> None:
+    """Planted bug: a merged key does not store the version vector of the site that sent it."""
     patch.setattr(Site, "_store_context", lambda self, context: 0)
     # Also disable the validation of received chunks. Otherwise the next site would refuse the
     # entries, because their sender's version vector does not cover them, and the planted bug would
@@ -124,19 +138,27 @@ def no_contexts(patch: Patch) -> None:
 
 
 def no_sweep(patch: Patch) -> None:
+    """Planted bug: after a sync that lists all of the source's keys, the receiver keeps the
+    unlisted keys, although the source has removed them."""
     change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, listed=None))
 
 
 def no_response(patch: Patch) -> None:
+    """Planted bug: a site that receives an outdated write does not send the current state of the
+    key back."""
     change_dots_in_merges(patch, lambda entries: set())
 
 
 def log_all(patch: Patch) -> None:
+    """Planted bug: a merge that changes nothing is logged, so the sites send the key back and forth
+    forever."""
     change_dots_in_merges(patch, lambda entries: {object()})
     patch.setattr("tests.simulation.sites.run.MAX_LOGGED", 500)
 
 
 def count_bookkeeping(patch: Patch) -> None:
+    """Planted bug: the end of a sync counts as a write, so each sync triggers another one."""
+
     def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
         op = original(self, key, value)
         if key.startswith(VECTOR_PREFIX) and self._last_write:
@@ -149,15 +171,22 @@ def count_bookkeeping(patch: Patch) -> None:
 
 
 def no_totals(patch: Patch) -> None:
+    """Planted bug: an increment is replicated as a ``set`` of the new sum, so concurrent increments
+    are lost."""
     patch.setattr("nuntwist.operations.writes.writer._added", lambda change: None)
 
 
 def no_cuts(patch: Patch) -> None:
+    """Planted bug: a ``set`` or a removal does not record which increments it overwrites, so they
+    come back."""
     original = crdt.after_write
     patch.setattr(crdt, "after_write", lambda held, write: original((), write))
 
 
 def no_fresh_run(patch: Patch) -> None:
+    """Planted bug: after a ``set`` or a removal has cancelled all increments of a replica, its next
+    increment adds to the old total instead of starting a new one."""
+
     def after_increment(held: Entries, write: Entry, by: int) -> Entries:
         *others, last = original(held, write, by)
         for own in held:
@@ -170,6 +199,8 @@ def no_fresh_run(patch: Patch) -> None:
 
 
 def early_horizon(patch: Patch) -> None:
+    """Planted bug: the tombstone of a removed counter is dropped before all sites know of the
+    removal."""
     patch.setattr("nuntwist.links.tombstones.HORIZON_SECONDS", 0)
     patch.setattr("nuntwist.links.service.HORIZON_CHECK_SECONDS", 0.0)
 
@@ -212,6 +243,7 @@ def torn_snapshot(patch: Patch) -> None:
 
 
 def no_bookmark(patch: Patch) -> None:
+    """Planted bug: an interrupted sync starts over instead of resuming."""
     change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, bookmark=None))
 
 
@@ -220,8 +252,32 @@ def no_partial_chunks(patch: Patch) -> None:
 
 
 def resume_with_later_vector(patch: Patch) -> None:
+    """Planted bug: a resumed sync ends with the source's version vector from the time of resuming,
+    instead of the one from the sync's start."""
+
     async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
         return await original(self, structs.replace(bookmark, vector=self._site.vector()))
+
+    original = Sync.resume
+    patch.setattr(Sync, "resume", resume)
+
+
+def resume_after_lost_writes(patch: Patch) -> None:
+    """Planted bug: a sync resumes although its source has since lost writes that the sync's version
+    vector covers."""
+    patch.setattr(Sync, "_has_lost", lambda self, vector: False)
+
+
+def resume_in_another_log(patch: Patch) -> None:
+    """Planted bug: a sync resumes although the source's log was rolled back and rewritten in the
+    meantime."""
+
+    async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
+        cursors = [
+            structs.replace(cursor, until=self._callbacks.position(cursor.until.index))
+            for cursor in bookmark.cursors
+        ]
+        return await original(self, structs.replace(bookmark, cursors=cursors))
 
     original = Sync.resume
     patch.setattr(Sync, "resume", resume)
@@ -252,10 +308,13 @@ def ahead_only_once(patch: Patch) -> None:
 
 
 def removals_not_first(patch: Patch) -> None:
+    """Planted bug: among the keys that access rules look up, removals are not sent first."""
     patch.setattr(Site, "has_value", lambda self, key: True)
 
 
 def no_tombstones(patch: Patch) -> None:
+    """Planted bug: the removal of a key that access rules look up leaves no tombstone."""
+
     def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> LogEntry:
         remaining = [entry for entry in entries if entry.kind is not Kind.REMOVAL or entry.cuts]
         return original(self, key, remaining, *others)
@@ -265,7 +324,31 @@ def no_tombstones(patch: Patch) -> None:
 
 
 def expire_all(patch: Patch) -> None:
+    """Planted bug: an expiry removes the whole key, including concurrent writes that have not
+    expired."""
     patch.setattr(crdt, "after_expiry", lambda held, removal, now: [])
+
+
+def no_renewal(patch: Patch) -> None:
+    """Planted bug: the TTL of an increment applies only to that replica's share of the counter,
+    instead of the whole value."""
+
+    def after_increment(held: Entries, write: Entry, by: int) -> Entries:
+        return [structs.replace(entry, renews=()) for entry in original(held, write, by)]
+
+    original = crdt.after_increment
+    patch.setattr(crdt, "after_increment", after_increment)
+
+
+def expiry_drops_cuts(patch: Patch) -> None:
+    """Planted bug: an expiry forgets which increments the expired values had overwritten, so those
+    increments come back."""
+
+    def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
+        return original([structs.replace(entry, cuts=()) for entry in held], removal, now)
+
+    original = crdt.after_expiry
+    patch.setattr(crdt, "after_expiry", after_expiry)
 
 
 def siblings_never_expire(patch: Patch) -> None:

@@ -11,6 +11,7 @@ from copy import deepcopy
 import pytest
 
 from nuntwist.links.tombstones import HORIZON_SECONDS
+from nuntwist.watches.resume import BLOCK
 from tests.simulation.sites import planted, rights
 from tests.simulation.sites.planted import Patch
 from tests.support.memory_sets.sites import MemorySite, World
@@ -190,3 +191,83 @@ def test_a_relay_that_never_had_a_right_forwards_its_removal_before_later_values
     world.down.remove("last")
     run_until(world, lambda: document in last.values())
     assert (member in last.values()) == is_planted
+
+
+def test_the_ttl_of_an_increment_applies_to_the_whole_value(
+    is_planted: bool, monkeypatch: Patch
+) -> None:
+    if is_planted:
+        planted.no_renewal(monkeypatch)
+    world, source, target = disconnected_after("increment n 5")
+    target.node.page("shop").call("increment", key="n", ttl_ms=1_000)
+    world.heal()
+    assert source.values() == ({"n": "5"} if is_planted else {})
+
+
+def test_an_overwritten_count_does_not_return_when_the_value_expires(
+    is_planted: bool, monkeypatch: Patch
+) -> None:
+    if is_planted:
+        planted.expiry_drops_cuts(monkeypatch)
+    world, source, target = disconnected_after("increment n 5")
+    target.node.page("shop").call("set", key="n", value=1, ttl_ms=1_000)
+    world.heal()
+    assert source.values() == ({"n": "5"} if is_planted else {})
+
+
+def restore_relay_during_a_sync(
+    patch: Patch, is_full: bool
+) -> tuple[World, MemorySite, MemorySite]:
+    """Interrupt a relay while it forwards the keys ``k0`` to ``k9``, and restore it from a copy
+    without them. Return the relay and its receiver, with all three sites disconnected.
+
+    :param is_full: whether the interrupted sync lists all keys instead of reading the log.
+    """
+    world = World()
+    first, relay, last = world.site("first"), world.site("relay"), world.site("last")
+    first.do("set other 1")
+    relay.link(first)
+    last.link(relay)
+    world.cut(last)
+    relay.stop()
+    backup = deepcopy(relay.files)
+    relay.start()
+    first.do(*(f"set k{number} 1" for number in range(10)))
+    world.run(6.0)
+    if is_full:
+        relay.do(*["set padding " + "v" * 100] * 100)
+        relay.do("snapshot false shop|$admin", "oplog-clean")
+    reconnect_slowly(world, patch)
+    world.cut(first)
+    run_until(world, lambda: "k2" in last.values())
+    world.cut(last)
+    relay.stop()
+    relay.files = backup
+    relay.start()
+    return world, relay, last
+
+
+def test_a_sync_does_not_resume_after_its_source_has_lost_writes(
+    is_planted: bool, monkeypatch: Patch
+) -> None:
+    if is_planted:
+        planted.resume_after_lost_writes(monkeypatch)
+    world, _, last = restore_relay_during_a_sync(monkeypatch, is_full=True)
+    world.down.remove("last")
+    world.run(6.0)
+    world.heal()
+    assert ("k9" not in last.values()) == is_planted
+
+
+def test_a_sync_does_not_resume_in_another_log_with_the_same_writes(
+    is_planted: bool, monkeypatch: Patch
+) -> None:
+    if is_planted:
+        planted.resume_in_another_log(monkeypatch)
+    world, relay, last = restore_relay_during_a_sync(monkeypatch, is_full=False)
+    # Fill the log of the relay, so that the lost keys return to it in a later block.
+    relay.admin.ask("\n".join(["set padding 1"] * BLOCK))
+    world.down.remove("first")
+    world.run(6.0)
+    world.heal()
+    assert ("k9" not in last.values()) == is_planted
