@@ -41,13 +41,6 @@ OF_NUNDB = {
     "NUN_TCP_JOIN_ADDR": "NUN_EXTERNAL_ADDR",
 }
 """Variables of NunDB that have no effect here, and what to use instead."""
-GONE = {
-    "NUN_CLIENT_MEMORY": "it is derived from NUN_MAX_CONNECTIONS.",
-    "NUN_MAX_BODY": "it is derived from NUN_MAX_LINE.",
-    "NUN_MAX_DATABASES": "only admins create databases, as many as they like.",
-    "NUN_MAX_KEYS": "it is derived from NUN_MAX_DATABASE_SIZE.",
-}
-"""Former settings, and what has replaced them."""
 _DEFAULTS = Settings()
 
 
@@ -222,7 +215,6 @@ def _check_names(environment: Mapping[str, str]) -> None:
         if name.startswith("NUN_") and environment[name] and name not in known:
             near = difflib.get_close_matches(name, variables, 1)
             hint = f"did you mean {near[0]}?" if near else "see docs/reference/settings.md."
-            hint = GONE.get(name, hint)
             raise ConfigError(f"The environment variable {name} is not a setting: {hint}")
 
 

@@ -168,18 +168,6 @@ class CommandError(NuntwistError):
         super().__init__(self.error.text)
 
 
-class RequestFailed(CommandError):
-    """A read or write inside the process has failed; ``str()`` of it says why.
-
-    :ivar kind: as in the JSON dialect, such as ``conflict``. Nothing has changed, unless it is
-        ``outcome_unknown``.
-    """
-
-    def __init__(self, error: Error) -> None:
-        super().__init__(error)
-        self.kind: str = error.kind.value
-
-
 class UsageError(ValueError):
     """An application function or a plugin has misused the node's API. Unlike other exceptions from
     such code, this one has its reason sent to the client.

@@ -16,7 +16,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
 from nuntwist import NodeConfig, NodeService
-from nuntwist.errors import RequestFailed
+from nuntwist.client import NuntwistError
 
 
 class Votes(Resource):
@@ -40,7 +40,7 @@ class Votes(Resource):
                 response = await self.db.increment(key)
             else:
                 response = await self.db.get(key, 0)
-        except RequestFailed as error:
+        except NuntwistError as error:
             request.setResponseCode(400 if error.kind == "invalid" else 503)
             response = error
         request.setHeader("content-type", "text/plain; charset=utf-8")

@@ -1,7 +1,7 @@
 """Refuses new access rules if a connected node runs a release too old to parse them, or
 cannot store the files that they allow.
 
-Each node tells its peers which of ``NEW_SETTINGS`` it knows; a node of release 1.1.0 reports none.
+Each node tells its peers which of ``NEW_SETTINGS`` it knows.
 Names are compared instead of version numbers, so the check also holds for builds between two
 releases.
 """

@@ -623,13 +623,11 @@ def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> str:
     response = node.send(" ".join(["restore-begin", mode, "|".join(names)]).strip())
     if found := _RESTORE.match(response):
         return found[1]
-    if begins_with(response, UNKNOWN_RESTORE_MODE):
-        keeps_rules = mode.endswith("-keep-rules")
-        hint = ", or add --with-rules to replace them" if keeps_rules else ""
-        what = "keep the current rules" if keeps_rules else "use these options"
+    # Release 1.4.0 lacks the modes that keep the rules.
+    if mode.endswith("-keep-rules") and begins_with(response, UNKNOWN_RESTORE_MODE):
         raise CliError(
-            f"{node.host} runs an older release, which cannot {what} in a restore. Nothing was"
-            f" changed. Upgrade the node{hint}."
+            f"{node.host} runs an older release, which cannot keep the current rules in a restore."
+            " Nothing was changed. Upgrade the node, or add --with-rules to replace them."
         )
     raise node.refusal(response)
 

@@ -196,7 +196,7 @@ class Admin:
 
         :param rules: the text of rules to use in place of the stored ones. They are not stored.
         :raise NotFound: if there is no such database, or there are no rules to use.
-        :raise Invalid: if ``rules`` are wrong, or are given to a node of release 1.2.0 or older.
+        :raise Invalid: if ``rules`` are wrong.
         """
         params = {} if rules is None else {"text": rules}
         response = await self._call(database, "check_values", Kind.READ, **params)
@@ -212,8 +212,7 @@ class Admin:
         """Return the stored jobs of a database, in the order in which they are due.
 
         :param state: ``scheduled``, ``running``, ``failed``, ``held`` or ``missing``; None for all.
-        :param full_args: whether long arguments are complete, instead of truncated. A node of
-            release 1.2.0 refuses this with ``Invalid``.
+        :param full_args: whether long arguments are complete, instead of truncated.
         :return: each job has ``id``, ``name``, ``state``, ``due`` (milliseconds since 1970),
             ``attempts``, ``error``, ``key``, ``cron``, ``repeats`` and ``args`` (JSON text).
         """

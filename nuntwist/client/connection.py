@@ -594,8 +594,7 @@ class Connection:
         # Writes that were queued offline are sent with the ``backlog`` parameter, which only
         # affects rate limits. Only end users under access rules have rate limits, so other users
         # omit the parameter, which would slow the node down.
-        self.requests.marks_backlog = outcome.outbox and outcome.rights == "rules"
-        self.requests.allows_late_retries = outcome.late_retries
+        self.requests.marks_backlog = outcome.rights == "rules"
         self.requests.retry_token = outcome.retry_token
         if self._is_ready:
             return

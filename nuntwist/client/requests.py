@@ -148,7 +148,6 @@ class Requests:
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     :ivar marks_backlog: whether writes that were queued while offline are sent with the parameter
         ``backlog``.
-    :ivar allows_late_retries: whether the node accepts ``age_ms``; version 1.3.0 does not.
     :ivar retry_token: the token of the present login; empty on a node of release 1.4.0.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
@@ -158,7 +157,6 @@ class Requests:
         self._seconds = seconds
         self.message_limit: int | None = None
         self.marks_backlog = False
-        self.allows_late_retries = False
         self.retry_token = ""
         self.is_paused = False
         # The requests that are QUEUED or EARLY, in order.
@@ -277,10 +275,6 @@ class Requests:
     def _send_write(self, request: Request, once: int) -> None:
         age = 0.0 if request.sent_at is None else self._seconds() - request.sent_at
         is_late = age > REPEAT_SECONDS
-        if is_late and not self.allows_late_retries:
-            reason = "the write may have been done: the connection was lost for too long"
-            request.reply(OutcomeUnknown(reason))
-            return
         if request.make_key is not None and not request.once:
             request.params["key"] = request.make_key()
         answered = next(iter(self._numbers), once) - 1

@@ -390,28 +390,14 @@ export class Requests {
     return !writtenKeys.has(request.params.key);
   }
 
-  /** Whether a request that may have run can be sent again without the risk of running twice.
-   * @param {Request} request @param {number} sent when it was first sent */
-  #mayRetry(request, sent) {
-    if (request.isUnnumbered) return false;
-    if (isRead(request)) return true;
-    // A write that a closed tab has sent names that tab's `session`. Nodes of version 1.0 ignore
-    // this parameter, so they would not detect the retry as a duplicate.
-    if (request.session && !this.#connection.login.outbox) return false;
-    // Nodes up to version 1.3 cannot tell whether an older write has run.
-    return this.#connection.login.late_retries || sent >= Date.now() - REPEAT_MS;
-  }
-
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
    * exactly once and in order.
    * @param {Request} request @param {number} once @param {number} answered */
   #numberingOf({ sent, retryToken, session, isBacklog }, once, answered) {
-    // Send `backlog` only if the node supports it (version 1.0 does not) and the client is subject
-    // to access rules, because only such clients have rate limits.
-    const { outbox, rights } = this.#connection.login;
-    const backlog = (isBacklog && outbox && rights === "rules") || undefined;
+    // Only clients that are subject to access rules have rate limits, and so need `backlog`.
+    const backlog = (isBacklog && this.#connection.login.rights === "rules") || undefined;
     const age = sent ? Math.round(Date.now() - sent) : 0;
-    const isLate = age > REPEAT_MS && this.#connection.login.late_retries;
+    const isLate = age > REPEAT_MS;
     // A node of version 1.4 issues no retry tokens, and refuses the parameter.
     const retry_token = sent && this.#connection.login.retry_token && retryToken;
     const age_ms = isLate ? age : undefined;
@@ -425,7 +411,7 @@ export class Requests {
   #transmit(request, once = 0, answered = 0) {
     const { id, method, params, sent } = request;
     try {
-      if (sent && !this.#mayRetry(request, sent)) {
+      if (sent && request.isUnnumbered) {
         throw failure("outcome_unknown", "it may have been done: the connection was lost");
       }
       const numbering = once && this.#numberingOf(request, once, answered);

@@ -4,7 +4,7 @@
 // A scope is the namespace of everything that the browser stores for one database of one server. It
 // is the JSON text of the addresses and the database name with which the browser first connected.
 // If the list of addresses changes later, the new list is mapped to the same scope. So stored data
-// never has to move, and open tabs of version 1.1.0 share that data.
+// never has to move.
 //
 // Items are read from `localStorage`, which is synchronous, and otherwise from an asynchronous
 // store. That store has a copy of the token and the scopes, because workers have no `localStorage`,

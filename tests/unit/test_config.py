@@ -178,7 +178,6 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("NUN_DB_DIR", "did you mean NUN_DBS_DIR?"),
         ("NUN_PASSWORD", "did you mean NUN_PWD?"),
         ("NUN_TCP_ADRR", "did you mean NUN_TCP_ADDR?"),
-        ("NUN_MAX_KEYS", "it is derived from NUN_MAX_DATABASE_SIZE."),
         ("NUN_COLOUR_OF_THE_SKY", "see docs/reference/settings.md."),
     ],
 )

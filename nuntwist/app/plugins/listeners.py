@@ -25,7 +25,7 @@ from nuntwist.base.metrics import NodeInfo
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.errors import RequestFailed, StorageUnavailable
+from nuntwist.errors import CommandError, ErrorKind, StorageUnavailable
 from nuntwist.interfaces import IChangeListener
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.in_process.local_session import NodeSession
@@ -170,8 +170,8 @@ class Listening(NodePart):
         try:
             try:
                 watching: Watching = await local.ask(watch(params))
-            except RequestFailed as error:
-                if error.kind in ("invalid", "too_large"):
+            except CommandError as refusal:
+                if refusal.error.kind in (ErrorKind.INVALID, ErrorKind.TOO_LARGE):
                     raise
                 return
             inbox.position = watching.position.decode()

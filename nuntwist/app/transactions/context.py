@@ -84,9 +84,8 @@ class Context(ReadContext):
         super().__init__(reads, session, staged)
         self.principal = session.identity.principal
         self.now = int(reads.clock.wall() * 1000)
-        # For compatibility with release 1.2.0, `get`, `set` and `remove` are less strict in a
-        # plugin's command. They accept any amount of data, a key that ends in `/*`, and any truthy
-        # value as `keep_ttl`.
+        # In a plugin's command, `get`, `set` and `remove` accept any amount of data, and a key that
+        # ends in `/*`, which a classic client can name.
         self._is_command = is_command
         self._jobs = jobs
         # How many stored jobs this call adds for each address; negative if it removes them.
@@ -113,7 +112,7 @@ class Context(ReadContext):
         if ttl_ms is not None:
             options["ttl_ms"] = ttl_ms
         if keep_ttl is not None:
-            options["keep_ttl"] = bool(keep_ttl) if self._is_command else keep_ttl
+            options["keep_ttl"] = keep_ttl
         if options:
             self._check_options(name, WriteOptions, options)
         self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))

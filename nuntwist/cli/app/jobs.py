@@ -52,8 +52,7 @@ def list_jobs(node: RemoteNode, name: str, state: str | None, as_json: bool) -> 
     for job in found:
         job["due"] = f"{datetime.fromtimestamp(job['due'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
     columns = ("id", "name", "state", "due", "attempts", "key", "cron", "error")
-    # A node of release 1.2.0 sends neither ``key`` nor ``cron``.
-    rows = ([job.get(column) for column in columns] for job in found)
+    rows = ([job[column] for column in columns] for job in found)
     say_table([column.upper() for column in columns], rows)
 
 

@@ -40,7 +40,7 @@ def check_release(calls: client.Admin, name: str, rules: str, app: App | None) -
         # The rules are valid, because this program has parsed them. So a node that rejects the
         # request must run a different version of nuntwist.
         raise CliError(
-            "Nothing was checked: --check needs a node that is newer than release 1.2.0 and can"
+            "Nothing was checked: --check needs a node that can"
             f" read these rules, so upgrade and restart the node ({printable(str(error))})."
         ) from None
     if values.invalid:

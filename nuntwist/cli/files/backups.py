@@ -68,8 +68,7 @@ class FileBackup(ExitStack):
             self._renew(self._folder)
 
     def _renew(self, folder: BackupFolder) -> None:
-        # A failure is ignored: an older release has no files, and without a primary nothing is
-        # deleted. A backup must work in both cases.
+        # A failure is ignored: without a primary nothing is deleted, and a backup must still work.
         self._node.drop(f"files-hold {self._hold}")
         folder.renew_lock()
         self._renewed = time.monotonic()

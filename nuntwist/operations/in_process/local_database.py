@@ -1,37 +1,24 @@
 """Database access for plugins, and for the program that embeds a node.
 
 This is the Twisted client, with its requests run inside the process instead of over a socket. The
-module adds ``create`` and ``request``, and keeps the errors and the results that code for release
-1.2.0 expects.
+module adds ``create`` and ``request``.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
-from functools import cache, wraps
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
 from nuntwist.base.clock import IClock
 from nuntwist.client import database, errors, twisted
-from nuntwist.errors import CommandError, Error, ErrorKind, RequestFailed
+from nuntwist.errors import CommandError
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.classic import parser as classic
-
-
-class Sums(list[int | None]):
-    """The result of a transaction, as a list of the new values of its incremented keys. It also has
-    the ``version`` and ``values`` attributes of the Python client's ``Written``."""
-
-    def __init__(self, written: database.Written) -> None:
-        super().__init__(written.values)
-        self.version = written.version
-        self.values = written.values
 
 
 class _AnyKey(database.Database):
@@ -49,8 +36,6 @@ class LocalDatabase(twisted.Database):
     ephemeral keys. Call them in the thread of the reactor. Requests run in order, with admin rights
     and without a default timeout. On a secondary, writes are forwarded to the primary. Writes are
     subject to validators and quotas, and use the node's write concern.
-
-    Each error of the client is also a :class:`nuntwist.errors.RequestFailed` here.
 
     :ivar name: the name of the database, which need not exist yet.
     """
@@ -96,55 +81,3 @@ class LocalDatabase(twisted.Database):
         return Deferred.fromCoroutine(self._driver.run(make)).addCallback(
             lambda text: json.loads(text)
         )
-
-    def merge(
-        self, key: str, members: object = None, *, value: object = None, **options: Any
-    ) -> Deferred[str]:
-        """Merge fields into an object, like the Python client's ``merge``. The argument ``value``
-        is an alias of ``members``."""
-        return super().merge(key, value if members is None else members, **options)
-
-    def transaction(  # type: ignore[override]
-        self, operations: Iterable[Any], **options: Any
-    ) -> Deferred[Sums]:
-        """Apply operations atomically, like the Python client's ``transaction``; fires with the new
-        values of the incremented keys."""
-        return super().transaction(operations, **options).addCallback(Sums)
-
-
-def _with_request_failed(method: Callable[..., Deferred[Any]]) -> Callable[..., Deferred[Any]]:
-    @wraps(method)
-    def call(self: LocalDatabase, /, *args: Any, **options: Any) -> Deferred[Any]:
-        answered = method(self, *args, **options)
-        return answered.addErrback(_as_request_failed, is_unsent=answered.called)
-
-    return call
-
-
-def _as_request_failed(failure: Failure, is_unsent: bool) -> Failure:
-    """Convert an error of the client, or one about a wrong argument, to a ``RequestFailed``."""
-    error = failure.value
-    if is_unsent and type(error) is TypeError:
-        error = errors.WrongType(str(error))
-    if not isinstance(error, errors.NuntwistError) or isinstance(
-        error, RequestFailed | errors.Closed
-    ):
-        return failure
-    if isinstance(error.__cause__, CommandError):
-        refusal = error.__cause__.error
-    else:
-        refusal = Error(ErrorKind(error.kind), str(error).encode(errors="replace"))
-    error_class: type = type(error)
-    failed = _both(error_class)(refusal)
-    failed.data = error.data
-    raise failed
-
-
-@cache
-def _both(error_class: type) -> Any:
-    return type(error_class.__name__, (RequestFailed, error_class), {"__module__": __name__})
-
-
-for _name, _method in (vars(twisted.Database) | vars(LocalDatabase)).items():
-    if not _name.startswith("_") and _name not in ("watch", "watch_call", "listen"):
-        setattr(LocalDatabase, _name, _with_request_failed(_method))

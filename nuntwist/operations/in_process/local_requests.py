@@ -19,7 +19,6 @@ from nuntwist.errors import (
     NOT_RUNNING,
     CommandError,
     ErrorKind,
-    RequestFailed,
 )
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.pipeline.registry import Registry
@@ -100,7 +99,7 @@ class LocalRequests(NodePart):
         session.ask(call).addBoth(release).chainDeferred(done)
         try:
             return await done
-        except RequestFailed as refusal:
+        except CommandError as refusal:
             # This error means that the database was dropped while the request waited, so report
             # that.
             if refusal.error == NO_DATABASE:

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import UNRESTRICTED, Principal
 from nuntwist.database.database import StoredDatabase
-from nuntwist.errors import Error, RequestFailed, outcome_unknown
+from nuntwist.errors import CommandError, Error, outcome_unknown
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Notice
@@ -153,7 +153,7 @@ class NodeSession(LocalSession):
     def ask(self, call: Call) -> Deferred[Any]:
         """Submit a call, which runs after all earlier ones.
 
-        :return: a Deferred with the result; it fails with RequestFailed. Cancelling the Deferred
+        :return: a Deferred with the result; it fails with CommandError. Cancelling the Deferred
             does not stop the call.
         """
         self.unanswered.append(Deferred())
@@ -165,7 +165,7 @@ class NodeSession(LocalSession):
         if self.unanswered:
             done = self.unanswered.popleft()
             if isinstance(result, Error):
-                self._report(done.errback, RequestFailed(result))
+                self._report(done.errback, CommandError(result))
             else:
                 self._report(done.callback, result)
 

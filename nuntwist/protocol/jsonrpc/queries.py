@@ -189,8 +189,7 @@ def _bound(name: str, given: Raw, path: tuple[str, ...] | None) -> bytes:
         raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
     text = bytes(given)
     if path and is_array(path) and text[:1] == b"[":
-        # Clients send the element in a list of one, which release 1.3.0 refuses. Given the bare
-        # element, that release would look for a field named `tags[]`, and silently find nothing.
+        # Clients send the element in a list of one.
         text = text[1:-1].strip()
     # A list or an object is not a valid bound, so do not spend time on decoding one.
     value = json.decode(text) if text[:1] not in b"[{" and is_json(text) else []

@@ -48,8 +48,7 @@ class LeftOut(Struct):
     :ivar listed: descriptions of the first ``MAX_LISTED`` of them, such as ``shop: the token``.
     :ivar existing: the number of keys that the mode ``missing`` skipped because they exist.
     :ivar ended: the number of keys that it skipped because they are ephemeral or have expired.
-    :ivar held_jobs: the number of jobs that it has stored but not scheduled, by database. Release
-        1.2.0 does not send this field, and its command line ignores it.
+    :ivar held_jobs: the number of jobs that it has stored but not scheduled, by database.
     :ivar rules: the databases that have kept their rules, which differ from those of the archive.
     """
 

@@ -461,8 +461,7 @@ class Snapshotter(NodePart):
         try:
             writer = self._storage.begin(header, added)
         except ValueError:
-            # A storage plugin written for release 1.0.0 cannot add a partition to a snapshot, so
-            # fall back to a full snapshot.
+            # The storage cannot reuse its partitions, so fall back to a full snapshot.
             return None
         await self._write(writer, view, map(partial(writer.write, number), blocks))
         return replace(size, delta_bytes=size.delta_bytes + cost)

@@ -382,7 +382,3 @@ class ElectionConformance(One):
         room.cut.clear()
         room.run(20.0)
         assert room.primary in self.leaders
-
-
-Several = ElectionConformance
-"""An alias of ``ElectionConformance``, which had this name in release 1.0.0."""

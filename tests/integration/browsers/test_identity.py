@@ -16,7 +16,7 @@ from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
 RELEASED = Path(__file__).parents[2] / "recorded/releases/1.1.0/client"
-"""The JavaScript client as a node of version 1.1.0 serves it."""
+"""The JavaScript client of version 1.1.0, whose stored users and writes must stay readable."""
 RULES = """
 auth.anonymous = "6000/hour"
 
@@ -152,7 +152,7 @@ def test_the_user_is_kept_when_node_addresses_are_added_reordered_or_removed(
     network.switch("open")
     assert visit(tab, "read", [second], host=host) == (user, 2)
     assert visit(tab, "read", [first, second], host=host) == (user, 2)
-    assert visit(tab, "read", [first], host=host, version=version) == (user, 2)
+    assert visit(tab, "read", [first], host=host) == (user, 2)
 
 
 def test_users_that_version_1_1_stored_for_different_url_lists_stay_separate(

@@ -43,7 +43,7 @@ class Site:
 
 
 def chat_rules(origin: str, address: str) -> str:
-    """Return the chat's rules, with the accounts server declared as in release 1.2.0."""
+    """Return the chat's rules, with the accounts server declared as an ordinary provider."""
     rules = (ROOT / "examples/chat/rules.toml").read_text()
     return re.sub(r"(?m)^anonymous = .*", "", rules) + (
         "[auth.providers.account]\n"

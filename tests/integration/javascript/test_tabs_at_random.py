@@ -17,7 +17,7 @@ PLANTED = {
     "lost": ("nuntwist.js", "this.onerror(error, { method, params })", "0"),
     "overtaken": ("requests.js", "queue.sort(byStamp)", "queue"),
     "dropped": ("requests.js", "session, backlog }", "session }"),
-    "excused": ("requests.js", "sent && !this.#mayRetry(request, sent)", "sent"),
+    "excused": ("requests.js", "sent && request.isUnnumbered", "sent"),
     "cache": (
         "cache.js",
         "{ key, value, version,",

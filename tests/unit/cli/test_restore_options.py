@@ -183,7 +183,7 @@ def test_a_long_list_of_skipped_credentials_is_truncated(
     assert run(*RESTORE, "--force").out.splitlines()[3] == "  and 2 more"
 
 
-@pytest.mark.parametrize("options", ["--force", "--merge", "--merge --missing"])
+@pytest.mark.parametrize("options", ["--force", "--merge"])
 def test_a_restore_is_refused_if_an_older_node_would_ignore_an_option(
     run: Run, net: Network, monkeypatch: pytest.MonkeyPatch, options: str
 ) -> None:

@@ -43,7 +43,7 @@ async function loadErrors({ db, signal }) {
   // The `function_errors` request is forwarded to the primary. Send it only if there is one,
   // because it would otherwise wait and block the other panels.
   if (!is_primary && JSON.parse(await ask(db, "cluster-state", "json")).primary) {
-    // Ignore a failure, because a primary that runs an older version does not have this method.
+    // Ignore a failure, so that the errors of this node are still shown during a failover.
     const remote = await db.request("function_errors", {}, { signal }).catch(() => null);
     errors.push(...(remote?.errors ?? []));
     lacksPrimary = !remote;

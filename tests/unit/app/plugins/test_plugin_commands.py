@@ -171,10 +171,10 @@ def test_no_method_of_the_context_exceeds_the_rights_of_a_command(
         assert site.value("hidden/1") == {}
 
 
-def test_a_command_for_release_1_2_0_works() -> None:
+def test_a_command_may_use_large_values_and_any_key() -> None:
     def run(context: Any, key: str, value: Any) -> Any:
         context.set("write-only", 1, 1_000)
-        context.set("write-only", 2, None, "true")
+        context.set("write-only", 2, None, True)
         for name in ("large/1", "large/2"):
             context.set(name, "x" * 900_000)
         sizes = {len(context.get("large/1")) for _ in range(5)}

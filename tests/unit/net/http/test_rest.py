@@ -151,7 +151,7 @@ def test_a_field_that_a_write_does_not_use_is_refused(api: Api, kind: str, unuse
             assert (status, error["data"]["kind"]) == (400, "invalid")
             assert f"`{kind}` takes no `{name}`" in error["message"] == problem["detail"]
     assert api("GET", "keys/k")[1] == 1
-    # Clients of version 1.0.0 send every option, even those that are turned off.
+    # A client may send every option, even those that are turned off.
     off = {"ttl_ms": None, "ephemeral": False, "keep_ttl": False}
     assert post(api, "transaction", operations=[{"op": kind, **write, **off}])[0] == 200
 

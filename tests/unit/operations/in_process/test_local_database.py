@@ -8,14 +8,13 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from nuntwist import NodeConfig, NodeService, client
-from nuntwist.errors import RequestFailed
 from nuntwist.operations.in_process import local_requests
 from nuntwist.testing import HeapClock
 from tests.support.memory_nodes.plugins import Commands, Validator, node_with, result, set_with
 
 
 def kind_of(clock: HeapClock, request: Deferred[Any], seconds: float = 0.1) -> str:
-    with pytest.raises(RequestFailed) as failed:
+    with pytest.raises(client.NuntwistError) as failed:
         result(clock, request, seconds)
     return failed.value.kind
 
@@ -37,7 +36,8 @@ def test_requests_run_in_order_on_any_member(on_primary: bool) -> None:
         db.create("other"),
     ]
     version, _, *others = result(clock, gatherResults(requests))
-    assert others == [{"y": "é", "z": [1]}, 2, [3], None, "none", "1", False]
+    assert others.pop(2).values == [3]
+    assert others == [{"y": "é", "z": [1]}, 2, None, "none", "1", False]
     assert kind_of(clock, db.set("t", 2, if_version=version)) == "conflict"
     assert kind_of(clock, db.set("t", "bad")) == "invalid"
     listed = result(clock, db.request("get", pattern="*"))["entries"]
@@ -53,7 +53,8 @@ def test_wrong_requests_fail_with_their_kind() -> None:
     assert kind_of(clock, node.database("e").get("a")) == "not_found"
     assert kind_of(clock, node.database("e").create("two words")) == "invalid"
     assert kind_of(clock, db.set("a b", 1)) == "invalid"
-    assert kind_of(clock, db.set("a", 1, ttl=5)) == "invalid"
+    with pytest.raises(TypeError, match="ttl"):
+        result(clock, db.set("a", 1, ttl=5))
     assert kind_of(clock, db.set("$$token", "x")) == "forbidden"
     assert kind_of(clock, db.set("a", "x" * (1 << 20))) == "too_large"
     assert kind_of(clock, db.request("watch", patterns=["*"])) == "invalid"
@@ -78,36 +79,35 @@ def test_the_local_database_supports_the_calls_of_the_python_client() -> None:
         with pytest.raises(client.Conflict) as conflict:
             await db.set("n", 1, if_exists=False)
         assert conflict.value.data["value"] == 6
-        with pytest.raises(RequestFailed, match="no functions"):
+        with pytest.raises(client.NuntwistError, match="no functions"):
             await db.call("missing")
 
     result(node.clock, Deferred.fromCoroutine(use()))
 
 
-def test_code_for_release_1_2_0_works_unless_it_loses_a_condition() -> None:
+def test_arguments_are_those_of_the_client_but_any_key_is_literal() -> None:
     node = node_with()
     node.admin("use-db d tok", "set odd/* 7")
     db: Any = node.database("d")
 
     async def use() -> None:
-        with pytest.raises(RequestFailed, match="if_version"):
+        with pytest.raises(client.NuntwistError, match="if_version"):
             await db.set("a", 1, if_version=None)
-        with pytest.raises(RequestFailed, match="if_version"):
+        with pytest.raises(client.NuntwistError, match="if_version"):
             await db.transaction([{"op": "remove", "key": "a", "if_version": None}])
         await db.set("a", {None: 1, True: None}, ttl_ms=None)
-        await db.merge(key="a", value={"b": 2})
+        await db.merge("a", {"b": 2})
         await db.transaction([{"key": "t", "value": 1}])
         assert await db.get("a") == {"null": 1, "true": None, "b": 2}
         assert await db.get("odd/*") == 7
         await db.remove("odd/*")
         assert await db.get("odd/*", default=0) == 0
-        with pytest.raises(RequestFailed) as failed:
+        with pytest.raises(client.NuntwistError) as failed:
             await db.transaction(
                 [{"key": "u", "value": 1}, {"key": "t", "op": "check", "if_exists": False}]
             )
-        assert (failed.value.kind, failed.value.error.index) == ("conflict", 1)
-        assert failed.value.message.decode() == str(failed.value)
-        with pytest.raises(RequestFailed, match="by"):
+        assert (failed.value.kind, failed.value.data["index"]) == ("conflict", 1)
+        with pytest.raises(client.NuntwistError, match="by"):
             await db.increment("n", 1.5)
         with pytest.raises(ValueError, match="JSON"):
             await db.set("a", float("nan"))
