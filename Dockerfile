@@ -7,16 +7,6 @@ RUN /opt/nuntwist/bin/pip install --no-cache-dir --constraint /source/constraint
 # Twisted keeps a list of its plugins beside them, where the user below may not write.
 RUN /opt/nuntwist/bin/twistd --help > /dev/null
 
-# The accounts server, which deploy/caddy/compose.yaml builds with this target.
-FROM python:3.11-slim AS accounts
-RUN install --directory --owner=nobody --mode=700 /data
-COPY --from=build /opt/nuntwist /opt/nuntwist
-ENV PATH=/opt/nuntwist/bin:$PATH ACCOUNTS_DATA=/data ACCOUNTS_ADDRESS=0.0.0.0:3020 PYTHONUNBUFFERED=1
-USER nobody
-STOPSIGNAL SIGINT
-CMD ["nun-db", "accounts"]
-
-# The node is the last stage, so it is the default target.
 FROM python:3.11-slim
 RUN useradd --uid 3012 --user-group --no-create-home --home-dir /data --shell /usr/sbin/nologin nuntwist \
     && install --directory --owner=nuntwist --group=nuntwist --mode=700 /data

@@ -57,14 +57,6 @@ def test_the_examples_lock_this_release() -> None:
     assert {locked(example)[OWN_PACKAGE]["version"] for example in EXAMPLES} == {__version__}
 
 
-def test_the_game_is_tested_with_the_versions_that_it_locks() -> None:
-    """The tests build the game with the root's npm packages, which saves an installation."""
-    tested = locked(ROOT)
-    for path, package in locked(ROOT / "examples/tic-tac-toe").items():
-        if path not in ("", OWN_PACKAGE):
-            assert package["version"] == tested[path]["version"], path
-
-
 def applies(requirement: Requirement) -> bool:
     return requirement.marker is None or requirement.marker.evaluate()
 

@@ -2,7 +2,7 @@
 
 ``command`` copies ``templates/``, and fills in the domain and the database. Each template must also
 work unmodified, because some are used directly: the operator of a node without an application
-installs the units in ``templates/systemd``, and Docker Compose mounts the Caddyfile.
+installs the units in ``templates/systemd``.
 
 The units and scripts start ``nun-db`` through ``launch``. ``restore`` rebuilds a lost server.
 """

@@ -11,12 +11,10 @@ from pathlib import Path
 
 import httpx
 import pytest
-import yaml
 
 from nuntwist.cli.app.init import TEMPLATES
 from nuntwist.cli.domain.command import TEMPLATES as FILES
 from nuntwist.client import Admin, connect
-from nuntwist.config import make_config
 from tests.support.browsers.domain import caddy
 from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
@@ -107,17 +105,6 @@ def test_the_node_sees_the_real_client_address_despite_a_forged_header(
     assert web.get("/v1/db/app/keys/a", headers=forged).status_code == 401
     admin = Admin(f"http://{node.variables['NUN_HTTP_ADDR']}", USER, PASSWORD)
     assert admin.refusals()[0]["address"] == "127.0.0.9"
-
-
-def test_compose_publishes_only_caddy() -> None:
-    compose = yaml.safe_load((ROOT / "deploy/caddy/compose.yaml").read_text())
-    assert [name for name, service in compose["services"].items() if "ports" in service] == [
-        "caddy"
-    ]
-    environment = compose["services"]["node"]["environment"]
-    make_config({}, CREDENTIALS | environment)
-    subnet = compose["networks"]["default"]["ipam"]["config"][0]["subnet"]
-    assert environment["NUN_TRUSTED_PROXIES"] == subnet
 
 
 def test_the_recipe_for_tls_without_caddy_serves_everything(tmp_path: Path) -> None:

@@ -1,13 +1,12 @@
-"""The npm package, packed and installed in a copy of ``examples/tic-tac-toe``.
+"""The npm package, packed and installed in a project from the React template.
 
 All tests share that one installation. They cover the hooks for React, the collection for
-TanStack DB, the examples of the guide, and the game itself.
+TanStack DB, and the examples of the guide.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -17,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from nuntwist.cli.app.types import write_types
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.documents import ROOT, blocks
-from tests.support.npm import BUILT, add_nuntwist, link_packages, run
+from tests.support.npm import add_nuntwist, link_packages, run
+from tests.support.processes.command_line import nun_db
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
 from tests.support.processes.spending import spending_node
@@ -75,6 +74,25 @@ const parts = [element(Board), element(Summary, { selected: "cards/1" }), elemen
 createRoot(document.getElementById("root")).render(element(StrictMode, null, ...parts));
 </script>
 """
+PRESENCE_PAGE = """
+<link rel="icon" href="data:,">
+<div id="root"></div>
+<script type="module">
+import { connect } from "nuntwist";
+import { useWatch } from "nuntwist/react";
+import { createElement as element, StrictMode, useEffect } from "react";
+import { createRoot } from "react-dom/client";
+const db = connect({ url: "URL", database: "board", token: "board-token" });
+function People() {
+  useEffect(() => {
+    db.set(`present/${db.id}`, true, { ephemeral: true });
+    return () => void db.remove(`present/${db.id}`);
+  }, []);
+  return `${useWatch(db, "present/*", { count: true }).data} present`;
+}
+createRoot(document.getElementById("root")).render(element(StrictMode, null, element(People)));
+</script>
+"""
 CACHED_PAGE = """
 <link rel="icon" href="data:,">
 <script type="module">
@@ -122,15 +140,12 @@ def url_of(node: Process) -> str:
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the example with the packed package instead of the directory in its package.json."""
-    project = tmp_path_factory.mktemp("package") / "tic-tac-toe"
-    shutil.copytree(ROOT / "examples" / "tic-tac-toe", project, ignore=BUILT)
+    """Create and build a project with the packed package."""
+    project = tmp_path_factory.mktemp("package") / "project"
+    assert nun_db("init", "--template", "react", str(project)).returncode == 0
     link_packages(project)
     packed = add_nuntwist(project)
     assert f"npm install ./{packed}" in (ROOT / "docs/guide/react.md").read_text()
-    committed = (project / "schema.d.ts").read_text()
-    write_types(project)
-    assert (project / "schema.d.ts").read_text() == committed, "run nun-db types on the example"
     run(project, "npm", "run", "build")
     return project
 
@@ -139,7 +154,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def react(request: pytest.FixtureRequest, project: Path) -> Path:
     """A directory, named after a major version of React, whose scripts import that version.
 
-    18 is the oldest version that the hooks support. The example has the newest one.
+    18 is the oldest version that the hooks support. The template has the newest one.
     """
     directory = project / str(request.param)
     directory.mkdir()
@@ -158,7 +173,6 @@ def started(directory: Path, **variables: str) -> Iterator[Process]:
     with Process(directory, variables=variables) as node:
         for name in ("board", "limited"):
             node.create(name, f"{name}-token")
-        create_with_rules(node, "app", (ROOT / "examples/tic-tac-toe/rules.toml").read_text())
         create_with_rules(node, "rooms", ROOMS)
         node.admin("use-db limited limited-token", "set-permissions all rwixl shown/*|rl fixed/*")
         yield node
@@ -183,13 +197,12 @@ def guide(project: Path, node: Process) -> Path:
 
 
 @pytest.fixture
-def dev_server(project: Path, node: Process, guide: Path) -> Iterator[str]:
-    """The address of Vite's dev server, which serves the game, and the guide below ``/guide/``."""
+def dev_server(project: Path, guide: Path) -> Iterator[str]:
+    """The address of Vite's dev server, which serves the guide below ``/guide/``."""
     (port,) = free_ports(1)
     command = ["node_modules/.bin/vite", "--host", "127.0.0.1", "--port", str(port), "--strictPort"]
-    variables = os.environ | {"NUN_URL": url_of(node)}
     with subprocess.Popen(
-        command, cwd=project, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        command, cwd=project, stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as vite:
         try:
             assert vite.stdout is not None
@@ -298,9 +311,7 @@ def test_the_guides_connection_does_nothing_on_a_server(guide: Path) -> None:
     assert run(guide, "node", "--input-type=module", "--eval", script, NO_COLOR="1") == "null\n"
 
 
-def test_the_guide_and_the_game_run_on_the_dev_server(
-    node: Process, dev_server: str, open_page: Open
-) -> None:
+def test_the_guide_runs_on_the_dev_server(node: Process, dev_server: str, open_page: Open) -> None:
     (rules,) = blocks(ROOT / "docs/guide/react.md", "toml")
     create_with_rules(node, "shopping", rules)
     page = open_page(f"{dev_server}/guide/")
@@ -310,12 +321,17 @@ def test_the_guide_and_the_game_run_on_the_dev_server(
     page.get_by_role("button", name="Ann has bought milk").click()
     expect(page.locator("#root")).to_have_text("online: 0 of 0 cards.")
 
-    # Also test the game on the dev server, the only place where React's StrictMode runs each effect
-    # twice.
-    page = open_page(f"{dev_server}/?room=dev")
-    expect(page.locator("footer")).to_contain_text("1 watching")
-    page.get_by_role("button", name="Play as X").click()
-    expect(page.get_by_role("status")).to_have_text("Your turn")
+
+def test_presence_from_an_effect_lasts_until_its_tab_is_closed(
+    project: Path, node: Process, dev_server: str, open_page: Open
+) -> None:
+    """On the dev server, React's StrictMode sets the key, removes it and sets it again."""
+    (project / "presence.html").write_text(PRESENCE_PAGE.replace("URL", url_of(node)))
+    staying = open_page(f"{dev_server}/presence.html")
+    leaving = open_page(f"{dev_server}/presence.html")
+    expect(staying.locator("#root")).to_have_text("2 present")
+    leaving.close()
+    expect(staying.locator("#root")).to_have_text("1 present")
 
 
 def test_the_cache_is_loaded_on_the_dev_server_and_in_a_build(
@@ -333,58 +349,3 @@ def test_the_cache_is_loaded_on_the_dev_server_and_in_a_build(
     )
     for url in (f"{dev_server}/cached/", f"{url_of(node)}/cached/"):
         expect(open_page(url).locator("body")).to_have_text("from the cache")
-
-
-def cell(page: Page, number: int) -> Any:
-    return page.get_by_role("button", name=f"Cell {number}:")
-
-
-def expect_board(page: Page, marks: str) -> None:
-    """Wait until the page shows these nine marks; a dot stands for an empty cell."""
-    for number, mark in enumerate(marks, 1):
-        label = f"Cell {number}: {'empty' if mark == '.' else mark}"
-        expect(cell(page, number)).to_have_accessible_name(label)
-
-
-def test_two_players_play_a_game_while_a_third_user_watches(node: Process, open_page: Open) -> None:
-    ann, ben, spectator = (open_page(url_of(node)) for _ in range(3))
-    spectator.set_viewport_size({"width": 320, "height": 640})
-    ann.get_by_role("button", name="Play as X").click()
-    ben.get_by_role("button", name="Play as O").click()
-    expect(spectator.locator("footer")).to_contain_text("1 watching")
-    expect(ben.get_by_role("status")).to_have_text("X is thinking")
-    for page in (ben, spectator):
-        expect(cell(page, 1)).to_be_disabled()
-    for page, number in ((ann, 5), (ben, 2), (ann, 1), (ben, 3), (ann, 9)):
-        cell(page, number).click()
-    for page, headline in ((ann, "You win!"), (ben, "X wins"), (spectator, "X wins")):
-        expect(page.get_by_role("status")).to_have_text(headline)
-        expect_board(page, "XOO.X...X")
-    assert spectator.evaluate("document.documentElement.scrollWidth") <= 320
-
-    ann.get_by_role("button", name="Play again").click()
-    expect(ben.get_by_role("status")).to_have_text("Your turn")
-    ben.close()
-    spectator.get_by_role("button", name="Play as O").click()
-    cell(spectator, 7).click()
-    expect_board(ann, "......O..")
-
-
-def test_a_late_move_does_not_overwrite_another(node: Process, open_page: Open) -> None:
-    page = open_page(f"{url_of(node)}/?room=late")
-    page.get_by_role("button", name="Play as X").click()
-    expect(cell(page, 1)).to_be_enabled()
-    # Write two moves with a synchronous request, which blocks the page. The page then makes its own
-    # move before it has seen them.
-    page.evaluate("""() => {
-        const request = new XMLHttpRequest();
-        request.open("PUT", "/v1/db/app/keys/games/late/game", false);
-        request.setRequestHeader("Authorization", "Bearer app-token");
-        const cells = [null, null, null, null, "X", null, null, null, "O"];
-        request.send(JSON.stringify({ round: 1, turn: "X", cells }));
-        document.querySelector(".board button:last-child").click();
-    }""")
-    expect(page.get_by_role("alert")).to_have_text("This cell is taken.")
-    expect_board(page, "....X...O")
-    cell(page, 2).click()
-    expect_board(open_page(page.url), ".X..X...O")

@@ -28,7 +28,6 @@ nun-db() {{ {shlex.join(NUN_DB)} "$@"; }}
 docker() {{
     case $1 in
         exec) "${{@:3}}";;
-        compose) "${{@:5}}";;
         cp) cp -r "${{2#*:}}" "$3";;
     esac
 }}
@@ -55,7 +54,6 @@ NEED_THE_NODE = [
     STAGE,
     documented("container.md", "docker cp"),
     documented("deploy.md", "nun-db backup"),
-    documented("domain.md", "nun-db backup"),
     documented("durability.md", "nun-db backup").splitlines()[0].replace("all.", "all-$$."),
     of_unit("nuntwist-backup.service"),
 ]
