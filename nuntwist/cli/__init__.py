@@ -46,46 +46,59 @@ from nuntwist.errors import NuntwistError, require_unix
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
-_SUBCOMMANDS: Final = {
-    "init": ("app.init:init", "Create an application"),
-    "dev": ("app.dev:dev", "Run an application, and reload it on changes"),
-    "serve": ("serve.command:serve", "Run an application in production, on one port"),
-    "apply": ("app.apply:apply", "Store the rules of an application"),
-    "domain": ("domain.command:domain", "Write the files that put an application on a domain"),
-    "start": ("start:start", "Run a node"),
-    "accounts": ("accounts.command:accounts", "Run the accounts server"),
-    "status": ("admin:status", "Show the members of the replica set"),
-    "create-db": ("exec:create_db", "Create a database"),
-    "dbs": ("admin:list_databases", "List the databases"),
-    "drop-db": ("admin:drop_database", "Remove a database"),
-    "rules": ("admin:rules", "Set, print or test the rules for visitors"),
-    "jobs": ("app.jobs:jobs", "List, retry or discard the jobs of an application"),
-    "link": ("links:link", "Link a database to another site"),
-    "conflicts": ("links:conflicts", "List the conflicts of a linked database"),
-    "types": ("app.types:types", "Write the TypeScript types of an application"),
-    "pack": ("app.pack:pack", "Write the npm package to a file"),
-    "get": ("keys:get", "Print the value of a key"),
-    "set": ("keys:set_key", "Set a key to a JSON value"),
-    "rm": ("keys:remove", "Remove a key, or the keys of a pattern"),
-    "ls": ("keys:list_keys", "List keys with their values"),
-    "watch": ("keys:watch", "Print keys, then follow their changes"),
-    "call": ("keys:call", "Call a server function"),
-    "publish": ("keys:publish", "Send a message to listening clients"),
-    "files": ("files:files", "Upload, download or purge files"),
-    "exec": ("exec:run_commands", "Run classic commands"),
-    "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
-    "backup": ("backup:backup", "Copy databases of a node into a file"),
-    "restore": ("backup:restore", "Restore a backup into a node, or verify it"),
-    "backup-app": ("app.backup:backup_app", "Copy the keys, files and accounts of serve"),
-    "restore-app": ("app.backup:restore_app", "Restore the keys, files and accounts of serve"),
-    "restore-server": ("domain.restore:restore_server", "Rebuild a server from its backups"),
-    "export": ("backup:export", "Write a database as JSON Lines"),
-    "import": ("import_data:import_data", "Import JSON Lines, Firebase or another server"),
-    "oplog": ("oplog:oplog", "Read, check or repair the log of a node"),
-    "completion": ("completion", "Print the shell completion script"),
-    "help": ("help", "Explain a subcommand"),
+_BY_TASK: Final = {
+    "Build an application": {
+        "init": ("app.init:init", "Create an application"),
+        "dev": ("app.dev:dev", "Run an application, and reload it on changes"),
+        "types": ("app.types:types", "Write the TypeScript types of an application"),
+        "pack": ("app.pack:pack", "Write the npm package to a file"),
+    },
+    "Deploy an application": {
+        "serve": ("serve.command:serve", "Run an application in production, on one port"),
+        "domain": ("domain.command:domain", "Write the files that put an application on a domain"),
+        "apply": ("app.apply:apply", "Store the rules of an application"),
+        "accounts": ("accounts.command:accounts", "Run the accounts server"),
+        "jobs": ("app.jobs:jobs", "List, retry or discard the jobs of an application"),
+    },
+    "Read and write data": {
+        "get": ("keys:get", "Print the value of a key"),
+        "set": ("keys:set_key", "Set a key to a JSON value"),
+        "rm": ("keys:remove", "Remove a key, or the keys of a pattern"),
+        "ls": ("keys:list_keys", "List keys with their values"),
+        "watch": ("keys:watch", "Print keys, then follow their changes"),
+        "call": ("keys:call", "Call a server function"),
+        "publish": ("keys:publish", "Send a message to listening clients"),
+        "files": ("files:files", "Upload, download or purge files"),
+        "exec": ("exec:run_commands", "Run classic commands"),
+    },
+    "Manage nodes and databases": {
+        "start": ("start:start", "Run a node"),
+        "status": ("admin:status", "Show the members of the replica set"),
+        "create-db": ("exec:create_db", "Create a database"),
+        "dbs": ("admin:list_databases", "List the databases"),
+        "drop-db": ("admin:drop_database", "Remove a database"),
+        "rules": ("admin:rules", "Set, print or test the rules for visitors"),
+        "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
+        "link": ("links:link", "Link a database to another site"),
+        "conflicts": ("links:conflicts", "List the conflicts of a linked database"),
+    },
+    "Back up, move and repair data": {
+        "backup": ("backup:backup", "Copy databases of a node into a file"),
+        "restore": ("backup:restore", "Restore a backup into a node, or verify it"),
+        "backup-app": ("app.backup:backup_app", "Copy the keys, files and accounts of serve"),
+        "restore-app": ("app.backup:restore_app", "Restore the keys, files and accounts of serve"),
+        "restore-server": ("domain.restore:restore_server", "Rebuild a server from its backups"),
+        "export": ("backup:export", "Write a database as JSON Lines"),
+        "import": ("import_data:import_data", "Import JSON Lines, Firebase or another server"),
+        "oplog": ("oplog:oplog", "Read, check or repair the log of a node"),
+    },
+    "Get help": {
+        "help": ("help", "Explain a subcommand"),
+        "completion": ("completion", "Print the shell completion script"),
+    },
 }
-"""For each subcommand: its location (module:function) and its summary in ``--help``."""
+"""The sections of ``--help``. Each subcommand has its location (module:function) and a summary."""
+_SUBCOMMANDS: Final = {name: row for section in _BY_TASK.values() for name, row in section.items()}
 _NEED_UNIX: Final = (
     "start",
     "accounts.command",
@@ -98,6 +111,12 @@ _NEED_UNIX: Final = (
     "domain.restore",
 )
 """The modules that import the node's file handling, which works only on Unix."""
+_EPILOG: Final = """
+A failure prints one sentence on standard error and exits with status 1. The exceptions are exec,
+signing-keys and, in a script, create-db: they print Response "..." and exit with 0 for any
+response, unless the node rejects the user and password. Prefer NUN_PWD to --pwd, because other
+users can see options in the process list.
+"""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"
 """The environment variable that a shell's completion script sets to request completions."""
 
@@ -117,9 +136,14 @@ class _Subcommands(click.Group):
         command: click.Command = getattr(import_module(f"nuntwist.cli.{module}"), function)
         return command
 
-    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in _SUBCOMMANDS.items()])
+    def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        # A new user needs the subcommands first, and click would list them after the options.
+        width = max(map(len, _SUBCOMMANDS))
+        for task, section in _BY_TASK.items():
+            rows = [(name.ljust(width), summary) for name, (_, summary) in section.items()]
+            with formatter.section(task):
+                formatter.write_dl(rows)
+        click.Command.format_options(self, context, formatter)
 
     def shell_complete(self, context: click.Context, incomplete: str) -> list[CompletionItem]:
         # Group.shell_complete would import every subcommand, which is slow.
@@ -130,7 +154,9 @@ class _Subcommands(click.Group):
         return [*(CompletionItem(name, help=_SUBCOMMANDS[name][1]) for name in names), *options]
 
 
-@click.group(cls=_Subcommands, no_args_is_help=False, context_settings={"show_default": True})
+@click.group(
+    cls=_Subcommands, epilog=_EPILOG, no_args_is_help=False, context_settings={"show_default": True}
+)
 @click.option("--user", "-u", help="Name of the admin  [NUN_USER; default: nun]")
 @click.option("--pwd", "-p", help="Password of the admin  [NUN_PWD; default: nun-pwd]")
 @click.option(
@@ -159,12 +185,9 @@ def nun_db(
     timeout: float,
     strict: bool,
 ) -> None:
-    """Run a node, read and write its keys, move its data, or repair its log.
+    """Build and run applications on nuntwist, a real-time database.
 
-    A failure prints one sentence on standard error and exits with status 1. The exceptions are
-    exec, signing-keys and, in a script, create-db: they print Response "..." and exit with 0 for
-    any response, unless the node rejects the user and password. Prefer NUN_PWD to --pwd, because
-    other users can see options in the process list.
+    To begin, run "nun-db init my-app", and then "nun-db dev my-app".
     """
     from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode
 

@@ -250,6 +250,12 @@ def test_the_help_subcommand_and_the_help_option_print_the_same_text(run: Run, t
     assert run(*topic.split(), "--help") == explained
 
 
+def test_help_begins_with_what_a_new_user_needs(run: Run) -> None:
+    out = run("help").out
+    parts = ["nun-db init", "Build an application:\n  init ", "Read and write data:", "Options:"]
+    assert sorted(parts, key=out.index) == parts
+
+
 def test_help_lists_all_options_and_subcommands(run: Run) -> None:
     out = run("help").out
     assert run("--help").out == out
