@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from nuntwist.base.settings import SETTINGS
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.call import Needs
-from nuntwist.protocol.classic.commands import TABLE, Command
+from nuntwist.protocol.classic.commands import TABLE, ClassicCommand
+from nuntwist.settings import SETTINGS
 from nuntwist.testing import MemoryNode
 
 REGISTRY = MemoryNode().node.registry
@@ -39,7 +39,7 @@ def code(names: Iterable[str | None], between: str = ", ") -> str:
     return between.join(f"`{name}`" for name in names if name)
 
 
-def command_row(command: Command) -> str:
+def command_row(command: ClassicCommand) -> str:
     text = command.help
     operation = REGISTRY.operations[command.operation]
     right = KINDS[command.kind].right if command.kind else operation.right
@@ -58,7 +58,7 @@ def commands() -> Iterator[str]:
         Needs.ADMIN | Needs.DATABASE: "For admins, with a database",
         Needs.ADMIN: "For admins",
     }
-    groups: dict[str, list[Command]] = {title: [] for title in titles.values()}
+    groups: dict[str, list[ClassicCommand]] = {title: [] for title in titles.values()}
     for command in TABLE:
         needs = REGISTRY.operations[command.operation].needs
         title = "Between nodes, and for admins" if command.cluster else titles[needs]

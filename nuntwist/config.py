@@ -20,8 +20,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from nuntwist.base.addresses import PROXIED, UNIX, has_tls, is_elsewhere, is_local, is_unix
-from nuntwist.base.settings import SETTINGS, WELL_KNOWN, Setting, Settings
 from nuntwist.errors import ConfigError
+from nuntwist.settings import SETTINGS, WELL_KNOWN, Setting, Settings
 
 __all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config"]
 

@@ -22,7 +22,7 @@ from nuntwist.operations.plugin_types import (
     ProposedWrite,
     Refused,
 )
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.kinds import StorageSetup

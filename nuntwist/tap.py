@@ -38,11 +38,11 @@ from twisted.python.components import Componentized
 from twisted.python.logfile import LogFile
 
 from nuntwist import __version__
-from nuntwist.base.settings import Setting
 from nuntwist.config import SETTINGS, NodeConfig, every_interface, make_config
 from nuntwist.errors import StartError, require_unix
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.python_logging import capture_python_logging
+from nuntwist.settings import Setting
 
 PID_FILE = "twistd.pid"
 """The default name of twistd's pid file."""

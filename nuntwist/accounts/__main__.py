@@ -8,7 +8,7 @@ import socket
 import sys
 import threading
 
-from nuntwist.accounts.config import StartError
+from nuntwist.accounts.config import AccountsStartError
 from nuntwist.accounts.server import serve
 
 CHANNEL = 3
@@ -32,7 +32,7 @@ if __name__ == "__main__":
     threading.Thread(target=_exit_with_node, daemon=True).start()
     try:
         serve(_report_ready, socket.socket(fileno=LISTENER))
-    except StartError as error:
+    except AccountsStartError as error:
         sys.exit(str(error))
     # All requests have finished, and unloading Django would only prolong a deployment.
     os._exit(0)

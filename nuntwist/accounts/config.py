@@ -38,7 +38,7 @@ VARIABLES = (
 )
 
 
-class StartError(NuntwistError):
+class AccountsStartError(NuntwistError):
     """The accounts server cannot start; the message is one sentence for the operator."""
 
 
@@ -77,12 +77,14 @@ def read(environ: Mapping[str, str]) -> Config:
     """
     for name in environ:
         if name.startswith("ACCOUNTS_") and name not in VARIABLES:
-            raise StartError(f"{name} is not a setting; the settings are {', '.join(VARIABLES)}.")
+            raise AccountsStartError(
+                f"{name} is not a setting; the settings are {', '.join(VARIABLES)}."
+            )
     given = {name: value for name, value in environ.items() if value}
     origin, host = _origin(given)
     node_url = given.get("ACCOUNTS_NODE", "http://127.0.0.1:3013").rstrip("/")
     if _url(node_url, "http", "https") is None:
-        raise StartError("ACCOUNTS_NODE must be a URL, such as http://127.0.0.1:3013.")
+        raise AccountsStartError("ACCOUNTS_NODE must be a URL, such as http://127.0.0.1:3013.")
     return Config(
         origin=origin,
         host=host,
@@ -117,15 +119,17 @@ def open_data(directory: Path) -> str:
             draft.replace(path)
         secret = path.read_text(errors="replace")
     except OSError as error:
-        raise StartError(f"Cannot use {directory} as ACCOUNTS_DATA: {error.strerror}.") from None
+        raise AccountsStartError(
+            f"Cannot use {directory} as ACCOUNTS_DATA: {error.strerror}."
+        ) from None
     if not secret:
-        raise StartError(f"{path} is empty; restore it from a backup.")
+        raise AccountsStartError(f"{path} is empty; restore it from a backup.")
     return secret
 
 
 def _required(given: Mapping[str, str], name: str, meaning: str) -> str:
     if name not in given:
-        raise StartError(f"Set {name} to {meaning}.")
+        raise AccountsStartError(f"Set {name} to {meaning}.")
     return given[name]
 
 
@@ -145,7 +149,7 @@ def _origin(given: Mapping[str, str]) -> tuple[str, str]:
     origin = _required(given, "ACCOUNTS_ORIGIN", meaning).rstrip("/")
     url = _url(origin, "http", "https")
     if url is None or origin != f"{url.scheme}://{url.netloc}" or "@" in origin:
-        raise StartError(f"ACCOUNTS_ORIGIN must be {meaning}.")
+        raise AccountsStartError(f"ACCOUNTS_ORIGIN must be {meaning}.")
     host = url.hostname or ""
     return origin, f"[{host}]" if ":" in host else host
 
@@ -164,7 +168,7 @@ def _mail(given: Mapping[str, str]) -> SplitResult | None:
     text = _required(given, "ACCOUNTS_MAIL", meaning)
     url = _url(text, *MAIL_PORTS)
     if url is None and text != "print":
-        raise StartError(f"ACCOUNTS_MAIL must be {meaning}.")
+        raise AccountsStartError(f"ACCOUNTS_MAIL must be {meaning}.")
     return url
 
 
@@ -183,5 +187,5 @@ def _clients(given: Mapping[str, str]) -> dict[str, dict[str, str]]:
 def _count(given: Mapping[str, str], name: str, default: int, *, least: int) -> int:
     text = given.get(name, str(default))
     if not text.isdecimal() or int(text) < least:
-        raise StartError(f"{name} must be a whole number of at least {least}.")
+        raise AccountsStartError(f"{name} must be a whole number of at least {least}.")
     return int(text)

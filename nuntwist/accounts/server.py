@@ -18,7 +18,7 @@ from django.core.wsgi import get_wsgi_application
 from django.db import DatabaseError
 from waitress.server import create_server
 
-from nuntwist.accounts.config import THREADS, StartError
+from nuntwist.accounts.config import THREADS, AccountsStartError
 
 CLEAN_SECONDS = 60
 _logger = logging.getLogger(__name__)
@@ -38,7 +38,9 @@ def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -
     try:
         call_command("migrate", verbosity=0)
     except DatabaseError as error:
-        raise StartError(f"Cannot use the database in {settings.CONFIG.data}: {error}.") from None
+        raise AccountsStartError(
+            f"Cannot use the database in {settings.CONFIG.data}: {error}."
+        ) from None
     # This module can be imported only after Django is set up.
     from nuntwist.accounts.guards import limit_requests
 
@@ -82,9 +84,11 @@ def _listen(application: Any, address: str, listener: socket.socket | None) -> A
             trusted_proxy_headers={"x-forwarded-for", "x-forwarded-proto"},
         )
     except OSError as error:
-        raise StartError(f"Cannot listen on {address}: {error.strerror}.") from None
+        raise AccountsStartError(f"Cannot listen on {address}: {error.strerror}.") from None
     except ValueError:
-        raise StartError("ACCOUNTS_ADDRESS must be HOST:PORT, such as 127.0.0.1:3020.") from None
+        raise AccountsStartError(
+            "ACCOUNTS_ADDRESS must be HOST:PORT, such as 127.0.0.1:3020."
+        ) from None
 
 
 def _address_of(server: Any) -> str:

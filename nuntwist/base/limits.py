@@ -87,7 +87,7 @@ def memory_growth(old: LogEntry | None, key: bytes, value: bytes | None) -> int:
     return -(KEY_MEMORY + len(key) + len(held)) if value is None else len(value) - len(held)
 
 
-class Usage:
+class DatabaseUsage:
     """The size of one database.
 
     :ivar keys: how many keys have a value, without internal keys.

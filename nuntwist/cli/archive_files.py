@@ -22,7 +22,7 @@ from typing import IO, Any, Final
 
 from nuntwist.cli.output import CliError, shown, write
 from nuntwist.storage.backups.format import MAGIC
-from nuntwist.storage.files import DiskFiles, flush_to_disk
+from nuntwist.storage.data_directory import DiskFiles, flush_to_disk
 
 STANDARD: Final = "-"
 S3: Final = "s3://"

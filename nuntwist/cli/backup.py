@@ -32,7 +32,7 @@ from nuntwist.cli.archive_files import (
     writing,
 )
 from nuntwist.cli.classic_client import (
-    Refused,
+    CommandRefused,
     RemoteNode,
     batches,
     begins_with,
@@ -44,16 +44,16 @@ from nuntwist.cli.files.backups import FileBackup, FileRestore, name_missing
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
-from nuntwist.database.files import FILE_PREFIX
+from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.database.ranges import Ranges, matched_by, union
 from nuntwist.errors import counted
 from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS, UNKNOWN_RESTORE_MODE
 from nuntwist.storage.backups.credentials import LeftOut
-from nuntwist.storage.backups.entries import is_name
-from nuntwist.storage.backups.format import DatabaseHead, Head, Reader, Writer
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
+from nuntwist.storage.backups.import_sources import line_of
 from nuntwist.storage.backups.references import References, portable_record, with_records_first
-from nuntwist.storage.backups.selection import Selection
-from nuntwist.storage.backups.sources import line_of
+from nuntwist.storage.backups.selection import RestoreSelection
+from nuntwist.storage.backups.validation import is_name
 
 INTERRUPTED: Final = "Interrupted; nothing was changed."
 AT_ONCE: Final = 4
@@ -106,8 +106,8 @@ class Contents:
     """
 
     def __init__(self, name: str) -> None:
-        self._reader = Reader(shown(name))
-        self.head: Head | None = None
+        self._reader = ArchiveReader(shown(name))
+        self.head: ArchiveHead | None = None
         self.counts: dict[str, int] = {}
         self.size = 0
         self.references = References()
@@ -127,7 +127,7 @@ class Contents:
         found: list[LogEntry] = []
         for piece in self._reader.feed(data):
             self.references.add(piece)
-            if isinstance(piece, Head):
+            if isinstance(piece, ArchiveHead):
                 self.head = piece
             elif isinstance(piece, DatabaseHead):
                 self.counts[piece.name.decode()] = 0
@@ -437,7 +437,7 @@ def restore(
             _describe(contents)
         elif new_name or ranges or missing:
             assert contents.head is not None
-            selection = Selection(
+            selection = RestoreSelection(
                 names=[name.encode() for name in names or contents.counts],
                 ranges=ranges,
                 new_name=None if new_name is None else new_name.encode(),
@@ -495,8 +495,8 @@ def _restore_mode(
 def _send_selection(
     node: RemoteNode,
     mode: str,
-    selection: Selection,
-    head: Head,
+    selection: RestoreSelection,
+    head: ArchiveHead,
     archive: IO[bytes],
     files: FileRestore,
 ) -> None:
@@ -576,7 +576,7 @@ def send(
         try:
             if references.records:
                 # Send the head first, so that the node can refuse it before any object is copied.
-                _send_pieces(node, number, Writer().begin(references.head))
+                _send_pieces(node, number, ArchiveWriter().begin(references.head))
                 used = references.used(names)
                 lost = (files or FileRestore()).send(node, number, used)
                 blocks = with_records_first(references.head, file, used, lost)
@@ -683,7 +683,7 @@ def _commit(node: RemoteNode, number: str) -> re.Match[str]:
     try:
         return node.expect(f"restore-commit {number}", _RESTORED)
     except (CliError, KeyboardInterrupt) as error:
-        if isinstance(error, Refused) and error.code == 200:
+        if isinstance(error, CommandRefused) and error.code == 200:
             raise
         reason = str(error).rstrip(".") or "Interrupted"
         unknown = "so whether the databases were restored is not known"

@@ -40,7 +40,7 @@ _OTHER_NAME: Final = (62, 64)
 """OpenSSL's verification codes for a hostname mismatch and an IP address mismatch."""
 
 
-class Refused(CliError):
+class CommandRefused(CliError):
     """The node responded with an error.
 
     :ivar code: the HTTP status.
@@ -90,7 +90,7 @@ def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
     """Return a socket that a proxy has connected to the node; None if no proxy applies."""
     # Import late, because the client is slow to import, and few machines have a proxy.
     from nuntwist.client.errors import Invalid
-    from nuntwist.client.network.proxy import MAX_RESPONSE, proxy_for
+    from nuntwist.client.proxy import MAX_RESPONSE, proxy_for
 
     try:
         proxy = proxy_for(url.geturl())
@@ -173,7 +173,7 @@ class RemoteNode:
         if code != 200:
             reason = first_line(text)
             sentence = f"{host} responded with status {code}{reason and ': '}{reason}."
-            raise Refused(sentence, code)
+            raise CommandRefused(sentence, code)
         return text
 
     def send(self, commands: str) -> str:
@@ -182,7 +182,7 @@ class RemoteNode:
         timeout = self.step_timeout
         response = self.post(f"{login};{commands}" if login else commands, timeout)
         if login and begins_with(response, INVALID_AUTH):
-            raise Refused(f"{self.host} does not accept this user and password.")
+            raise CommandRefused(f"{self.host} does not accept this user and password.")
         return response.removeprefix(LOGGED_IN) if login else response
 
     def expect(self, command: str, form: re.Pattern[str]) -> re.Match[str]:
@@ -193,10 +193,10 @@ class RemoteNode:
             raise self.refusal(response)
         return found
 
-    def refusal(self, response: str) -> Refused:
+    def refusal(self, response: str) -> CommandRefused:
         """Create the exception for an error response."""
         reason = first_line(response.removeprefix("error ")) or "an empty response"
-        return Refused(f"{self.host} refused: {reason}.")
+        return CommandRefused(f"{self.host} refused: {reason}.")
 
     def drop(self, command: str) -> None:
         """Send a command whose failure is ignored, such as one that cancels a backup."""

@@ -42,7 +42,7 @@ from nuntwist.cli.backup import (
     merge_option,
     send,
 )
-from nuntwist.cli.classic_client import Refused, RemoteNode, batches, first_line, word
+from nuntwist.cli.classic_client import CommandRefused, RemoteNode, batches, first_line, word
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, shown
 from nuntwist.cli.python_client import admin, client_errors
@@ -56,10 +56,9 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     is_secret,
 )
-from nuntwist.database.files import FILE_ID, named_file
+from nuntwist.database.file_records import FILE_ID, named_file
 from nuntwist.errors import counted
-from nuntwist.storage.backups import sources
-from nuntwist.storage.backups.entries import LARGEST, WrongEntry, entry
+from nuntwist.storage.backups import import_sources
 from nuntwist.storage.backups.firebase import (
     MAX_KEY,
     Conversion,
@@ -67,7 +66,8 @@ from nuntwist.storage.backups.firebase import (
     proposed_templates,
     read_export,
 )
-from nuntwist.storage.backups.format import DatabaseHead, Head, archive_of
+from nuntwist.storage.backups.format import ArchiveHead, DatabaseHead, archive_of
+from nuntwist.storage.backups.validation import LARGEST, WrongEntry, entry
 
 COST: Final = 14
 """The scrypt cost (log2 of N) for hashing tokens. A node uses the same cost."""
@@ -215,13 +215,15 @@ def _restore(
 
     def prepared(name: bytes, entries: Iterable[LogEntry]) -> Iterable[LogEntry]:
         new = None if token is None or name == ADMIN_NAME else token.encode()
-        found = sources.secured(
+        found = import_sources.secured(
             entries, new, lambda secret: hash_secret(secret, os.urandom(16), COST)
         )
-        return found if mode == "merge" else sources.with_token(name, found)
+        return found if mode == "merge" else import_sources.with_token(name, found)
 
     created = datetime.now(UTC).isoformat(timespec="seconds")
-    head = Head(created, 0, f"nun-db {__version__}", tuple(database for database, _ in databases))
+    head = ArchiveHead(
+        created, 0, f"nun-db {__version__}", tuple(database for database, _ in databases)
+    )
     pieces = archive_of(head, [prepared(database.name, entries) for database, entries in databases])
     with tempfile.TemporaryFile() as file:
         with file_errors("a temporary file"):
@@ -234,9 +236,13 @@ def _restore(
 def _lines(name: str, opened: ExitStack) -> Iterator[LogEntry]:
     file = opened.enter_context(reading(name))
     try:
-        yield from sources.read_lines(iter(lambda: file.readline(sources.LONGEST + 1), b""))
-    except sources.WrongLine as error:
-        raise sources.WrongLine(f"{_shown_file(name)}, {error}; nothing was changed") from None
+        yield from import_sources.read_lines(
+            iter(lambda: file.readline(import_sources.LONGEST + 1), b"")
+        )
+    except import_sources.WrongLine as error:
+        raise import_sources.WrongLine(
+            f"{_shown_file(name)}, {error}; nothing was changed"
+        ) from None
 
 
 def _shown_file(name: str) -> str:
@@ -330,12 +336,16 @@ class _Firebase:
 
 def _of_directory(directory: str, names: list[str], strategy: str | None) -> list[Database]:
     listing = os.listdir(directory)
-    found = sources.databases_in(listing)
+    found = import_sources.databases_in(listing)
     missing = [name for name in names if name not in found]
     if missing or not found:
         what = f"database {missing[0]}" if missing else "databases"
         raise CliError(f"{shown(directory)} has no {what} of a NunDB.")
-    old = [name for name in sources.databases_in(listing, sources.OLD) if name not in found]
+    old = [
+        name
+        for name in import_sources.databases_in(listing, import_sources.OLD)
+        if name not in found
+    ]
     if old:
         raise CliError(
             f"{shown(directory)} has a database of an early NunDB, {shown(old[0])}:"
@@ -349,13 +359,15 @@ def _of_directory(directory: str, names: list[str], strategy: str | None) -> lis
 def _database(directory: str, name: str, strategy: str | None) -> Database:
     word(name, "--db")
     path = os.path.join(directory, name)
-    keys, values = (Path(path + ending).read_bytes() for ending in (sources.KEYS, sources.VALUES))
-    entries = sources.entries_in(name, keys, values)
+    keys, values = (
+        Path(path + ending).read_bytes() for ending in (import_sources.KEYS, import_sources.VALUES)
+    )
+    entries = import_sources.entries_in(name, keys, values)
     if name.encode() == ADMIN_NAME:
-        return _named(name, None, sources.of_admin(entries))
-    meta = Path(path + sources.META)
+        return _named(name, None, import_sources.of_admin(entries))
+    meta = Path(path + import_sources.META)
     if strategy is None and meta.exists():
-        strategy = sources.strategy_in(meta.name, meta.read_bytes()).decode()
+        strategy = import_sources.strategy_in(meta.name, meta.read_bytes()).decode()
     return _named(name, strategy or "newer", entries)
 
 
@@ -396,7 +408,9 @@ class _Copy:
                     entries += self._entry(key, version, value)
                 bar.update(len(batch))
         is_admin = self.name.encode() == ADMIN_NAME
-        return _named(self.name, strategy, sources.of_admin(entries) if is_admin else entries)
+        return _named(
+            self.name, strategy, import_sources.of_admin(entries) if is_admin else entries
+        )
 
     def report(self) -> int:
         """Report the keys that could not be copied; return the exit status."""
@@ -436,7 +450,7 @@ class _Copy:
         """Yield the key, version and value of each key; halve the batch if it cannot be read."""
         try:
             response = self._send(";".join(f"get-safe {key}" for key in keys))
-        except Refused as error:
+        except CommandRefused as error:
             if error.code != TOO_LARGE or len(keys) == 1:
                 raise
             response = ""

@@ -10,11 +10,11 @@ from msgspec import Raw, Struct, json
 from msgspec.structs import asdict
 
 from nuntwist.client.calls.arguments import checked_methods
-from nuntwist.client.connection import Settings
+from nuntwist.client.connection import ConnectionSettings
 from nuntwist.client.database import Database, Transport
 from nuntwist.client.driver import NetworkDriver
 from nuntwist.client.errors import Invalid
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import MISSING, Body, decode, encode
 
 
@@ -61,14 +61,16 @@ class Admin:
 
     def __init__(
         self,
-        new_driver: Callable[[Settings], NetworkDriver],
+        new_driver: Callable[[ConnectionSettings], NetworkDriver],
         url: str | Sequence[str],
         user: str,
         password: str,
         **transport: Unpack[Transport],
     ) -> None:
         self._new_driver = new_driver
-        self._settings = Settings(url, "$admin", password, user, needs_current=False, **transport)
+        self._settings = ConnectionSettings(
+            url, "$admin", password, user, needs_current=False, **transport
+        )
 
     async def _run(self, database: str, *commands: str) -> str:
         """Run commands of the classic text protocol on a new connection. Return the response to the
@@ -78,12 +80,12 @@ class Admin:
             responses = [await db.command(command) for command in commands]
         return "\n".join(responses[-1]).partition(" ")[2]
 
-    async def _call(self, database: str, method: str, kind: Kind, **params: object) -> Body:
+    async def _call(self, database: str, method: str, kind: RequestKind, **params: object) -> Body:
         """Open a connection to a database, send one JSON-RPC request, and return the result."""
         driver = self._new_driver(replace(self._settings, database=database))
         async with await Database.start(driver, wait=True):
             response: Body = await driver.wait(
-                lambda reply: driver.connection.submit(Request(method, params, kind, reply)),
+                lambda reply: driver.connection.submit(PendingRequest(method, params, kind, reply)),
                 self._settings.timeout,
             )
         return response
@@ -149,16 +151,16 @@ class Admin:
 
         :raise Invalid: if the rules are invalid. The previous rules then stay in effect.
         """
-        await self._call(database, "set_rules", Kind.UNNUMBERED, text=text)
+        await self._call(database, "set_rules", RequestKind.UNNUMBERED, text=text)
 
     async def get_rules(self, database: str) -> str | None:
         """Return the rules of a database as they were set; None if it has none."""
-        return (await self._call(database, "get_rules", Kind.READ)).text
+        return (await self._call(database, "get_rules", RequestKind.READ)).text
 
     async def rule_warnings(self, database: str) -> list[str]:
         """Return warnings about a database's access rules: one for each condition that looks up a
         key that matches none of the key templates in the rules."""
-        return list((await self._call(database, "get_rules", Kind.READ)).warnings)
+        return list((await self._call(database, "get_rules", RequestKind.READ)).warnings)
 
     async def check_access(
         self,
@@ -188,7 +190,7 @@ class Admin:
             params["claims"] = dict(claims)
         if value is not MISSING:
             params["value"] = encode(value)
-        response = await self._call(database, "check_access", Kind.READ, **params)
+        response = await self._call(database, "check_access", RequestKind.READ, **params)
         return Verdict(response.allowed, response.template, response.reason)
 
     async def check_values(self, database: str, *, rules: str | None = None) -> InvalidValues:
@@ -199,12 +201,12 @@ class Admin:
         :raise Invalid: if ``rules`` are wrong.
         """
         params = {} if rules is None else {"text": rules}
-        response = await self._call(database, "check_values", Kind.READ, **params)
+        response = await self._call(database, "check_values", RequestKind.READ, **params)
         return InvalidValues(response.invalid, response.examples or {})
 
     async def functions(self, database: str) -> list[dict[str, Any]]:
         """Return the node's server functions, each with ``name`` and ``kind``."""
-        return list((await self._call(database, "functions", Kind.READ)).functions)
+        return list((await self._call(database, "functions", RequestKind.READ)).functions)
 
     async def jobs(
         self, database: str, *, state: str | None = None, full_args: bool = False
@@ -222,7 +224,7 @@ class Admin:
         found: list[dict[str, Any]] = []
         after: str | None = ""
         while after is not None:
-            response = await self._call(database, "jobs", Kind.READ, after=after, **params)
+            response = await self._call(database, "jobs", RequestKind.READ, after=after, **params)
             found += response.jobs
             after = response.next
         return sorted(found, key=lambda job: job["due"])
@@ -234,7 +236,7 @@ class Admin:
         :raise NotFound: if there is no such job.
         :raise Conflict: if the job is running.
         """
-        await self._call(database, "retry_job", Kind.UNNUMBERED, id=job_id)
+        await self._call(database, "retry_job", RequestKind.UNNUMBERED, id=job_id)
 
     async def discard_job(self, database: str, job_id: str) -> None:
         """Remove a job, and cancel it if it is running.
@@ -242,14 +244,14 @@ class Admin:
         :raise NotFound: if there is no such job.
         :raise Conflict: if it is a repeating job.
         """
-        await self._call(database, "discard_job", Kind.UNNUMBERED, id=job_id)
+        await self._call(database, "discard_job", RequestKind.UNNUMBERED, id=job_id)
 
     async def refusals(self) -> list[dict[str, Any]]:
         """Return the requests that this node has refused lately in any database, newest first.
 
         Each has the fields of the JSON method ``refusals``, such as ``key`` and ``reason``.
         """
-        return list((await self._call("$admin", "refusals", Kind.READ)).refusals)
+        return list((await self._call("$admin", "refusals", RequestKind.READ)).refusals)
 
     async def link_database(
         self, database: str, url: str | Sequence[str], user: str, token: str

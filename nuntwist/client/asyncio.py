@@ -31,13 +31,19 @@ from websockets.uri import WebSocketURI, parse_uri
 
 from nuntwist.client import admin
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
+from nuntwist.client.connection import (
+    CLOSE_SECONDS,
+    ConnectionSettings,
+    ReconnectingSession,
+    Start,
+    proxies_of,
+)
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
+from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.files.reader import AsyncFile
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck
-from nuntwist.client.network.proxy import MAX_RESPONSE, Proxy
+from nuntwist.client.health import HEALTH_SECONDS, HealthCheck
+from nuntwist.client.proxy import MAX_RESPONSE, Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Stream
 
@@ -50,14 +56,14 @@ def connect(
 ) -> Connecting:
     """Connect to a database. The arguments and errors are those of the blocking
     :func:`nuntwist.client.connect`. Await the result, or use it with ``async with``."""
-    return Connecting(Settings(url, database, **login), wait)
+    return Connecting(ConnectionSettings(url, database, **login), wait)
 
 
 class Connecting:
     """An awaitable that returns a ``Database``. As a context manager it also closes the
     database."""
 
-    def __init__(self, settings: Settings, wait: bool) -> None:
+    def __init__(self, settings: ConnectionSettings, wait: bool) -> None:
         self._settings = settings
         self._wait = wait
 
@@ -65,7 +71,7 @@ class Connecting:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Database:
-        self._database = await Database.start(Driver(self._settings), self._wait)
+        self._database = await Database.start(LoopDriver(self._settings), self._wait)
         return self._database
 
     async def __aexit__(self, *_: object) -> None:
@@ -79,24 +85,26 @@ class Admin(admin.Admin):
     def __init__(
         self, url: str | Sequence[str], user: str, password: str, **transport: Unpack[Transport]
     ) -> None:
-        super().__init__(Driver, url, user, password, **transport)
+        super().__init__(LoopDriver, url, user, password, **transport)
 
 
-class Driver:
-    """Provides the WebSocket and the timers for a ``Connection``, using an asyncio event loop (by
-    default the running loop).
+class LoopDriver:
+    """Provides the WebSocket and the timers for a ``ReconnectingSession``, using an asyncio event
+    loop (by default the running loop).
 
     :raise Invalid: if ``ca_file`` cannot be read or parsed, or the proxy cannot be used.
     """
 
-    def __init__(self, settings: Settings, loop: asyncio.AbstractEventLoop | None = None) -> None:
+    def __init__(
+        self, settings: ConnectionSettings, loop: asyncio.AbstractEventLoop | None = None
+    ) -> None:
         self._loop = loop or asyncio.get_running_loop()
         self._tls = _tls_context(settings)
         self._proxies = proxies_of(settings)
         self._socket: _WebSocket | None = None
         self._closing: _WebSocket | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self.connection = Connection(settings, self)
+        self.connection = ReconnectingSession(settings, self)
         self.backend = self.connection
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
@@ -171,7 +179,7 @@ class Driver:
 
         self._spawn(run())
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         async def run() -> None:
             reader = asyncio.StreamReader()
             protocol = asyncio.StreamReaderProtocol(reader)
@@ -213,7 +221,7 @@ def _settle(future: asyncio.Future[Any], outcome: object) -> None:
         future.set_result(outcome)
 
 
-def _tls_context(settings: Settings) -> ssl.SSLContext | None:
+def _tls_context(settings: ConnectionSettings) -> ssl.SSLContext | None:
     if not settings.uses_tls:
         return None
     try:
@@ -287,10 +295,12 @@ class _WebSocket(asyncio.Protocol):
     :ivar closed: completes when the TCP connection is closed.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, core: Connection, url: str) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, core: ReconnectingSession, url: str
+    ) -> None:
         self._loop = loop
         self._uri = parse_uri(url)
-        self._core: Connection | None = core
+        self._core: ReconnectingSession | None = core
         self._protocol = ClientProtocol(
             self._uri, extensions=[_Inflation()], max_size=core.settings.max_message_bytes
         )
@@ -359,7 +369,8 @@ class _WebSocket(asyncio.Protocol):
             self._transport.write(data)
 
     def close(self, is_final: bool) -> bool:
-        """Close without notifying the ``Connection``; return whether a closing handshake began."""
+        """Close without notifying the ``ReconnectingSession``; return whether a closing handshake
+        began."""
         self._core = None
         if not is_final or self._protocol.state is not State.OPEN:
             self.abort()

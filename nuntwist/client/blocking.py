@@ -22,10 +22,10 @@ from functools import cache, partial, wraps
 from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from nuntwist.client import admin, database, watches
-from nuntwist.client.asyncio import Driver as LoopDriver
+from nuntwist.client.asyncio import LoopDriver
 from nuntwist.client.calls.arguments import checked
 from nuntwist.client.calls.options import Timed
-from nuntwist.client.connection import Settings, Start
+from nuntwist.client.connection import ConnectionSettings, Start
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.files.reader import AsyncFile
@@ -54,10 +54,10 @@ def connect(
     :raise NotFound: if there is no such database.
     :raise Unavailable: if no URL can be reached, or no node is ready in time.
     """
-    return Database(_connect(Settings(url, database, **login), wait))
+    return Database(_connect(ConnectionSettings(url, database, **login), wait))
 
 
-def _connect(settings: Settings, wait: bool) -> database.Database:
+def _connect(settings: ConnectionSettings, wait: bool) -> database.Database:
     return run_blocking(database.Database.start(_Driver(settings), wait))
 
 
@@ -359,7 +359,7 @@ class _LoopThread:
 
     running: ClassVar[set[_LoopThread]] = set()
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: ConnectionSettings) -> None:
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(_DaemonThreads())
         try:
@@ -426,7 +426,7 @@ class _Driver:
     """Runs a call in the connection's thread, and blocks the calling thread until the result is
     available."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: ConnectionSettings) -> None:
         self._thread = _LoopThread(settings)
         self.connection = self._thread.driver.connection
         self.backend = self.connection

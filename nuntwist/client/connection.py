@@ -35,12 +35,12 @@ from nuntwist.client.errors import (
     WriteTimeout,
     error_of,
 )
-from nuntwist.client.network.chunks import ChunkRequest, HttpHost, HttpPool, base_url
-from nuntwist.client.network.health import HealthCheck, HealthHost, Timer, Watchdog
-from nuntwist.client.network.proxy import Proxy, proxy_for
-from nuntwist.client.presence import Presence
-from nuntwist.client.requests import Kind, Reply, Request, Requests, RequestState
-from nuntwist.client.state import State, Subscription
+from nuntwist.client.files.chunks import ChunkRequest, HttpHost, HttpPool, base_url
+from nuntwist.client.health import CancellableCall, HealthCheck, HealthHost, ResponseWatchdog
+from nuntwist.client.presence import EphemeralKeys
+from nuntwist.client.proxy import Proxy, proxy_for
+from nuntwist.client.requests import PendingRequest, Reply, RequestKind, Requests, RequestState
+from nuntwist.client.state import Subscription, SubscriptionState
 from nuntwist.client.values import Body, Envelope, parse
 
 TICK_SECONDS: Final = 5.0
@@ -79,7 +79,7 @@ The operation passes its outcome to the ``Reply`` callback, possibly before the 
 
 
 @dataclass(frozen=True)
-class Settings:
+class ConnectionSettings:
     """Where and how to connect; see ``connect``.
 
     :ivar needs_current: whether to try the next URL if a node has not caught up or has no primary.
@@ -119,7 +119,7 @@ class Settings:
         return any(websocket_url(url).startswith("wss:") for url in self.urls)
 
 
-def proxies_of(settings: Settings) -> dict[str, Proxy | None]:
+def proxies_of(settings: ConnectionSettings) -> dict[str, Proxy | None]:
     """Return the proxy of each node, by the address of its WebSocket.
 
     :raise Invalid: if the environment names a proxy that cannot be used.
@@ -147,13 +147,14 @@ def websocket_url(url: str) -> str:
 
 
 class Host(HealthHost, HttpHost, Protocol):
-    """The I/O and the timers that a :class:`Connection` needs from asyncio or Twisted."""
+    """The I/O and the timers that a :class:`ReconnectingSession` needs from asyncio or Twisted."""
 
     def seconds(self) -> float:
         """Return the wall time."""
 
     def open(self, url: str) -> None:
-        """Open a WebSocket; report its events to ``Connection.opened``, ``received``, ``lost``."""
+        """Open a WebSocket; report its events to ``ReconnectingSession.opened``, ``received``,
+        ``lost``."""
 
     def send(self, message: bytes) -> None:
         """Send a text message."""
@@ -170,7 +171,7 @@ class Host(HealthHost, HttpHost, Protocol):
 
 
 def wait_for(
-    call_later: Callable[[float, Callable[[], object]], Timer],
+    call_later: Callable[[float, Callable[[], object]], CancellableCall],
     start: Start,
     timeout: float | None,
     finish: Reply,
@@ -181,7 +182,7 @@ def wait_for(
     :param finish: is called once with the outcome, unless the wait is cancelled.
     :return: a function that cancels the wait.
     """
-    timer: Timer | None = None
+    timer: CancellableCall | None = None
     is_over = False
 
     def end() -> bool:
@@ -229,7 +230,7 @@ def format_key(prefix: str, time: int, suffix: int) -> str:
     return f"{prefix}{digits}{suffix:08x}"
 
 
-class Connection:
+class ReconnectingSession:
     """One client session, which continues across reconnects. Use it from one thread only.
 
     :param rng: the random source for the session id and the back-off; by default the system's.
@@ -242,7 +243,9 @@ class Connection:
     :ivar problem: why the last connection was lost, or the last attempt failed.
     """
 
-    def __init__(self, settings: Settings, host: Host, rng: random.Random | None = None) -> None:
+    def __init__(
+        self, settings: ConnectionSettings, host: Host, rng: random.Random | None = None
+    ) -> None:
         self.settings = settings
         self._host = host
         self.timeout = settings.timeout
@@ -256,18 +259,20 @@ class Connection:
         self.error: NuntwistError | None = None
         self.problem = ""
         self.requests = Requests(self._send, host.seconds)
-        self.presence = Presence(self.requests, host.seconds)
-        self.state = State(self.requests, self.lost, self._set_online)
+        self.presence = EphemeralKeys(self.requests, host.seconds)
+        self.state = SubscriptionState(self.requests, self.lost, self._set_online)
         self._http = HttpPool(host)
         self._url = ""
         self._attempts = self._failures = self._unreachable = self._quiet_ticks = 0
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._is_open = self._is_ready = self._is_logging_in = self._has_logged_in = False
-        self._timer: Timer | None = None
-        self._slow_open: Timer | None = None  # Starts the health check.
+        self._timer: CancellableCall | None = None
+        self._slow_open: CancellableCall | None = None  # Starts the health check.
         self._watchdog = self._new_watchdog()
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
-        self._pause: Timer | None = None  # The timer that resumes writes after a rate limit.
+        self._pause: CancellableCall | None = (
+            None  # The timer that resumes writes after a rate limit.
+        )
         self._first_reply: Reply | None = None
         self._ahead_ms = 0.0  # The time of the node minus that of this machine.
         self._new_keys = NewKeys(self.now, self._rng)
@@ -303,7 +308,7 @@ class Connection:
         """Whether a new write would wait for a connection, or be queued behind a write that did."""
         return not self._can_send or self.requests.has_backlog
 
-    def submit(self, request: Request) -> GiveUp:
+    def submit(self, request: PendingRequest) -> GiveUp:
         """Queue a request; it is sent in order, as soon as there is a connection."""
         if self.error is not None:
             request.reply(self.error)
@@ -363,7 +368,7 @@ class Connection:
         """Generate a key that sorts by the node's time."""
         return self._new_keys.next(prefix)
 
-    def _withdraw(self, request: Request) -> NuntwistError:
+    def _withdraw(self, request: PendingRequest) -> NuntwistError:
         self.requests.withdraw(request)
         # The connection may be half-open, so send a probe at the next tick.
         self._quiet_ticks = max(self._quiet_ticks, (PROBE_TICKS - 1) * self._is_ready)
@@ -483,7 +488,7 @@ class Connection:
         request = self.requests.take(message.id)
         if request is None:
             return
-        if request.kind is Kind.WRITE and isinstance(outcome, Body):
+        if request.kind is RequestKind.WRITE and isinstance(outcome, Body):
             self.presence.record(request, outcome)
         elif request.state is RequestState.RESENT and isinstance(outcome, Unavailable):
             # A node that cannot accept writes refuses a retried write without checking whether the
@@ -506,9 +511,9 @@ class Connection:
         database = quote(self.settings.database, safe="", errors="replace")
         self._host.open(f"{websocket_url(self._url)}?database={database}")
 
-    def _new_watchdog(self) -> Watchdog:
+    def _new_watchdog(self) -> ResponseWatchdog:
         urls = [websocket_url(url) for url in self.settings.urls]
-        return Watchdog(self._host, urls, self._attempts % len(urls), self._move)
+        return ResponseWatchdog(self._host, urls, self._attempts % len(urls), self._move)
 
     def _move(self, index: int) -> None:
         self._attempts = index

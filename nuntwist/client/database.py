@@ -34,7 +34,7 @@ from nuntwist.client.connection import GiveUp, Status
 from nuntwist.client.driver import Driver, NetworkDriver
 from nuntwist.client.errors import Conflict, Invalid, NotFound, NuntwistError, Timeout, WrongType
 from nuntwist.client.files.calls import FileCalls
-from nuntwist.client.requests import Kind, Reply, Request
+from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.state import CallWatch, Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
 from nuntwist.client.values.unset import encode_arguments, encode_patch
@@ -289,7 +289,7 @@ class Database(FileCalls):
     ) -> T | Default:
         """Return the value of a key, or ``default`` if the key does not exist."""
         self._refuse_pattern(key, "query")
-        found = await self._call("get", {"key": key}, options, Kind.READ)
+        found = await self._call("get", {"key": key}, options, RequestKind.READ)
         return decode(key, found.value, type) if found.value else default
 
     async def get_versioned(
@@ -297,7 +297,7 @@ class Database(FileCalls):
     ) -> Versioned[T] | None:
         """Return the value of a key with its version; None if there is no such key."""
         self._refuse_pattern(key, "query")
-        found = await self._call("get", {"key": key}, options, Kind.READ)
+        found = await self._call("get", {"key": key}, options, RequestKind.READ)
         if found.version is None:
             return None
         return Versioned(decode(key, found.value, type), found.version)
@@ -313,7 +313,7 @@ class Database(FileCalls):
         limit = query.get("limit")
         entries: Entries[T] = Entries()
         while True:
-            response = await self._call("get", params, query, Kind.READ)
+            response = await self._call("get", params, query, RequestKind.READ)
             entries.update(
                 (entry.key, decode(entry.key, entry.value, type)) for entry in response.entries
             )
@@ -327,7 +327,7 @@ class Database(FileCalls):
     async def count(self, pattern: str, **query: Unpack[TimedRange]) -> int:
         """Return the number of keys of a pattern, or of a range of them."""
         params = {"pattern": pattern, **params_of(query), "count": True}
-        return (await self._call("get", params, query, Kind.READ)).count
+        return (await self._call("get", params, query, RequestKind.READ)).count
 
     async def read_call(
         self,
@@ -342,7 +342,7 @@ class Database(FileCalls):
         :param args: the function's arguments by name, as a dict or a model.
         """
         params = {"name": name, "args": _arguments_of(args)}
-        response = await self._call("read_call", params, options, Kind.READ)
+        response = await self._call("read_call", params, options, RequestKind.READ)
         result: T = decode(name, response.value, type)
         return result
 
@@ -380,7 +380,7 @@ class Database(FileCalls):
                 reply(errors[0] if errors else None)
 
         requests = [
-            Request("set", write, Kind.WRITE, partial(on_response, write["key"]))
+            PendingRequest("set", write, RequestKind.WRITE, partial(on_response, write["key"]))
             for write in writes
         ]
         give_ups = [self._backend.submit(request) for request in requests]
@@ -397,7 +397,9 @@ class Database(FileCalls):
 
         def start(reply: Reply) -> GiveUp:
             make_key = partial(self._backend.new_key, prefix)
-            return self._backend.submit(Request("set", params, Kind.WRITE, reply, make_key))
+            return self._backend.submit(
+                PendingRequest("set", params, RequestKind.WRITE, reply, make_key)
+            )
 
         await self._driver.wait(start, self._timeout(options))
         return str(params["key"])
@@ -511,7 +513,7 @@ class Database(FileCalls):
         rest: Callable[[], Timed],
         is_backlog: bool,
     ) -> T | None:
-        known = await self._call("get", {"key": key}, rest(), Kind.READ)
+        known = await self._call("get", {"key": key}, rest(), RequestKind.READ)
         while True:
             new, text = change(known.value)
             if new is None or (new is REMOVE and known.version is None):
@@ -533,7 +535,7 @@ class Database(FileCalls):
                 if text and not has_floats(text):
                     known = Body(value=text, version=error.data["version"])
                 else:
-                    known = await self._call("get", {"key": key}, rest(), Kind.READ)
+                    known = await self._call("get", {"key": key}, rest(), RequestKind.READ)
 
     async def call(
         self,
@@ -575,7 +577,7 @@ class Database(FileCalls):
         :raise OutcomeUnknown: if the connection is lost before the response.
         """
         return list(
-            (await self._call("command", {"text": text}, options, Kind.UNNUMBERED)).messages
+            (await self._call("command", {"text": text}, options, RequestKind.UNNUMBERED)).messages
         )
 
     async def publish(self, key: str, value: object, **options: Unpack[Timed]) -> None:
@@ -584,7 +586,9 @@ class Database(FileCalls):
         :raise OutcomeUnknown: if the connection is lost before the response; it is never sent
             twice.
         """
-        await self._call("publish", {"key": key, "value": encode(value)}, options, Kind.UNNUMBERED)
+        await self._call(
+            "publish", {"key": key, "value": encode(value)}, options, RequestKind.UNNUMBERED
+        )
 
     # -- watching ------------------------------------------------------------------------------
 

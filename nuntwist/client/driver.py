@@ -6,16 +6,17 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from nuntwist.client.calls.options import Timed
-from nuntwist.client.connection import Connection, GiveUp, Start, Status
-from nuntwist.client.network.chunks import ChunkRequest
-from nuntwist.client.requests import Kind, Reply, Request
+from nuntwist.client.connection import GiveUp, ReconnectingSession, Start, Status
+from nuntwist.client.files.chunks import ChunkRequest
+from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.state import Subscription
 from nuntwist.client.values import Body
 
 
 class Backend(Protocol):
-    """Runs the requests of one session. ``Connection`` is the back end that uses a network, and
-    documents these members. Only ``seconds``, ``now`` and the attributes are thread-safe."""
+    """Runs the requests of one session. ``ReconnectingSession`` is the back end that uses a
+    network, and documents these members. Only ``seconds``, ``now`` and the attributes are
+    thread-safe."""
 
     id: str
     status: Status
@@ -46,7 +47,7 @@ class Backend(Protocol):
     def new_key(self, prefix: str) -> str:
         """Generate a key that sorts by the node's time."""
 
-    def submit(self, request: Request) -> GiveUp:
+    def submit(self, request: PendingRequest) -> GiveUp:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
 
     def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
@@ -64,7 +65,7 @@ class Driver(Protocol):
 
     @property
     def backend(self) -> Backend:
-        """The object that runs the requests, such as a ``Connection``."""
+        """The object that runs the requests, such as a ``ReconnectingSession``."""
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
         """Run ``start`` in the back end's thread; return or raise its outcome."""
@@ -80,9 +81,10 @@ class Driver(Protocol):
 
 
 class NetworkDriver(Driver, Protocol):
-    """A ``Driver`` whose requests go to a node over the network, through a ``Connection``."""
+    """A ``Driver`` whose requests go to a node over the network, through a
+    ``ReconnectingSession``."""
 
-    connection: Connection
+    connection: ReconnectingSession
 
 
 class Caller:
@@ -95,7 +97,7 @@ class Caller:
     def _timeout(self, options: Timed) -> float | None:
         return options.get("timeout", self._backend.timeout)
 
-    def _submit(self, request: Request) -> GiveUp:
+    def _submit(self, request: PendingRequest) -> GiveUp:
         return self._backend.submit(request)
 
     def _call(
@@ -103,11 +105,11 @@ class Caller:
         method: str,
         params: dict[str, Any],
         options: Timed,
-        kind: Kind = Kind.WRITE,
+        kind: RequestKind = RequestKind.WRITE,
         is_backlog: bool = False,
     ) -> Awaitable[Body]:
         def start(reply: Reply) -> GiveUp:
-            request = Request(method, params, kind, reply, is_backlog=is_backlog)
+            request = PendingRequest(method, params, kind, reply, is_backlog=is_backlog)
             return self._submit(request)
 
         return self._driver.wait(start, self._timeout(options))

@@ -10,7 +10,7 @@ from typing import Any, Final
 from msgspec import Raw, json
 
 from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError
-from nuntwist.client.requests import Kind, Request, Requests, RequestState
+from nuntwist.client.requests import PendingRequest, RequestKind, Requests, RequestState
 from nuntwist.client.values import MISSING, Body, decode_exactly, matches, merged
 
 _SETS: Final = ("set", "merge", "increment")
@@ -28,7 +28,7 @@ class _EphemeralKey:
     until: float | None
 
 
-class Presence:
+class EphemeralKeys:
     """Tracks a session's ephemeral keys (keys that the node removes when the session ends), so that
     they can be set again after a reconnect.
 
@@ -42,7 +42,7 @@ class Presence:
         self._unrenewed: dict[str, None] = {}
         self._refused: dict[str, None] = {}
 
-    def record(self, request: Request, result: Body) -> None:
+    def record(self, request: PendingRequest, result: Body) -> None:
         """Update the remembered ephemeral keys after a successful write."""
         params = request.params
         if not (self._own or "ephemeral" in params or "operations" in params):
@@ -81,7 +81,9 @@ class Presence:
             until = self._seconds() + operation["ttl_ms"] / 1000
         own = self._own[key] = _EphemeralKey(value, until)
         if method == "merge" and not value:
-            self._requests.add(Request("get", {"key": key}, Kind.READ, partial(_learn, own)))
+            self._requests.add(
+                PendingRequest("get", {"key": key}, RequestKind.READ, partial(_learn, own))
+            )
 
     def reconnected(self) -> None:
         """Mark all ephemeral keys to be set again, because the node may have removed them when the
@@ -99,7 +101,7 @@ class Presence:
         """Set the keys marked for renewal again, except those with a pending write."""
         if not self._unrenewed:
             return
-        writes = (request for request in self._requests if request.kind is Kind.WRITE)
+        writes = (request for request in self._requests if request.kind is RequestKind.WRITE)
         busy = {operation.get("key") for request in writes for operation in request.operations}
         for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in busy]:
             del self._unrenewed[key]

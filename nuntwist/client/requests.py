@@ -46,7 +46,7 @@ Reply: TypeAlias = Callable[[Any], object]
 """A callback that is called once, with a result or with an exception."""
 
 
-class Kind(Enum):
+class RequestKind(Enum):
     """The kind of a request, which determines what happens if its response is lost."""
 
     READ = auto()
@@ -77,7 +77,7 @@ class RequestState(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class Request:
+class PendingRequest:
     """One call of a method.
 
     :ivar reply: receives the result as a ``Body``, or a ``NuntwistError``.
@@ -92,7 +92,7 @@ class Request:
 
     method: str
     params: dict[str, Any]
-    kind: Kind
+    kind: RequestKind
     reply: Reply
     make_key: Callable[[], str] | None = None
     is_backlog: bool = False
@@ -108,15 +108,15 @@ class Request:
     @property
     def may_be_done(self) -> bool:
         """Whether the request may already have changed data: it was sent, and is not a read."""
-        return self.sent_at is not None and self.kind is not Kind.READ
+        return self.sent_at is not None and self.kind is not RequestKind.READ
 
     @property
     def may_skip_pause(self) -> bool:
         """Whether the request may be sent while the writes wait for a rate limit. This is true for
         a read, for a ``publish``, and for an unconditional write of an ephemeral key that has not
         been sent before."""
-        if self.kind is not Kind.WRITE:
-            return self.kind is Kind.READ or self.method == "publish"
+        if self.kind is not RequestKind.WRITE:
+            return self.kind is RequestKind.READ or self.method == "publish"
         if self.once or self.may_be_done or self.make_key:
             return False
         return self._is_presence_write
@@ -160,16 +160,16 @@ class Requests:
         self.retry_token = ""
         self.is_paused = False
         # The requests that are QUEUED or EARLY, in order.
-        self._waiting: OrderedDict[Request, None] = OrderedDict()
-        self._skipping: dict[Request, None] = {}  # Queued requests that may skip a pause.
-        self._sent: dict[int, Request] = {}  # The requests in flight, by id.
+        self._waiting: OrderedDict[PendingRequest, None] = OrderedDict()
+        self._skipping: dict[PendingRequest, None] = {}  # Queued requests that may skip a pause.
+        self._sent: dict[int, PendingRequest] = {}  # The requests in flight, by id.
         self._numbers: dict[int, None] = {}  # Sequence numbers in flight, ascending.
         self._max_in_flight = MAX_IN_FLIGHT  # The present limit on writes in flight.
         self._last_id = 0
         self._last_number = 0
         self._last_place = 0
 
-    def __iter__(self) -> Iterator[Request]:
+    def __iter__(self) -> Iterator[PendingRequest]:
         yield from self._sent.values()
         yield from (request for request in self._waiting if request.state is RequestState.QUEUED)
 
@@ -177,14 +177,16 @@ class Requests:
     def has_backlog(self) -> bool:
         """Whether the last pending write was queued while offline, or behind a write that was."""
         latest = chain(reversed(self._waiting), reversed(self._sent.values()))
-        return next((request.is_backlog for request in latest if request.kind is Kind.WRITE), False)
+        return next(
+            (request.is_backlog for request in latest if request.kind is RequestKind.WRITE), False
+        )
 
-    def add(self, request: Request) -> None:
+    def add(self, request: PendingRequest) -> None:
         """Append a request to the queue, or fail it if the queue is full."""
         if len(self._waiting) + len(self._sent) >= MAX_WAITING:
             request.reply(TooLarge(f"{MAX_WAITING} requests are already pending"))
             return
-        if request.kind is Kind.WRITE:
+        if request.kind is RequestKind.WRITE:
             request.is_backlog |= self.has_backlog
         self._last_place += 1
         request.place = self._last_place
@@ -195,7 +197,9 @@ class Requests:
     def ask(self, method: str, params: dict[str, Any], reply: Reply) -> None:
         """Send a request immediately, bypassing the queue. It is not retried after a reconnect."""
         self._transmit(
-            Request(method, params, Kind.OF_CONNECTION, reply), params, RequestState.SENT
+            PendingRequest(method, params, RequestKind.OF_CONNECTION, reply),
+            params,
+            RequestState.SENT,
         )
 
     def send_waiting(self) -> None:
@@ -211,7 +215,7 @@ class Requests:
             request = next(iter(self._waiting))
             if request.state is RequestState.EARLY:
                 return
-            if request.kind is not Kind.WRITE:
+            if request.kind is not RequestKind.WRITE:
                 self._dequeue(request)
                 self._transmit(request, request.params, RequestState.SENT)
                 continue
@@ -244,24 +248,24 @@ class Requests:
             # withdrawn this one.
             if request not in self._skipping:
                 continue
-            if request.kind is not Kind.WRITE:
+            if request.kind is not RequestKind.WRITE:
                 self._dequeue(request)
                 self._transmit(request, request.params, RequestState.SENT)
             elif not self._follows_write_of_its_key(request):
                 del self._skipping[request]
                 self._transmit(request, request.params, RequestState.EARLY)
 
-    def _follows_write_of_its_key(self, request: Request) -> bool:
+    def _follows_write_of_its_key(self, request: PendingRequest) -> bool:
         key = request.params["key"]
         earlier = takewhile(lambda queued: queued is not request, self)
-        writes = (queued for queued in earlier if queued.kind is Kind.WRITE)
+        writes = (queued for queued in earlier if queued.kind is RequestKind.WRITE)
         return any(change.get("key") == key for write in writes for change in write.operations)
 
-    def _dequeue(self, request: Request) -> None:
+    def _dequeue(self, request: PendingRequest) -> None:
         self._waiting.pop(request, None)
         self._skipping.pop(request, None)
 
-    def _requeue(self, requests: list[Request]) -> None:
+    def _requeue(self, requests: list[PendingRequest]) -> None:
         """Put requests that were sent back into the queue, in their original order."""
         for request in requests:
             request.state = RequestState.QUEUED
@@ -272,7 +276,7 @@ class Requests:
             self._waiting[request] = None
             self._waiting.move_to_end(request, last=False)
 
-    def _send_write(self, request: Request, once: int) -> None:
+    def _send_write(self, request: PendingRequest, once: int) -> None:
         age = 0.0 if request.sent_at is None else self._seconds() - request.sent_at
         is_late = age > REPEAT_SECONDS
         if request.make_key is not None and not request.once:
@@ -292,7 +296,9 @@ class Requests:
             self._last_number = max(once, self._last_number)
             self._numbers[once] = None
 
-    def _transmit(self, request: Request, params: dict[str, Any], state: RequestState) -> bool:
+    def _transmit(
+        self, request: PendingRequest, params: dict[str, Any], state: RequestState
+    ) -> bool:
         """Send a queued request and put it into ``state``, or else fail it.
 
         :return: whether it was sent.
@@ -317,14 +323,14 @@ class Requests:
         self._send(text)
         return True
 
-    def _refuse(self, request: Request, error: NuntwistError) -> bool:
+    def _refuse(self, request: PendingRequest, error: NuntwistError) -> bool:
         self._dequeue(request)
         if request.may_be_done:
             error = OutcomeUnknown(f"the write may have been done, and cannot be retried: {error}")
         request.reply(error)
         return False
 
-    def take(self, request_id: int | None) -> Request | None:
+    def take(self, request_id: int | None) -> PendingRequest | None:
         """Remove and return the request with an id; None if it was withdrawn."""
         request = self._sent.pop(request_id or 0, None)
         if request is not None:
@@ -341,7 +347,7 @@ class Requests:
         :return: False if the refusal is final.
         """
         request = self._sent.get(request_id or 0)
-        if request is None or request.kind is not Kind.WRITE:
+        if request is None or request.kind is not RequestKind.WRITE:
             return False
         # A write that was sent ahead of the queue (``EARLY``) has no sequence number, so it can
         # always be sent again when it reaches the front. A numbered write needs the node's
@@ -357,7 +363,7 @@ class Requests:
             self._max_in_flight = 1
         return True
 
-    def withdraw(self, request: Request) -> None:
+    def withdraw(self, request: PendingRequest) -> None:
         """Abandon a request. Its ``reply`` is not called, and it is not sent again."""
         self._dequeue(request)
         self.take(request.id)
@@ -378,9 +384,9 @@ class Requests:
         unknown = []
         repeated = []
         for request in reversed(sent.values()):
-            if request.kind is Kind.UNNUMBERED and request.may_be_done:
+            if request.kind is RequestKind.UNNUMBERED and request.may_be_done:
                 unknown.append(request)
-            elif request.kind is not Kind.OF_CONNECTION:
+            elif request.kind is not RequestKind.OF_CONNECTION:
                 repeated.append(request)
         self._requeue(repeated)
         self._skipping = {request: None for request in self._waiting if request.may_skip_pause}
@@ -391,7 +397,7 @@ class Requests:
 
     def fail(self, error: NuntwistError) -> None:
         """Fail all requests, because there will be no further connection."""
-        failed = [request for request in self if request.kind is not Kind.OF_CONNECTION]
+        failed = [request for request in self if request.kind is not RequestKind.OF_CONNECTION]
         self._waiting = OrderedDict()
         self._skipping = {}
         self._sent = {}

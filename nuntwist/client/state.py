@@ -20,7 +20,7 @@ from msgspec import Raw, json, structs
 
 from nuntwist.client.errors import TEMPORARY, NuntwistError, RateLimited, TooLarge
 from nuntwist.client.requests import Requests
-from nuntwist.client.values import MISSING, Body, Entry, Move, matches
+from nuntwist.client.values import MISSING, Body, KeyValue, Move, matches
 
 MAX_PATTERNS: Final = 1_000
 """The maximum number of patterns that a node accepts in one ``watch`` request."""
@@ -59,7 +59,7 @@ class Subscription:
     :ivar query: the parameters of a live query or a query function; None for a key or a pattern.
     :ivar window: the node's id for the result of that query; empty without one.
     :ivar position: the resume token to send after a reconnect. It is not updated while ``is_live``
-        is true; ``State.position`` is the current token then.
+        is true; ``SubscriptionState.position`` is the current token then.
     :ivar is_live: whether the current connection delivers its changes.
     :ivar has_begun: whether it has ever been live.
     :ivar error: why it has ended; None while it is active.
@@ -88,7 +88,7 @@ class Subscription:
     def take(self, position: str) -> Any:
         """Remove and return the next update for the reader; None if there is none.
 
-        :param position: the session's current resume token, ``State.position``.
+        :param position: the session's current resume token, ``SubscriptionState.position``.
         """
         raise NotImplementedError
 
@@ -109,7 +109,7 @@ class Watch(Subscription):
         self._is_truncated = False
         self._has_news = self._is_reset = False
 
-    def begin(self, reset: bool, sent: dict[str, Entry]) -> None:
+    def begin(self, reset: bool, sent: dict[str, KeyValue]) -> None:
         """Handle the response to the ``watch`` request.
 
         :param reset: whether the node has sent all matching keys, so that any others were removed.
@@ -122,7 +122,7 @@ class Watch(Subscription):
         self._is_reset |= reset
         self._knows_all |= reset
 
-    def put(self, entry: Entry) -> None:
+    def put(self, entry: KeyValue) -> None:
         """Record the latest value of a key that matches the pattern."""
         key = entry.key
         versions = self._versions
@@ -253,7 +253,7 @@ class Listener(Subscription):
         return self._messages.popleft()
 
 
-class State:
+class SubscriptionState:
     """The subscriptions of a session.
 
     :param leave: a callback that drops the current connection. Its argument is the reason.
@@ -274,7 +274,7 @@ class State:
         self._by_pattern: dict[str, list[Subscription]] = {}
         self._prefix_lengths: Counter[int] = Counter()
         self._by_window: dict[str, list[Subscription]] = {}
-        self._changes: dict[str, Entry] = {}
+        self._changes: dict[str, KeyValue] = {}
         self._moves: list[Move] = []
 
     def __iter__(self) -> Iterator[Subscription]:

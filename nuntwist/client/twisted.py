@@ -37,13 +37,19 @@ from zope.interface import implementer
 
 from nuntwist.client import admin, database, watches
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, Connection, Settings, Start, proxies_of
+from nuntwist.client.connection import (
+    CLOSE_SECONDS,
+    ConnectionSettings,
+    ReconnectingSession,
+    Start,
+    proxies_of,
+)
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
+from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.files.reader import AsyncFile
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HEALTH_SECONDS, HealthCheck, Timer
-from nuntwist.client.network.proxy import Proxy
+from nuntwist.client.health import HEALTH_SECONDS, CancellableCall, HealthCheck
+from nuntwist.client.proxy import Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Item, Wrapper
 
@@ -71,17 +77,20 @@ def connect(
     :return: fires with the database, or fails with the errors that the blocking ``connect`` raises.
     """
     return Deferred.fromCoroutine(
-        _connect(partial(Settings, url, database, **login), wait, reactor)
+        _connect(partial(ConnectionSettings, url, database, **login), wait, reactor)
     )
 
 
-async def _connect(settings: Callable[[], Settings], wait: bool, reactor: Any) -> Database:
+async def _connect(
+    settings: Callable[[], ConnectionSettings], wait: bool, reactor: Any
+) -> Database:
     return Database(await database.Database.start(_Driver(settings(), reactor), wait))
 
 
-def new_connection(settings: Settings, reactor: Any) -> Connection:
-    """Create a ``Connection`` on a reactor without starting it. A node uses this to replicate with
-    another deployment (a linked site), so the proxy environment variables are ignored."""
+def new_connection(settings: ConnectionSettings, reactor: Any) -> ReconnectingSession:
+    """Create a ``ReconnectingSession`` on a reactor without starting it. A node uses this to
+    replicate with another deployment (a linked site), so the proxy environment variables are
+    ignored."""
     return _Driver(settings, reactor, is_direct=True).connection
 
 
@@ -216,9 +225,10 @@ class Admin(Wrapper[admin.Admin]):
 
 
 class _Driver:
-    """Provides the WebSocket and the timers for a ``Connection``, using a Twisted reactor."""
+    """Provides the WebSocket and the timers for a ``ReconnectingSession``, using a Twisted
+    reactor."""
 
-    def __init__(self, settings: Settings, reactor: Any, is_direct: bool = False) -> None:
+    def __init__(self, settings: ConnectionSettings, reactor: Any, is_direct: bool = False) -> None:
         if reactor is None:
             from twisted.internet import reactor
         self._reactor = reactor
@@ -228,7 +238,7 @@ class _Driver:
         self._connecting: Deferred[Any] | None = None
         self._health_checks: set[Deferred[Any]] = set()
         self._closed: Deferred[None] | None = None
-        self.connection = Connection(settings, self)
+        self.connection = ReconnectingSession(settings, self)
         self.backend = self.connection
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
@@ -238,7 +248,8 @@ class _Driver:
             if not done.called:
                 done.callback([outcome])
 
-        # Fire in a later reactor iteration, because the callbacks may re-enter the ``Connection``.
+        # Fire in a later reactor iteration, because the callbacks may re-enter the
+        # ``ReconnectingSession``.
         cancel = self.connection.wait(start, timeout, partial(self._reactor.callLater, 0, fire))
         (outcome,) = await done
         if isinstance(outcome, Exception):
@@ -262,8 +273,8 @@ class _Driver:
     def seconds(self) -> float:
         return float(self._reactor.seconds())
 
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
-        timer: Timer = self._reactor.callLater(seconds, function)
+    def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
+        timer: CancellableCall = self._reactor.callLater(seconds, function)
         return timer
 
     def open(self, url: str) -> None:
@@ -271,7 +282,8 @@ class _Driver:
         factory: Any = WebSocketClientFactory(url, reactor=self._reactor)
         factory.noisy = False
         factory.protocol = lambda: socket
-        # Disable Autobahn's timeouts, which use the global reactor; ``Connection`` has its own.
+        # Disable Autobahn's timeouts, which use the global reactor; ``ReconnectingSession`` has its
+        # own.
         factory.setProtocolOptions(
             maxMessagePayloadSize=self.connection.settings.max_message_bytes,
             perMessageCompressionOffers=[PerMessageDeflateOffer()],
@@ -302,7 +314,7 @@ class _Driver:
         # The connection treats a failed health check like one without a response.
         checking.addBoth(lambda _: self._health_checks.discard(checking))
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         running: Deferred[Any] = connectProtocol(self._endpoint(url), _HttpProtocol(http))
         running.addCallback(lambda protocol: protocol.closed)
         running.addErrback(lambda failure: http.lost(_reason(failure)))
@@ -358,14 +370,14 @@ class _HealthProtocol(Protocol):
 
 
 class _HttpProtocol(Protocol):
-    """Carries the bytes of an ``HttpConnection``.
+    """Carries the bytes of an ``ChunkConnection``.
 
     :ivar closed: fails when the connection is closed; cancel it to close the connection.
     """
 
     transport: Any
 
-    def __init__(self, http: HttpConnection) -> None:
+    def __init__(self, http: ChunkConnection) -> None:
         self._http = http
         self.closed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
 
@@ -382,7 +394,7 @@ class _HttpProtocol(Protocol):
             self.closed.errback(reason)
 
 
-def _trust_root(settings: Settings) -> Any:
+def _trust_root(settings: ConnectionSettings) -> Any:
     """Return the certificates to trust; None for those of the system."""
     if settings.ca_file is None or not settings.uses_tls:
         return None
@@ -456,9 +468,9 @@ class _WebSocket(WebSocketClientProtocol):
 
     maxMessagePayloadSize: int
 
-    def __init__(self, core: Connection) -> None:
+    def __init__(self, core: ReconnectingSession) -> None:
         super().__init__()
-        self.core: Connection | None = core
+        self.core: ReconnectingSession | None = core
         self.closed: Deferred[None] = Deferred()
 
     def onOpen(self) -> None:

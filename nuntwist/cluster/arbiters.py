@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.pipeline.arbitration import Arbitration
 
@@ -23,7 +23,7 @@ WAIT_SECONDS: Final = 1.0
 client that resolves write conflicts)."""
 
 
-class Arbiters(Message):
+class Arbiters(PeerMessage):
     """A secondary tells the primary which databases have an arbiter (a client that resolves write
     conflicts) connected to that secondary.
 

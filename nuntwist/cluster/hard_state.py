@@ -20,7 +20,7 @@ from msgspec import MsgspecError, Raw, Struct, field, json, structs
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.errors import StartError
-from nuntwist.storage.files import NEW, Files, write_durably
+from nuntwist.storage.data_directory import NEW, Files, write_durably
 
 FILE_NAME = "node.json"
 _WHOLE_LOG = (1 << 63) - 1
@@ -82,7 +82,7 @@ class _File(Struct):
     saved: Raw = field(name="kept")
 
 
-class Identity:
+class NodeIdentity:
     """The id of a node and its hard state (what must survive a restart), stored in ``node.json``.
 
     :param files: its data directory.

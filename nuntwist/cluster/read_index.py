@@ -18,7 +18,7 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, fail
 
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.interfaces import IOplog
@@ -28,7 +28,7 @@ MAX_WAITING: Final = 10_000
 """The maximum number of pending requests on one node."""
 
 
-class ReadIndexRequest(Message):
+class ReadIndexRequest(PeerMessage):
     """Asks the primary for the log index that a linearizable read must wait for.
 
     :ivar question: the id of the request, which the reply repeats.
@@ -38,7 +38,7 @@ class ReadIndexRequest(Message):
     is_confirmed: bool = True
 
 
-class ReadIndexReply(Message):
+class ReadIndexReply(PeerMessage):
     """The primary's response to a ``ReadIndexRequest``.
 
     :ivar index: the log index that the read must wait for; 0 if the sender is no longer primary.

@@ -15,7 +15,7 @@ from typing import Final
 from twisted.internet.task import LoopingCall
 
 from nuntwist.cluster.forwarding.service import ForwardingService
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.replica_set import Obstacle
@@ -30,7 +30,7 @@ NOT_COMMITTED: Final = Obstacle("writes are not committed in time", is_stalled=T
 NOT_IN_SYNC: Final = Obstacle("this node is not in sync with a primary")
 
 
-class PrimaryTrouble(Message):
+class PrimaryTrouble(PeerMessage):
     """The primary tells the other nodes that it cannot accept writes, or that it can again.
 
     :ivar obstacle: why it cannot accept writes; None when it can again.

@@ -26,7 +26,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class ReplicaParts:
     """The parts of a node that its replica set uses."""
 
     pipeline: Pipeline
@@ -74,7 +74,7 @@ class Services:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: ReplicaParts,
         peers: Peers,
         consensus: Consensus,
         on_synced: Callable[[int], None] | None = None,

@@ -9,7 +9,7 @@ so the client gets the error ``outcome unknown``.
 
 A *linearizable* read waits until the primary has confirmed, after the read arrived, that it is
 still the primary, and until every entry that it had logged by then is committed. Every operation
-that does not write is a read, unless it declares otherwise (``Operation.reads``).
+that does not write is a read, unless it declares otherwise (``DeclaredOperation.reads``).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, CommandError, Error, ErrorKind, outcome_unknown
-from nuntwist.protocol.calls.call import Operation
+from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.sessions.session import Session
 
@@ -66,7 +66,7 @@ class WriteConcerns:
         """The timeout of a session's write concern, in milliseconds."""
         return self.of(session).milliseconds or TIMEOUT_MS
 
-    def holds(self, session: Session, operation: Operation) -> bool:
+    def holds(self, session: Session, operation: DeclaredOperation) -> bool:
         """Whether an operation must wait for a write or read concern that its session has set."""
         if operation.writes:
             return session.concern is not None

@@ -14,9 +14,9 @@ from heapq import heappop, heappush, heapreplace
 from itertools import count
 from typing import TypeVar
 
-from nuntwist.sessions.cpu_usage import CpuAccount, Task, Usage
+from nuntwist.sessions.cpu_usage import CpuAccount, RecentCpuTime, Task
 
-U = TypeVar("U", bound=Usage)
+U = TypeVar("U", bound=RecentCpuTime)
 
 
 def least_used(heap: list[tuple[float, int, U]]) -> U:
@@ -38,8 +38,8 @@ class FairQueue:
     """
 
     def __init__(self) -> None:
-        self.addresses: list[tuple[float, int, Usage]] = []
-        self._accounts: dict[Usage, list[tuple[float, int, CpuAccount]]] = {}
+        self.addresses: list[tuple[float, int, RecentCpuTime]] = []
+        self._accounts: dict[RecentCpuTime, list[tuple[float, int, CpuAccount]]] = {}
         self._numbers = count()
         self.size = self.paused_size = 0
         self.paused: list[CpuAccount] = []

@@ -28,7 +28,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, UNCOMMITTED, Error, outcome_unknown
 from nuntwist.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.output import Item, Kind
+from nuntwist.sessions.output import Item, OutputKind
 from nuntwist.sessions.session import Session
 
 STALL_TIMEOUTS: Final = 1.25
@@ -204,7 +204,7 @@ class Stalls:
         self.delivery.wake(session)
 
 
-def _holds(session: Session, *kinds: Kind) -> bool:
+def _holds(session: Session, *kinds: OutputKind) -> bool:
     batches = session.output.held_batches()
     return any(item.kind in kinds for batch in batches for item in batch.parts)
 

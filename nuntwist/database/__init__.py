@@ -16,7 +16,7 @@ have the same state.
 - ``expired_sessions``       which writes have run, of sessions whose saved responses have expired
 - ``jobs``                   the stored jobs, indexed by state, due time and address
 - ``link_state``             a database's replication state with linked sites
-- ``files``                  the records of uploaded files
+- ``file_records``                  the records of uploaded files
 - ``prefixes``               finds the watched prefixes of a key
 - ``key_index``, ``ranges``  the index of keys in sorted order, and key ranges
 - ``queries/``               queries, live queries and long listings

@@ -15,7 +15,7 @@ and drop databases.
 
 from __future__ import annotations
 
-from nuntwist.base.limits import UNLIMITED, Memory, Quota, Usage
+from nuntwist.base.limits import UNLIMITED, DatabaseUsage, Memory, Quota
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
@@ -93,7 +93,7 @@ class Catalogue:
 
     def restore(self, number: int, name: bytes, strategy: bytes) -> StoredDatabase:
         """Create an empty database, such as the one that the header of a snapshot describes."""
-        database = StoredDatabase(number, name, strategy, usage=Usage(self.quota))
+        database = StoredDatabase(number, name, strategy, usage=DatabaseUsage(self.quota))
         self.by_id[number] = database
         database.usage.move_to(self.memory)
         if not name.startswith(STAGED):

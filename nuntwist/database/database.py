@@ -18,10 +18,10 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias
 
 from nuntwist.base.heap import permanent_dicts
-from nuntwist.base.limits import INTERNAL_KEY_MEMORY, Usage
+from nuntwist.base.limits import INTERNAL_KEY_MEMORY, DatabaseUsage
 from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.expired_sessions import EXPIRED_PREFIX, ExpiredSessions
-from nuntwist.database.files import FILE_PREFIX, StoredFiles, named_file
+from nuntwist.database.file_records import FILE_PREFIX, StoredFiles, named_file
 from nuntwist.database.jobs import StoredJobs
 from nuntwist.database.key_index import KeyIndex
 from nuntwist.database.lifetimes import Lifetimes
@@ -200,7 +200,7 @@ class StoredDatabase:
     visitor_sessions: dict[bytes, list[bytes]] = field(default_factory=dict)
     expired_sessions: ExpiredSessions = field(default_factory=ExpiredSessions)
     scans: list[OpenView] = field(default_factory=list)
-    usage: Usage = field(default_factory=Usage)
+    usage: DatabaseUsage = field(default_factory=DatabaseUsage)
     last_index: int = 0
     saved_index: int = -1
     saved_stamp: int = 0

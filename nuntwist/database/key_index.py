@@ -57,7 +57,7 @@ class _Items(SortedList[bytes]):
         inner._index.clear()
 
 
-class Follower(Protocol):
+class PrefixObserver(Protocol):
     """An observer of the writes to keys with a given prefix."""
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
@@ -79,7 +79,7 @@ class SortedIndex:
         self._items = _Items()
         self._frozen_size = 0
         self._lengths = PrefixLengths()
-        self.followers: dict[bytes, dict[Follower, None]] = {}
+        self.followers: dict[bytes, dict[PrefixObserver, None]] = {}
         self.is_complete = False
 
     def key_of(self, item: bytes) -> bytes:
@@ -127,7 +127,9 @@ class SortedIndex:
                 self._items.pop()
             yield None
 
-    def follow(self, prefix: bytes, follower: Follower, *, is_whole_key: bool = False) -> None:
+    def follow(
+        self, prefix: bytes, follower: PrefixObserver, *, is_whole_key: bool = False
+    ) -> None:
         """Register an observer that is notified of each write whose index entry begins with
         ``prefix``.
 
@@ -137,7 +139,9 @@ class SortedIndex:
         self.followers.setdefault(prefix, {})[follower] = None
         self._lengths.adjust(prefix, 1, is_whole_key=is_whole_key)
 
-    def unfollow(self, prefix: bytes, follower: Follower, *, is_whole_key: bool = False) -> None:
+    def unfollow(
+        self, prefix: bytes, follower: PrefixObserver, *, is_whole_key: bool = False
+    ) -> None:
         """Undo :meth:`follow`."""
         del self.followers[prefix][follower]
         if not self.followers[prefix]:

@@ -17,7 +17,7 @@ from nuntwist.base.log_entry import KEY, VERSION, LogEntry
 _STORED: Final = re.compile(rb"([0-9]{1,19}) ([0-9]{1,19}) (.*)")
 
 
-class Lifetime(NamedTuple):
+class StoredLifetime(NamedTuple):
     """When an entry is removed automatically.
 
     :ivar version: the classic version of the entry to which this lifetime applies.
@@ -39,7 +39,7 @@ class Lifetime(NamedTuple):
         return b"%d %d %b" % self
 
     @classmethod
-    def decode(cls, value: bytes | None) -> Lifetime | None:
+    def decode(cls, value: bytes | None) -> StoredLifetime | None:
         """Parse a stored lifetime; None if it is malformed, which can happen after an import."""
         stored = None if value is None else _STORED.fullmatch(value)
         return None if stored is None else cls(int(stored[1]), int(stored[2]), stored[3])
@@ -56,16 +56,16 @@ class Lifetimes:
     __slots__ = ("by_key", "by_node", "by_owner")
 
     def __init__(self) -> None:
-        self.by_key: dict[bytes, Lifetime] = {}
+        self.by_key: dict[bytes, StoredLifetime] = {}
         self.by_owner: dict[bytes, dict[bytes, None]] = {}
         self.by_node: dict[bytes, dict[bytes, None]] = {}
 
-    def of(self, entry: LogEntry | None) -> Lifetime | None:
+    def of(self, entry: LogEntry | None) -> StoredLifetime | None:
         """The lifetime of an entry; None if it is permanent."""
         found = None if entry is None else self.by_key.get(entry[KEY])
         return found if found and entry and found.version == entry[VERSION] else None
 
-    def update(self, key: bytes, value: bytes | None) -> Lifetime | None:
+    def update(self, key: bytes, value: bytes | None) -> StoredLifetime | None:
         """Index a key's stored lifetime (None removes it), and return the parsed lifetime."""
         old = self.by_key.pop(key, None)
         if old is not None and old.owner:
@@ -77,7 +77,7 @@ class Lifetimes:
                 del owners[old.owner]
                 if not owners:
                     del self.by_node[old.node]
-        new = Lifetime.decode(value)
+        new = StoredLifetime.decode(value)
         if new is None:
             return None
         self.by_key[key] = new

@@ -1,12 +1,12 @@
 """Uploaded files, whose bytes pass through the node but never through its log.
 
 An *object* is the immutable content of one upload, under a random id. A client asks for a *ticket*
-(:mod:`nuntwist.operations.files`), which creates the object's *record*
-(:mod:`nuntwist.database.files`). It sends the bytes over HTTP, and gets a *receipt* when they are
-durable. A write with that receipt gives the key its file
+(:mod:`nuntwist.operations.uploads`), which creates the object's *record*
+(:mod:`nuntwist.database.file_records`). It sends the bytes over HTTP, and gets a *receipt* when
+they are durable. A write with that receipt gives the key its file
 (:mod:`nuntwist.operations.writes.attachments`).
 
-- ``signatures``  signs tickets, receipts and download URLs
+- ``signing``  signs tickets, receipts and download URLs
 - ``stores``      keep the objects in a folder or in S3
 - ``threads``     shares the threads of the store between addresses
 - ``transfers``   moves chunks between the reactor and the store

@@ -21,7 +21,7 @@ from typing import Final
 
 from nuntwist.base.log_entry import INDEX, SET, VALUE
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.files import FILE_PREFIX
+from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.files.stores import FileStore, FolderStore
 from nuntwist.pipeline.state_machine import StateMachine
 

@@ -27,7 +27,7 @@ from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FILE_PREFIX, FileRecord, record_key
+from nuntwist.database.file_records import FILE_PREFIX, FileRecord, record_key
 from nuntwist.errors import CommandError, ErrorKind, StorageUnavailable
 from nuntwist.files.ownership import Ownership
 from nuntwist.files.transfers import FileTransfers
@@ -56,7 +56,7 @@ _logger = Logger()
 
 
 @dataclass
-class Pass:
+class SweepRun:
     """The options and the result of one sweep.
 
     :ivar grace: the seconds for which an unreferenced object stays.
@@ -142,7 +142,7 @@ class Sweeper(NodePart):
         """End a hold. An unknown name is ignored."""
         self._holds.pop(name, None)
 
-    async def purge(self, database: StoredDatabase) -> Pass:
+    async def purge(self, database: StoredDatabase) -> SweepRun:
         """Delete the unreferenced objects of a database now.
 
         :raise CommandError: if this node may not delete.
@@ -151,7 +151,7 @@ class Sweeper(NodePart):
         async with self._sweeping:
             if not await self._claim():
                 raise CommandError(NOT_OWNER.encode(), ErrorKind.CONFLICT)
-            sweep = Pass(GRACE_SECONDS, is_owner=True, finds_orphans=True)
+            sweep = SweepRun(GRACE_SECONDS, is_owner=True, finds_orphans=True)
             await self._sweep(database, sweep)
             # The last snapshot may still have the keys of the objects that are now marked, and a
             # node may start from it. Its failure must not keep a purge from freeing a full disk.
@@ -162,13 +162,13 @@ class Sweeper(NodePart):
             await self._sweep(database, sweep)
         return sweep
 
-    async def discard(self, database: StoredDatabase, file_ids: list[str]) -> Pass:
+    async def discard(self, database: StoredDatabase, file_ids: list[str]) -> SweepRun:
         """Delete those of these uploads whose receipts are unused. No backup needs them.
 
         :raise CommandError: if this node is not the primary, or the database is gone.
         :raise StorageUnavailable: if the store or the log has failed.
         """
-        sweep = Pass(0, self._is_owner, finds_orphans=False)
+        sweep = SweepRun(0, self._is_owner, finds_orphans=False)
         for start in range(0, len(file_ids), AT_ONCE):
             await self._pause()
             async with self.deleting:
@@ -256,7 +256,7 @@ class Sweeper(NodePart):
         if is_daily and not is_owner:
             _logger.warn(NOT_OWNER)
         # Another deployment's store is left alone, but records still expire, to free the quotas.
-        sweep = Pass(GRACE_SECONDS, is_owner, finds_orphans=is_owner and is_daily)
+        sweep = SweepRun(GRACE_SECONDS, is_owner, finds_orphans=is_owner and is_daily)
         for database in tuple(self._catalogue.by_name.values()):
             if database is not self._catalogue.admin:
                 await self._sweep(database, sweep)
@@ -311,7 +311,7 @@ class Sweeper(NodePart):
         if self._is_restoring() or any(end > now for end in self._holds.values()):
             raise CommandError(b"a backup or a restore is running", ErrorKind.CONFLICT)
 
-    async def _sweep(self, database: StoredDatabase, sweep: Pass) -> None:
+    async def _sweep(self, database: StoredDatabase, sweep: SweepRun) -> None:
         if sweep.finds_orphans:
             await self._record_orphans(database)
         for file_ids in _slices(database):
@@ -322,7 +322,9 @@ class Sweeper(NodePart):
                 if removed and sweep.is_owner:
                     await self._delete(database, removed, sweep)
 
-    async def _delete(self, database: StoredDatabase, removed: dict[str, int], sweep: Pass) -> None:
+    async def _delete(
+        self, database: StoredDatabase, removed: dict[str, int], sweep: SweepRun
+    ) -> None:
         """Delete the objects whose records were just removed, given their sizes by their ids."""
         await self._commit()
         for file_id, size in removed.items():

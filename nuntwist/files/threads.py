@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, fail
 
 from nuntwist.database.prefixes import adjust_count
 from nuntwist.errors import NOT_RUNNING, CommandError
-from nuntwist.storage.files import InThread
+from nuntwist.storage.data_directory import InThread
 
 FILE_THREADS: Final = 8
 THREADS_PER_ADDRESS: Final = 4

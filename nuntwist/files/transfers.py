@@ -9,18 +9,18 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.base.checksum import Checksum
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import CANCELLED, CHECKSUM_PENDING, FileRecord
+from nuntwist.database.file_records import CANCELLED, CHECKSUM_PENDING, FileRecord
 from nuntwist.errors import CommandError, Error, ErrorKind, StorageUnavailable, storage_unavailable
-from nuntwist.files.signatures import receipt_of
+from nuntwist.files.checksum import Checksum
+from nuntwist.files.signing import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
 from nuntwist.files.threads import FairThreads
-from nuntwist.storage.files import InThread
+from nuntwist.storage.data_directory import InThread
 
 NO_SUCH_FILE: Final = Error(ErrorKind.NOT_FOUND, b"there is no such file")
 CHECKSUM_STEP_BYTES: Final = 4 << 20

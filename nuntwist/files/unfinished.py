@@ -22,7 +22,7 @@ from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FILE_PREFIX, FileRecord, network_of, record_key
+from nuntwist.database.file_records import FILE_PREFIX, FileRecord, network_of, record_key
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.files.sweep import AT_ONCE, Sweeper
 from nuntwist.files.transfers import FileTransfers

@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import cancel_timer
-from nuntwist.client.connection import Connection, Settings, Status
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession, Status
 from nuntwist.client.errors import TEMPORARY, NuntwistError
-from nuntwist.links.exchange import MAX_IN_FLIGHT, Exchange, Parts
+from nuntwist.links.exchange import MAX_IN_FLIGHT, Exchange, LinkParts
 from nuntwist.links.messages import LinkEnded
 from nuntwist.links.site import Site
 from nuntwist.links.status import LinkStatus
@@ -40,11 +40,11 @@ MAX_UNANSWERED: Final = 8 * MAX_IN_FLIGHT
 far below this limit."""
 NOT_OPENED: Final = "its token was sealed with another secret; add the link again"
 
-Dial: TypeAlias = Callable[[Settings], Connection]
+Dial: TypeAlias = Callable[[ConnectionSettings], ReconnectingSession]
 """Creates a connection of the Python client on a real or simulated network, without starting it."""
 
 
-def no_network(settings: Settings) -> Connection:
+def no_network(settings: ConnectionSettings) -> ReconnectingSession:
     """The :data:`Dial` function of a node that has no network.
 
     :raise NuntwistError: always.
@@ -63,7 +63,7 @@ class Dialer:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: LinkParts,
         dial: Dial,
         site: Site,
         status: LinkStatus,
@@ -78,7 +78,7 @@ class Dialer:
         self._dial = dial
         self._urls = deque(status.name.split(","))
         self._token = ""
-        self._connection: Connection | None = None
+        self._connection: ReconnectingSession | None = None
         self._timer: IDelayedCall | None = None
         self._failures = self._misses = self._successes = 0
         self._has_stopped = False
@@ -100,7 +100,7 @@ class Dialer:
     def _connect(self) -> None:
         # Each attempt uses a new connection object, so that this class controls the retries instead
         # of the client library.
-        settings = Settings(
+        settings = ConnectionSettings(
             self._urls[0],
             self.site.database.name.decode(),
             self._token,
@@ -118,7 +118,7 @@ class Dialer:
         else:
             connection.start()
 
-    def _status_changed(self, connection: Connection, status: Status) -> None:
+    def _status_changed(self, connection: ReconnectingSession, status: Status) -> None:
         if status == "online":
             self._begin(connection)
         elif status == "offline":
@@ -127,7 +127,7 @@ class Dialer:
             reason = f"the login as {self.status.user} was refused: {connection.error}"
             self._end(connection, LinkEnded(reason, is_refusal=True))
 
-    def _begin(self, connection: Connection) -> None:
+    def _begin(self, connection: ReconnectingSession) -> None:
         unanswered = 0
 
         def on_response(outcome: Any) -> None:
@@ -152,7 +152,7 @@ class Dialer:
         if event == "link" and self.exchange is not None:
             self.exchange.received(text)
 
-    def _end(self, connection: Connection | None, reason: LinkEnded) -> None:
+    def _end(self, connection: ReconnectingSession | None, reason: LinkEnded) -> None:
         if connection is None or connection is not self._connection:
             return
         exchange = self.exchange

@@ -36,10 +36,10 @@ from nuntwist.links.interrupted_chunks import SentChunk
 from nuntwist.links.messages import (
     MAX_CHUNK,
     Chunk,
-    Hello,
     LinkEnded,
-    Position,
     Row,
+    SiteHello,
+    SitePosition,
     Start,
     decode,
     frame,
@@ -47,10 +47,10 @@ from nuntwist.links.messages import (
     parse_frame,
     too_long,
 )
-from nuntwist.links.registry import Sites
 from nuntwist.links.site import Site
+from nuntwist.links.site_registry import Sites
 from nuntwist.links.status import TIME_BYTES, LinkStatus
-from nuntwist.storage.backups.entries import printable
+from nuntwist.storage.backups.validation import printable
 from nuntwist.watches.index_cache import IndexCache
 from nuntwist.watches.resume import ChangeHistory
 
@@ -88,7 +88,7 @@ _logger = Logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class LinkParts:
     """The components of the node that replication over a link needs.
 
     :ivar limit: the maximum size of a message to this node, in bytes.
@@ -102,7 +102,7 @@ class Parts:
     limit: int
 
 
-def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
+def agreed_lineage_id(mine: SiteHello, theirs: SiteHello) -> str:
     """Return the lineage id that two sites share from now on; it marks their databases as copies of
     the same data. Both sites compute the same result.
 
@@ -135,7 +135,12 @@ class Exchange:
     """
 
     def __init__(
-        self, parts: Parts, site: Site, status: LinkStatus, send: Callable[[str], None], user: str
+        self,
+        parts: LinkParts,
+        site: Site,
+        status: LinkStatus,
+        send: Callable[[str], None],
+        user: str,
     ) -> None:
         self.site = site
         self.status = status
@@ -329,14 +334,14 @@ class Exchange:
         links = self.site.links
         journal = self._journal
 
-        def hello() -> Hello:
-            return Hello(links.site, links.lineage_id, links.is_open, self._parts.limit)
+        def hello() -> SiteHello:
+            return SiteHello(links.site, links.lineage_id, links.is_open, self._parts.limit)
 
         # Wait until the site id and the lineage id are committed, so that a failover cannot lose
         # them after the other site has received them.
         await self._wait(journal.when_committed(journal.index))
         self._send(frame("hello", msgpack.encode(hello())))
-        theirs = decode((await self._take("hello"))[1], Hello)
+        theirs = decode((await self._take("hello"))[1], SiteHello)
         await self._until_writable()
         self._lineage_id = agreed_lineage_id(hello(), theirs)
         check_room(links.peers, theirs.site)
@@ -485,9 +490,9 @@ class Exchange:
                 timer.cancel()
         return self._quiet_until if self.status.has_unsent else self._before_batch()
 
-    def _position(self, index: int) -> Position:
+    def _position(self, index: int) -> SitePosition:
         epoch = self._journal.oplog.epoch_at(index)
-        return Position() if epoch is None else Position(f"{epoch.origin:x}", index)
+        return SitePosition() if epoch is None else SitePosition(f"{epoch.origin:x}", index)
 
     def _skip_copies(self, index: int) -> int:
         after, last = self._copied
@@ -505,7 +510,7 @@ class Exchange:
         )
         return sync.Sync(self.site, self._journal, self._parts.history, callbacks)
 
-    async def _resume(self, theirs: Start) -> Position:
+    async def _resume(self, theirs: Start) -> SitePosition:
         """Finish sending the chunk and the sync that the previous connection left incomplete.
 
         :return: the position in this node's log from which the next sync starts.

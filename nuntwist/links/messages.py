@@ -4,7 +4,7 @@ A frame is text: its type, a space, and its payload in base64. The dialling site
 the JSON-RPC method ``link``, and receives them as ``event`` notifications.
 
 =========== =======================================================================================
-``hello``   a :class:`Hello`; the dialling site sends it first
+``hello``   a :class:`SiteHello`; the dialling site sends it first
 ``start``   a :class:`Start`; its receiver then begins to send syncs
 ``begin``   the id of a :class:`Chunk` of several pieces; pieces already received are skipped
 ``piece``   a part of a chunk or of a start, which may exceed the size limit of a message
@@ -26,8 +26,8 @@ from typing import Annotated, Final, TypeVar
 
 from msgspec import Meta, MsgspecError, Struct, msgpack
 
-from nuntwist.links.entries import Count, Entry, HexId, Kind, dots_of
-from nuntwist.storage.backups.entries import WrongEntry, check, printable
+from nuntwist.links.crdt import Count, CrdtEntry, CrdtKind, HexId, dots_of
+from nuntwist.storage.backups.validation import WrongEntry, check, printable
 
 VERSION: Final = 2
 """The version of the link protocol. ``tests/unit/test_message_shapes.py`` checks the schemas of the
@@ -71,7 +71,7 @@ def too_long(key: bytes) -> LinkEnded:
     return LinkEnded(f"{reason}; remove the key, or give it a shorter value", is_refusal=True)
 
 
-class Hello(Struct, rename=_WIRE_NAMES):
+class SiteHello(Struct, rename=_WIRE_NAMES):
     """The first message of the handshake, which identifies a site.
 
     :ivar is_open: whether the site's database is still empty, and so can adopt the other side's
@@ -87,12 +87,13 @@ class Hello(Struct, rename=_WIRE_NAMES):
 
 
 class _AnyHello(Struct):
-    """The part of ``Hello`` that all protocol versions share. Release 1.0.0 sends no version."""
+    """The part of ``SiteHello`` that all protocol versions share. Release 1.0.0 sends no
+    version."""
 
     version: Count = 1
 
 
-class Position(Struct, frozen=True, array_like=True):
+class SitePosition(Struct, frozen=True, array_like=True):
     """A position in the log of a site: the random part of the epoch, in hex, and a log index."""
 
     epoch: Annotated[str, Meta(pattern=r"\A[0-9a-f]{0,16}\Z")] = ""
@@ -109,7 +110,7 @@ class Cursor(Struct, frozen=True, array_like=True):
         ``index``. It is ``END`` when the pass is complete.
     """
 
-    until: Position
+    until: SitePosition
     index: Count = 0
     key: bytes = b""
 
@@ -137,7 +138,7 @@ class Start(Struct, rename=_WIRE_NAMES):
     """
 
     lineage_id: HexId
-    position: Position
+    position: SitePosition
     vector: dict[HexId, Count] = {}
     bookmark: Bookmark | None = None
     partial: tuple[str, Count] = ("", 0)
@@ -151,7 +152,7 @@ class Row(Struct, array_like=True, gc=False):
     """
 
     key: bytes
-    entries: list[Entry] = []
+    entries: list[CrdtEntry] = []
     context_number: Count = 0
 
 
@@ -159,7 +160,7 @@ class Finish(Struct, rename=_WIRE_NAMES):
     """Marks the end of a sync. It holds the log position and the version vector that the sender had
     when the sync began."""
 
-    position: Position
+    position: SitePosition
     vector: dict[HexId, Count]
 
 
@@ -207,12 +208,12 @@ def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
     :raise LinkEnded: if it is malformed, or if it is a ``hello`` of another protocol version.
     """
     try:
-        if kind is Hello:
+        if kind is SiteHello:
             _check_version(msgpack.decode(payload, type=_AnyHello).version)
         message = msgpack.decode(payload, type=kind)
         if isinstance(message, Chunk):
             _check_chunk(message)
-        elif isinstance(message, Hello):
+        elif isinstance(message, SiteHello):
             _check_ids(message.site, message.lineage_id)
     except (MsgspecError, ValueError, RecursionError, WrongEntry) as error:
         raise malformed(error) from None
@@ -256,6 +257,6 @@ def _check_chunk(chunk: Chunk) -> None:
             if not 0 < entry.index <= highest:
                 raise ValueError("the sender's version vector does not cover an entry")
             if entry.value is not None:
-                if entry.kind is not Kind.VALUE:
+                if entry.kind is not CrdtKind.VALUE:
                     raise ValueError("a counter total or a tombstone has a value")
                 check(row.key, entry.value, 0)

@@ -30,7 +30,7 @@ from nuntwist.access.rules.templates import KeyForm
 from nuntwist.database.ranges import EVERYTHING, Ranges, range_of, union
 
 
-class Pass(NamedTuple):
+class SyncPass(NamedTuple):
     """A group of keys that a sync sends before it continues with the next group.
 
     :ivar ranges: key ranges that contain all keys of the pass, and possibly others.
@@ -57,11 +57,11 @@ class Passes:
         self._matches = _matcher(bans | rights)
         self.digest = blake2b(_regex(bans) + b"\n" + _regex(rights), digest_size=8).hexdigest()
         ahead = (
-            Pass(_ranges(bans | rights), self.is_looked_up, only_removed=True),
-            Pass(_ranges(bans), self._is_ban),
-            Pass(_ranges(rights), lambda key: self.is_looked_up(key) and not self._is_ban(key)),
+            SyncPass(_ranges(bans | rights), self.is_looked_up, only_removed=True),
+            SyncPass(_ranges(bans), self._is_ban),
+            SyncPass(_ranges(rights), lambda key: self.is_looked_up(key) and not self._is_ban(key)),
         )
-        others = Pass(EVERYTHING, lambda key: not self.is_looked_up(key))
+        others = SyncPass(EVERYTHING, lambda key: not self.is_looked_up(key))
         self.in_order = [*(early for early in ahead if early.ranges), others]
 
     def is_looked_up(self, key: bytes) -> bool:

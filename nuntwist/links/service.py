@@ -29,8 +29,8 @@ from nuntwist.database.link_state import LAG_PREFIX, LINEAGE_KEY, LINK_PREFIX, P
 from nuntwist.database.versions import version_of
 from nuntwist.errors import LINKED_FILES, SORTING, CommandError, ErrorKind
 from nuntwist.links.dialer import Dial, Dialer
-from nuntwist.links.exchange import Exchange, Parts, agreed_lineage_id, check_room
-from nuntwist.links.messages import Hello, LinkEnded, decode, malformed, parse_frame
+from nuntwist.links.exchange import Exchange, LinkParts, agreed_lineage_id, check_room
+from nuntwist.links.messages import LinkEnded, SiteHello, decode, malformed, parse_frame
 from nuntwist.links.site import SHARED, Site, is_empty, record_of
 from nuntwist.links.status import LinkStatus
 from nuntwist.links.tombstones import TombstoneLimit, drop_old_tombstones
@@ -78,7 +78,7 @@ class Links(NodePart):
     :param unseal: decrypts the stored token of an outgoing link.
     """
 
-    parts: Parts
+    parts: LinkParts
     catalogue: Catalogue
     state: StateMachine
     batches: Batches
@@ -264,7 +264,7 @@ class Links(NodePart):
 
     # -- joining and leaving ---------------------------------------------------------------------
 
-    def site_or_hello(self, database: StoredDatabase) -> tuple[Site | None, Hello]:
+    def site_or_hello(self, database: StoredDatabase) -> tuple[Site | None, SiteHello]:
         """Return the replication state of a database (None if it is not linked yet), and the
         ``hello`` message with which its handshake begins.
 
@@ -277,7 +277,9 @@ class Links(NodePart):
         if self._has_stopped:
             raise CommandError(STOPPING.encode(), ErrorKind.UNAVAILABLE)
         if (site := sites.of(database)) is not None:
-            return site, Hello(site.links.site, site.links.lineage_id, site.links.is_open, limit)
+            return site, SiteHello(
+                site.links.site, site.links.lineage_id, site.links.is_open, limit
+            )
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be linked")
         if (rules := rules_of(database)) is not None and rules.has_files:
@@ -287,7 +289,7 @@ class Links(NodePart):
             raise CommandError(text, ErrorKind.UNAVAILABLE)
         if self.parts.indexes.when_sorted(database) is not None:
             raise CommandError(SORTING)
-        return None, Hello(sites.new_id(), sites.new_id(), is_empty(database), limit)
+        return None, SiteHello(sites.new_id(), sites.new_id(), is_empty(database), limit)
 
     def forget_caller(self, site: Site, name: str) -> None:
         """Forget how far another site's log was merged, and close its incoming connection, if any.
@@ -337,7 +339,7 @@ class Links(NodePart):
             raise LinkEnded("the exchange has ended")
         if word != "hello":
             raise malformed("it is not a frame of the link protocol")
-        theirs = decode(payload, Hello)
+        theirs = decode(payload, SiteHello)
         lineage_id = agreed_lineage_id(mine, theirs)
         site = site or self.parts.sites.join(database, lineage_id, mine.site)
         self.review()

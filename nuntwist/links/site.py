@@ -49,16 +49,15 @@ from nuntwist.database.link_state import (
 from nuntwist.database.ranges import clip, matched_by
 from nuntwist.database.versions import version_of
 from nuntwist.errors import SORTING, CommandError
-from nuntwist.links import counts
-from nuntwist.links import entries as crdt
-from nuntwist.links.entries import Entries, Entry, Kind
+from nuntwist.links import counts, crdt
+from nuntwist.links.crdt import CrdtEntry, CrdtKind, Entries
 from nuntwist.links.messages import (
     MAX_CHUNK,
     Bookmark,
     Chunk,
     Finish,
-    Position,
     Row,
+    SitePosition,
     malformed,
     too_long,
 )
@@ -86,11 +85,11 @@ class Record(Struct, array_like=True, gc=False):
         addition to the database's own; 0 for none.
     """
 
-    entries: Sequence[Entry] = ()
+    entries: Sequence[CrdtEntry] = ()
     context_number: int = 0
 
 
-class Peer(Struct):
+class RemoteSite(Struct):
     """The stored state of the link with another site.
 
     :ivar user: the user name with which the other site logs in here; empty if this site dials.
@@ -99,7 +98,7 @@ class Peer(Struct):
     """
 
     user: str = ""
-    position: Position = Position()
+    position: SitePosition = SitePosition()
     bookmark: Bookmark | None = None
 
 
@@ -117,7 +116,7 @@ def record_of(database: StoredDatabase, key: bytes) -> Record:
         # Fill it in again.
         record.entries = [
             structs.replace(part, value=entry[VALUE])
-            if part.kind is Kind.VALUE and part.value is None and entry is not None
+            if part.kind is CrdtKind.VALUE and part.value is None and entry is not None
             else part
             for part in record.entries
         ]
@@ -129,7 +128,7 @@ def record_of(database: StoredDatabase, key: bytes) -> Record:
     replica_id = database.links.replica_id_at(entry[INDEX])
     expires = lifetime.expires if lifetime else 0
     value = counts.without_counts(database, key, entry[VALUE])
-    return Record([Entry(replica_id, entry[INDEX], entry[STAMP], value, expires)])
+    return Record([CrdtEntry(replica_id, entry[INDEX], entry[STAMP], value, expires)])
 
 
 def is_empty(database: StoredDatabase) -> bool:
@@ -193,11 +192,11 @@ class Site:
             self.store(LINEAGE_KEY, lineage_id.encode() + OPEN * is_open)
             self._changed()
 
-    def peer(self, site: str) -> Peer:
+    def peer(self, site: str) -> RemoteSite:
         """Return the stored state of the link with another site."""
-        return json.decode(self.links.peers.get(site, b"{}"), type=Peer)
+        return json.decode(self.links.peers.get(site, b"{}"), type=RemoteSite)
 
-    def set_peer(self, site: str, peer: Peer) -> None:
+    def set_peer(self, site: str, peer: RemoteSite) -> None:
         """Store the state of the link with another site, if it has changed."""
         if (stored := json.encode(peer)) != self.links.peers.get(site):
             self.store(PEER_PREFIX + site.encode(), stored)
@@ -253,11 +252,11 @@ class Site:
             value = None if lifetime and lifetime.owner else entry[VALUE]
             if value is None and crdt.shown(held.entries) is None:
                 return
-            kind = Kind.REMOVAL if value is None else Kind.VALUE
+            kind = CrdtKind.REMOVAL if value is None else CrdtKind.VALUE
             expires = lifetime.expires if lifetime and value is not None else 0
             value = counts.without_counts(self.database, entry[KEY], value)
             stamp = self._journal.stamps.wall() if self._is_ahead(entry[STAMP]) else entry[STAMP]
-            write = Entry(self.replica_id, entry[INDEX], stamp, value, expires, kind)
+            write = CrdtEntry(self.replica_id, entry[INDEX], stamp, value, expires, kind)
             if by is None or value is None:
                 entries = crdt.after_write(held.entries, write)
                 # Keep a tombstone if access rules depend on whether this key exists, so that even a
@@ -292,7 +291,7 @@ class Site:
         # Like any removal, an expiry needs a unique write id. Use the index of the next log entry.
         index = self._journal.index + 1
         stamp = self._journal.stamps.wall()
-        removal = Entry(self.replica_id, index, stamp, kind=Kind.REMOVAL)
+        removal = CrdtEntry(self.replica_id, index, stamp, kind=CrdtKind.REMOVAL)
         entries = crdt.after_expiry(held.entries, removal, now)
         if not entries and self.passes.is_looked_up(key):
             entries = [removal]
@@ -437,7 +436,9 @@ class Site:
             merged_entries = crdt.merged(
                 held.entries, known, row.entries, theirs[row.context_number]
             )
-            if any(entry.kind is Kind.VALUE and entry.value is None for entry in merged_entries):
+            if any(
+                entry.kind is CrdtKind.VALUE and entry.value is None for entry in merged_entries
+            ):
                 raise malformed("a value is missing")
             if len(merged_entries) > 1 and _size_of(merged_entries) > MAX_CHUNK:
                 raise too_long(row.key)
@@ -611,7 +612,7 @@ def _offer_to_arbiters(
             state.change(database, SET, conflict, text, max(0, entry[VERSION] + 1))
 
 
-def _number_of(sibling: Entry) -> int:
+def _number_of(sibling: CrdtEntry) -> int:
     """Return the id under which clients see a conflicting value. It has only 48 bits, so that a
     JavaScript number can hold it exactly."""
     name = b"%b %d" % (sibling.replica_id.encode(), sibling.index)

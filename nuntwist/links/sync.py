@@ -27,8 +27,8 @@ from nuntwist.base.log_entry import INDEX
 from nuntwist.commit.journal import Journal
 from nuntwist.database.link_state import RECORD_PREFIX, VersionVector
 from nuntwist.database.ranges import END, NEXT, clip
-from nuntwist.links.entries import beyond
-from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, LinkEnded, Position
+from nuntwist.links.crdt import beyond
+from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, LinkEnded, SitePosition
 from nuntwist.links.site import Site
 from nuntwist.watches.resume import BLOCK, MAX_READ, ChangeHistory
 
@@ -57,7 +57,7 @@ class SyncCallbacks:
     :ivar pause: waits for the next reactor iteration.
     """
 
-    position: Callable[[int], Position]
+    position: Callable[[int], SitePosition]
     skip_copies: Callable[[int], int]
     known: Callable[[], VersionVector]
     pause: Callable[[], Awaitable[None]]
@@ -98,7 +98,7 @@ class Sync:
         self._cursors: list[Cursor] = []
         self._vector: VersionVector = {}
 
-    async def send(self, since: Position) -> Position:
+    async def send(self, since: SitePosition) -> SitePosition:
         """Send the keys that have changed since a position in this site's log, and return the
         position up to which changes have now been sent."""
         self._cursors = [Cursor(since, key=END)] * len(self._passes)
@@ -106,7 +106,7 @@ class Sync:
         await self._run(self._last)
         return self._cursors[-1].until
 
-    async def resume(self, bookmark: Bookmark) -> Position | None:
+    async def resume(self, bookmark: Bookmark) -> SitePosition | None:
         """Send the rest of an interrupted sync.
 
         :return: the new position; None if the sync cannot be resumed, and nothing was sent.
@@ -124,11 +124,11 @@ class Sync:
         ``vector``."""
         return bool(beyond(vector, self._site.vector()))
 
-    def _is_known(self, position: Position) -> bool:
+    def _is_known(self, position: SitePosition) -> bool:
         is_there = 0 < position.index <= self._journal.index
         return is_there and self._callbacks.position(position.index) == position
 
-    async def _begin(self, level: int, since: Position, until: int) -> None:
+    async def _begin(self, level: int, since: SitePosition, until: int) -> None:
         """Start a pass (one group of keys) that sends the changes after the log position ``since``,
         up to the log index ``until``."""
         if level == self._last:
@@ -157,7 +157,7 @@ class Sync:
             if not cursor.index:
                 await self._send_listed(level)
             elif not (self._is_known(cursor.until) and await self._send_changed(level)):
-                await self._begin(level, Position(), self._journal.index)
+                await self._begin(level, SitePosition(), self._journal.index)
 
     def _takes(self, level: int, key: bytes) -> bool:
         sync_pass = self._passes[level]
@@ -185,7 +185,7 @@ class Sync:
         # A full listing does not read the log, so it can continue even if the log has dropped the
         # position at which this sync ends. But the next sync cannot start from there, so record an
         # empty position, which makes that sync list all keys again.
-        until = cursor.until if self._is_known(cursor.until) else Position()
+        until = cursor.until if self._is_known(cursor.until) else SitePosition()
         await self._send(level, chunk, Cursor(until, 0, following))
 
     async def _send_changed(self, level: int) -> bool:

@@ -19,7 +19,7 @@ from nuntwist.base.log_entry import INDEX, STAMP, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.database.link_state import RECORD_PREFIX
 from nuntwist.database.ranges import END
-from nuntwist.links.entries import Kind
+from nuntwist.links.crdt import CrdtKind
 from nuntwist.links.site import Site, record_of
 
 HORIZON_SECONDS: Final = 30 * 86_400
@@ -89,7 +89,7 @@ class TombstoneLimit:
             return None
         entries = record_of(database, key).entries
         is_tombstone = entries and all(
-            entry.kind is Kind.REMOVAL and not entry.cuts for entry in entries
+            entry.kind is CrdtKind.REMOVAL and not entry.cuts for entry in entries
         )
         return stored[INDEX] if is_tombstone else None
 

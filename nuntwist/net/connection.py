@@ -19,10 +19,10 @@ from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.fast_reactor import FastTransport
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.protocol.classic.encoding import Encoding
+from nuntwist.protocol.classic.encoding import ClassicEncoding
 from nuntwist.protocol.framing import Chunk
 from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.input import Reason, Requests
 from nuntwist.sessions.session import Session
 
@@ -104,9 +104,11 @@ class ClientConnection:
     the size of the complete commands that have not run yet."""
 
     def _open_session(
-        self, pipeline: Pipeline, encoding: Encoding, peer: str, *, may_be_admin: bool
+        self, pipeline: Pipeline, encoding: ClassicEncoding, peer: str, *, may_be_admin: bool
     ) -> Session:
-        session = self.session = Session(self, encoding, Identity(peer, may_be_admin=may_be_admin))
+        session = self.session = Session(
+            self, encoding, SessionIdentity(peer, may_be_admin=may_be_admin)
+        )
         session.use_slot(slot_of(self.transport))
         session.write = self.transport.write
         if isinstance(self.transport, FastTransport):

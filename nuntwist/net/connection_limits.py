@@ -28,7 +28,13 @@ from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.http.heads import MAX_HEAD
 from nuntwist.net.origins import names_this_machine
 from nuntwist.net.proxy import FORWARDING, TrustedProxies, headers_in
-from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
+from nuntwist.net.timeouts import (
+    CLOSING_SECONDS,
+    PONG_SECONDS,
+    Closing,
+    ConnectionTimeout,
+    has_unread_input,
+)
 from nuntwist.net.tls import failed_tls
 from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
 
@@ -198,10 +204,14 @@ class ConnectionPolicy:
             settings.input_total, partial(self.report, "unread_closed")
         )
         self._has_warned_of_proxy = False
-        self.handshakes = Timeout(settings.handshake, clock, self._late_handshake)
-        self.commands = Timeout(settings.command, clock, partial(self._late, "late_commands"))
-        self.pings = Timeout(settings.ping, clock, lambda websocket: websocket.ping())
-        self.pongs = Timeout(PONG_SECONDS, clock, lambda websocket: websocket.pong_is_due())
+        self.handshakes = ConnectionTimeout(settings.handshake, clock, self._late_handshake)
+        self.commands = ConnectionTimeout(
+            settings.command, clock, partial(self._late, "late_commands")
+        )
+        self.pings = ConnectionTimeout(settings.ping, clock, lambda websocket: websocket.ping())
+        self.pongs = ConnectionTimeout(
+            PONG_SECONDS, clock, lambda websocket: websocket.pong_is_due()
+        )
         self.closing = Closing(clock, partial(self.report, "cut_off"))
 
     def report(self, event: str, address: str, reason: str = "") -> None:

@@ -24,14 +24,14 @@ from typing import Any, Final
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import UNIX
 from nuntwist.net.proxy import TrustedProxies
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 
 SPARE: Final = 64
 """The number of extra connections allowed beyond the connection limit. They serve monitoring, other
 nodes, and connections whose client is not known yet."""
 
 
-class Rank(IntEnum):
+class SlotPriority(IntEnum):
     """How strongly a connection is protected from being closed to make room for new connections.
     Lower ranks are closed first."""
 
@@ -57,7 +57,7 @@ class Slot:
     address: str
     is_limited: bool = False
     may_stay_spare: bool = False
-    rank: Rank = Rank.NO_LOGIN
+    rank: SlotPriority = SlotPriority.NO_LOGIN
     pool: _Pool | None = None
     transport: Any = None
 
@@ -65,15 +65,17 @@ class Slot:
         """Set the transport to abort if this connection is closed to make room for another."""
         self.transport = transport
 
-    def note_login(self, identity: Identity) -> None:
+    def note_login(self, identity: SessionIdentity) -> None:
         """Protect the connection from eviction according to its login. The admin and back ends are
         never evicted; visitors (end users) are evicted after connections without a login."""
         if identity.admin:
-            self.raise_rank(Rank.PROTECTED)
+            self.raise_rank(SlotPriority.PROTECTED)
         elif identity.database is not None:
-            self.raise_rank(Rank.VISITOR if identity.principal.is_visitor else Rank.PROTECTED)
+            self.raise_rank(
+                SlotPriority.VISITOR if identity.principal.is_visitor else SlotPriority.PROTECTED
+            )
 
-    def raise_rank(self, rank: Rank) -> None:
+    def raise_rank(self, rank: SlotPriority) -> None:
         """Raise the slot's rank; a higher rank is evicted later. The rank never falls, so a back
         end stays protected between HTTP requests."""
         pool = self.pool
@@ -101,7 +103,9 @@ class _Pool:
         self.count = 0
         self.by_address = Counter[str]()
         # Unlike a dict, an OrderedDict finds its first key in constant time after many removals.
-        self._evictable = defaultdict[tuple[str, Rank], OrderedDict[Slot, None]](OrderedDict)
+        self._evictable = defaultdict[tuple[str, SlotPriority], OrderedDict[Slot, None]](
+            OrderedDict
+        )
         self._by_weight = defaultdict[int, OrderedDict[str, None]](OrderedDict)
         self._top_weight = 0
 
@@ -114,7 +118,7 @@ class _Pool:
         self.count += 1
         if slot.is_limited:
             self.by_address[slot.address] += 1
-        if slot.rank is not Rank.PROTECTED:
+        if slot.rank is not SlotPriority.PROTECTED:
             before = self._weight(slot.address)
             self._evictable[slot.address, slot.rank][slot] = None
             self._reorder(slot.address, before)
@@ -126,7 +130,7 @@ class _Pool:
             self.by_address[slot.address] -= 1
             if not self.by_address[slot.address]:
                 del self.by_address[slot.address]
-        if slot.rank is not Rank.PROTECTED:
+        if slot.rank is not SlotPriority.PROTECTED:
             before = self._weight(slot.address)
             _remove_from(self._evictable, (slot.address, slot.rank), slot)
             self._reorder(slot.address, before)
@@ -145,14 +149,18 @@ class _Pool:
         if self._top_weight <= 2 * (held + 1):
             return None
         address = next(iter(self._by_weight[self._top_weight]))
-        rank = Rank.NO_LOGIN if (address, Rank.NO_LOGIN) in self._evictable else Rank.VISITOR
+        rank = (
+            SlotPriority.NO_LOGIN
+            if (address, SlotPriority.NO_LOGIN) in self._evictable
+            else SlotPriority.VISITOR
+        )
         return next(iter(self._evictable[address, rank]))
 
     def _weight(self, address: str) -> int:
         """Return an address's priority for eviction: twice the number of its evictable slots, plus
         1 if any of them has no login."""
-        without_login = len(self._evictable.get((address, Rank.NO_LOGIN), ()))
-        visitors = len(self._evictable.get((address, Rank.VISITOR), ()))
+        without_login = len(self._evictable.get((address, SlotPriority.NO_LOGIN), ()))
+        visitors = len(self._evictable.get((address, SlotPriority.VISITOR), ()))
         return 2 * (without_login + visitors) + (without_login > 0)
 
     def _reorder(self, address: str, weight_before: int) -> None:
@@ -253,7 +261,7 @@ class ConnectionLimit:
         self._refuse(slot)
         slot.address = address
         slot.is_limited = is_limited
-        slot.rank = Rank.NO_LOGIN
+        slot.rank = SlotPriority.NO_LOGIN
         pool.add(slot)
         return False
 
@@ -269,7 +277,7 @@ class ConnectionLimit:
     def _set_host(self, slot: Slot, host: str | None) -> None:
         slot.address = address_of(host or UNIX)
         slot.is_limited = host is not None and not self._trusted.includes(host)
-        slot.rank = Rank.NO_LOGIN
+        slot.rank = SlotPriority.NO_LOGIN
 
     def _place(self, slot: Slot, *, may_be_spare: bool) -> bool:
         regular = self._regular

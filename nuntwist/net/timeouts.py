@@ -11,9 +11,9 @@ ping       when a WebSocket opens, and at each ping   the next ping is sent; the
 closing    when the node closes the connection        it is aborted if the client reads nothing
 ========== ========================================== ==========================================
 
-Each kind is one :class:`Timeout`, which uses a single timer for all connections, and none when no
-connection is waiting. Receiving part of a handshake or a command does not extend the timeout, so a
-client that sends one byte per second is closed too.
+Each kind is one :class:`ConnectionTimeout`, which uses a single timer for all connections, and none
+when no connection is waiting. Receiving part of a handshake or a command does not extend the
+timeout, so a client that sends one byte per second is closed too.
 
 TCP keep-alive detects clients that vanish without closing (:func:`set_socket_options`).
 """
@@ -56,7 +56,7 @@ VANISHED_MS: Final = 60_000
 Keep-alive does not cover that case, because no probes are sent while data is in flight."""
 
 
-class Timeout:
+class ConnectionTimeout:
     """Calls a function for each connection whose timeout has expired.
 
     All connections have the same time limit, so they expire in the order in which they were
@@ -129,7 +129,7 @@ class Closing:
     """
 
     def __init__(self, clock: IClock, aborted: Callable[[str], object]) -> None:
-        self._timeout = Timeout(LINGER_SECONDS, clock, self._check)
+        self._timeout = ConnectionTimeout(LINGER_SECONDS, clock, self._check)
         self._aborted = aborted
         self._progress: dict[Any, tuple[int, int]] = {}
 

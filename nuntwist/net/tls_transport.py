@@ -20,7 +20,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.connection_slots import Rank, slot_of
+from nuntwist.net.connection_slots import SlotPriority, slot_of
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import HTTP_REQUESTS, TLS_NEEDED
 from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN, CpuAccount
@@ -109,7 +109,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
     def _account(self) -> CpuAccount | None:
         """Return the scheduler account to which this connection's CPU time is charged. Return None
         for back ends, the admin, other nodes and proxies, which are not charged."""
-        if self._slot is not None and self._slot.rank is Rank.PROTECTED:
+        if self._slot is not None and self._slot.rank is SlotPriority.PROTECTED:
             return None
         session = getattr(self.wrappedProtocol, "session", None)
         if session is not None and not session.status.closed:

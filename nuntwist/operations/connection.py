@@ -19,7 +19,7 @@ MAX_MS: Final = 3_600_000
 
 
 @dataclass(eq=False)
-class Connection:
+class ConnectionOperations:
     """The operations that configure or test the client's connection, and need no database."""
 
     registry: Registry

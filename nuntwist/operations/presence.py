@@ -33,7 +33,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, StoredDatabase
 from nuntwist.operations.common import selected
 from nuntwist.operations.in_process.local_session import LocalSession
-from nuntwist.operations.writes.expiry import Expiry
+from nuntwist.operations.key_expiry import Expiry
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.requests import session_name

@@ -17,12 +17,12 @@ from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, 
 from nuntwist.database.json_values import HIDDEN, check_length
 from nuntwist.database.queries.field_index import MAX_STRING, sort_key
 from nuntwist.database.queries.listing import Listing
-from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
+from nuntwist.database.queries.query import MAX_IN_WINDOW, IndexQuery
 from nuntwist.database.ranges import NEXT
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.results import Counted, Entries, KeyLifetime
+from nuntwist.protocol.calls.results import Counted, KeyLifetime, QueryEntries
 from nuntwist.sessions.session import Session
 from nuntwist.watches.index_cache import IndexCache
 from nuntwist.watches.resume import position_of
@@ -96,8 +96,8 @@ class Reads:
 
     @operation(Needs.DATABASE, waits=True, sets_index=True)
     def query(
-        self, session: Session, query: Query
-    ) -> Entries | Counted | Deferred[Entries | Counted]:
+        self, session: Session, query: IndexQuery
+    ) -> QueryEntries | Counted | Deferred[QueryEntries | Counted]:
         """Read or count the entries that match a query."""
         database = selected(session)
         now = self.clock.wall()
@@ -126,7 +126,7 @@ class Reads:
                 entries.append(entry)
                 size += _EACH + len(entry[KEY]) + len(entry[VALUE] or b"")
         last = names[taken - 1] if taken < len(names) else None
-        return Entries(entries, levels, last, position)
+        return QueryEntries(entries, levels, last, position)
 
 
 def check_pattern(limits: Limits, session: Session, pattern: bytes) -> None:
@@ -135,7 +135,7 @@ def check_pattern(limits: Limits, session: Session, pattern: bytes) -> None:
     session.identity.policy.check(Action.LIST, pattern)
 
 
-def check_query(limits: Limits, session: Session, query: Query) -> None:
+def check_query(limits: Limits, session: Session, query: IndexQuery) -> None:
     """Check the pattern of a query, and refuse a bound that is longer than a key may be.
 
     :raise CommandError: if the query is refused.

@@ -21,7 +21,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.json_values import check_length
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.ranges import intersection
 from nuntwist.errors import (
     NOT_CAUGHT_UP,
@@ -37,7 +37,7 @@ from nuntwist.operations.reads import ban_keys, check_pattern, check_query, has_
 from nuntwist.pipeline.batches import Batches
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Watching
-from nuntwist.sessions.changes.query_results import QueryResult
+from nuntwist.sessions.query_results import QueryResult
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 from nuntwist.watches.index_cache import IndexCache
@@ -78,7 +78,7 @@ class Watches:
 
     @operation(Needs.DATABASE, waits=True, sets_index=True)
     def watch_json(
-        self, session: Session, wanted: list[bytes] | Query, since: str
+        self, session: Session, wanted: list[bytes] | IndexQuery, since: str
     ) -> Watching | Deferred[Watching]:
         """Start a JSON-dialect watch: send the changes that the client has missed, then new ones.
 
@@ -125,20 +125,20 @@ class Watches:
         self.changes.update(session)
 
     def _watch(
-        self, session: Session, wanted: list[bytes] | Query, position: str
+        self, session: Session, wanted: list[bytes] | IndexQuery, position: str
     ) -> Watching | Deferred[Watching]:
         self._check_current()
-        if isinstance(wanted, Query):
+        if isinstance(wanted, IndexQuery):
             check_query(self.limits, session, wanted)
         else:
             for pattern in wanted:
                 check_pattern(self.limits, session, pattern)
         self._send_pending(session)
-        if isinstance(wanted, Query):
+        if isinstance(wanted, IndexQuery):
             return self._watch_query(session, wanted)
         return self._watch_patterns(session, wanted, position)
 
-    def _watch_query(self, session: Session, query: Query) -> Watching | Deferred[Watching]:
+    def _watch_query(self, session: Session, query: IndexQuery) -> Watching | Deferred[Watching]:
         database = selected(session)
         selection = self.indexes.select(session, database, query)
         if isinstance(selection, Deferred):

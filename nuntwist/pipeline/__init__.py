@@ -26,7 +26,7 @@ In reading order:
 - ``state_machine``   applies log entries, both on a primary and on a secondary
 - ``batches``         collects output, commits the batch, and sends what waited for it
 - ``fast_path``, ``fast_path_json``  plain reads and writes of each dialect, without the dispatcher
-- ``blocking``        calls that wait: for password hashing, the disk, a majority or the primary
+- ``blocking_calls``  calls that wait: for password hashing, the disk, a majority or the primary
 - ``long_responses``    sends the classic ``keys`` listing of a large database in slices
 - ``idempotency``     makes retried writes run once, and in order
 - ``saved_responses``   the responses of one session, as the idempotency table stores them

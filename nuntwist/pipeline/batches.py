@@ -22,10 +22,10 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.commit.stalls import Stalls
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import NO_LONGER_PRIMARY, Error
-from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.call import Call, DeclaredOperation
 from nuntwist.protocol.calls.results import CutOff, Notice
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.output import Kind
+from nuntwist.sessions.output import OutputKind
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
@@ -49,7 +49,7 @@ class Batches:
         subscriptions: Subscriptions,
         changes: ChangeSender,
         counters: Counters,
-        operations: Mapping[str, Operation],
+        operations: Mapping[str, DeclaredOperation],
     ) -> None:
         self._journal = journal
         self._scheduler = scheduler
@@ -93,7 +93,7 @@ class Batches:
         if must_wait:
             self._delivery.park(session, data, 1, journal.index)
             return
-        kind: Kind = "response"
+        kind: OutputKind = "response"
         is_ahead = journal.visible < journal.index and journal.waits_for_commit
         if is_ahead and not self._operations[call.operation].writes:
             kind = "watch" if call.operation in ("watch_json", "watch_call") else "read"

@@ -31,7 +31,7 @@ from nuntwist.errors import (
 )
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import INVALID, Call, Needs, Operation
+from nuntwist.protocol.calls.call import INVALID, Call, DeclaredOperation, Needs
 from nuntwist.protocol.classic import parser as classic
 from nuntwist.protocol.framing import TOO_LONG
 from nuntwist.protocol.jsonrpc import parser as jsonrpc
@@ -157,7 +157,7 @@ class Dispatcher:
         if depends_on_data(call, outcome):
             self._journal.confirm_primary()
 
-    def _run_for_visitor(self, session: Session, operation: Operation, call: Call) -> Any:
+    def _run_for_visitor(self, session: Session, operation: DeclaredOperation, call: Call) -> Any:
         """Run a call of an end user, and count it in the metrics if the access rules refuse it."""
         database = session.identity.database
         assert database is not None
@@ -174,7 +174,7 @@ class Dispatcher:
         return outcome
 
 
-def _run(session: Session, operation: Operation, call: Call) -> Any:
+def _run(session: Session, operation: DeclaredOperation, call: Call) -> Any:
     if call.error is not None:
         return call.error
     try:
@@ -185,7 +185,7 @@ def _run(session: Session, operation: Operation, call: Call) -> Any:
         return error.error
 
 
-def _needs_current_state(session: Session, operation: Operation) -> bool:
+def _needs_current_state(session: Session, operation: DeclaredOperation) -> bool:
     """Whether an operation depends on this node's keys or permissions, and so must wait until the
     node has caught up. Logins check that themselves, and the primary decides an admin's writes."""
     if operation.needs & Needs.ADMIN or (session.identity.admin and operation.writes):
@@ -201,7 +201,7 @@ def depends_on_data(call: Call, outcome: Any) -> bool:
     return call.error is None and not is_temporary
 
 
-def unmet_need(session: Session, operation: Operation, call: Call) -> Error | None:
+def unmet_need(session: Session, operation: DeclaredOperation, call: Call) -> Error | None:
     """Return an error if the session is not logged in as the call requires; else None."""
     # A bitwise operator on an IntFlag takes a microsecond, so plain ints are used.
     needs = int(operation.needs)

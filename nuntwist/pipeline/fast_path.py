@@ -36,7 +36,7 @@ from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.protocol.classic.encoding import FRAMES, LINES
 from nuntwist.protocol.framing import frame_head
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.output import Kind
+from nuntwist.sessions.output import OutputKind
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
@@ -184,7 +184,7 @@ def _gets(
         # instead of at the end of the batch.
         session.write(data)
     else:
-        kind: Kind = "read" if is_ahead and pipeline.journal.waits_for_commit else "response"
+        kind: OutputKind = "read" if is_ahead and pipeline.journal.waits_for_commit else "response"
         output.add_responses(kind, data, count, index, output.room - room)
     return count
 

@@ -60,7 +60,7 @@ from nuntwist.pipeline.session_eviction import (
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.requests import Numbering
 from nuntwist.protocol.calls.results import WriteResult
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import Session
 
 UNLOGGED: Final = 2_000
@@ -206,7 +206,7 @@ class IdempotencyTable:
         return result
 
     def _may_have_run(
-        self, identity: Identity, database: StoredDatabase, key: bytes, numbering: Numbering
+        self, identity: SessionIdentity, database: StoredDatabase, key: bytes, numbering: Numbering
     ) -> bool:
         """Whether another copy of a write may have run, or been refused, without a record."""
         is_known = key in database.sessions or (database.number, key) in self._unlogged
@@ -235,7 +235,7 @@ class IdempotencyTable:
         return index if is_valid else 0
 
     def _charge_refusal(
-        self, identity: Identity, database: StoredDatabase, size: int
+        self, identity: SessionIdentity, database: StoredDatabase, size: int
     ) -> Error | None:
         """Charge ``size`` bytes of the log for a retry that has changed nothing. Return a retryable
         error if its response may not be logged now."""
@@ -273,7 +273,7 @@ class IdempotencyTable:
         self.eviction.make_room(database, key)
 
 
-def _is_trusted_writer(identity: Identity) -> bool:
+def _is_trusted_writer(identity: SessionIdentity) -> bool:
     """Whether a client could fill the log anyway, so that all its responses may be logged."""
     if identity.principal.is_visitor:
         return False

@@ -21,7 +21,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.queries.listing import Listing
 from nuntwist.errors import NO_DATABASE, UNCOMMITTED, Error
-from nuntwist.protocol.classic.encoding import Encoding
+from nuntwist.protocol.classic.encoding import ClassicEncoding
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 
@@ -89,7 +89,7 @@ class LongResponses:
     def _write(self, session: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
         head = None
         encoding = session.encoding
-        assert isinstance(encoding, Encoding)
+        assert isinstance(encoding, ClassicEncoding)
         for piece in chain(listing.pieces(), [b"\n" + encoding.ok]):
             while session.output.paused and not session.status.closed:
                 yield self._delivery.drained(session)

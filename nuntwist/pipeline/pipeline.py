@@ -21,7 +21,7 @@ from nuntwist.commit.scheduler import NO_TURN, Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.pipeline import fast_path, fast_path_json
 from nuntwist.pipeline.batches import Batches
-from nuntwist.pipeline.blocking import BlockingCalls
+from nuntwist.pipeline.blocking_calls import BlockingCalls
 from nuntwist.pipeline.dispatch import Dispatcher
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.long_responses import LongResponses

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nuntwist.protocol.calls.call import INVALID, Operation
-from nuntwist.protocol.classic.commands import BY_WORD, Command
+from nuntwist.protocol.calls.call import INVALID, DeclaredOperation
+from nuntwist.protocol.classic.commands import BY_WORD, ClassicCommand
 from nuntwist.protocol.jsonrpc.methods import METHODS, Method
 
 
@@ -23,8 +23,8 @@ class Registry:
     """
 
     def __init__(self) -> None:
-        self.operations = {INVALID: Operation(lambda session: None, reads=False)}
-        self.commands: dict[bytes, Command] = dict(BY_WORD)
+        self.operations = {INVALID: DeclaredOperation(lambda session: None, reads=False)}
+        self.commands: dict[bytes, ClassicCommand] = dict(BY_WORD)
         self.methods: dict[str, Method] = dict(METHODS)
         self.write_kinds: set[str] = set()
 
@@ -34,5 +34,5 @@ class Registry:
         for subject in subjects:
             for name, method in vars(type(subject)).items():
                 declared = getattr(method, "operation", None)
-                if isinstance(declared, Operation):
+                if isinstance(declared, DeclaredOperation):
                     self.operations[name] = replace(declared, run=getattr(subject, name))

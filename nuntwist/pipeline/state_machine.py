@@ -36,7 +36,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import STAGED, Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, StoredDatabase
-from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.lifetimes import StoredLifetime
 from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError
 from nuntwist.pipeline.batches import Batches
@@ -147,10 +147,10 @@ class StateMachine:
         self, database: StoredDatabase, changed: LogEntry, expires: int, owner: bytes
     ) -> None:
         """Store the expiry time and the ephemeral owner of the key that ``changed`` has just
-        written, or clear them if there are none. :class:`Lifetime` explains the arguments."""
+        written, or clear them if there are none. :class:`StoredLifetime` explains the arguments."""
         key = changed[KEY]
         if changed[VALUE] is not None and (expires or owner):
-            lifetime = Lifetime(changed[VERSION], expires, owner)
+            lifetime = StoredLifetime(changed[VERSION], expires, owner)
             self.change(database, SET, LIFETIME_PREFIX + key, lifetime.encode())
         elif key in database.lifetimes.by_key:
             self.change(database, REMOVE, LIFETIME_PREFIX + key)

@@ -16,12 +16,12 @@ A start that fails raises StartError with one sentence for the operator.
 In reading order:
 
 - ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
-- ``process`` keeps an application's threads and forks from delaying the exit, and ``resolver``
-  from delaying name resolution.
+- ``process_setup`` keeps an application's threads and forks from delaying the exit, and
+  ``resolver`` from delaying name resolution.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
-- ``application`` turns an application's folder into a plugin.
+- ``app_folder`` turns an application's folder into a plugin.
 - ``deployment`` stores that folder's rules when a single node starts.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to

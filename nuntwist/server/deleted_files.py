@@ -18,7 +18,7 @@ from nuntwist.base.lifecycle import Timer
 from nuntwist.cluster.hard_state import FILE_NAME
 from nuntwist.errors import counted
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.files import LOCK_NAME, Files
+from nuntwist.storage.data_directory import LOCK_NAME, Files
 
 CHECK_SECONDS: Final = 2.0
 """How often the node checks that its log files still exist, in seconds. Between a deletion and the

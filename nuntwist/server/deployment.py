@@ -22,9 +22,9 @@ from nuntwist.access.rules import parser
 from nuntwist.base.log_entry import CREATE_DATABASE
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, StartError, counted
-from nuntwist.protocol.calls.results import InvalidValues
+from nuntwist.protocol.calls.results import ValueCheckResult
 from nuntwist.server.node import Node
-from nuntwist.storage.files import Files, replace_durably
+from nuntwist.storage.data_directory import Files, replace_durably
 
 RECORD_NAME: Final = "deployment.json"
 _logger = Logger()
@@ -173,7 +173,7 @@ def _digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def _report_invalid(found: InvalidValues) -> None:
+def _report_invalid(found: ValueCheckResult) -> None:
     if found.invalid:
         _logger.warn(
             "the rules would refuse {values}; none was removed. For example, {examples}",

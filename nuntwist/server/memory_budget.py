@@ -21,8 +21,8 @@ from typing import Final
 from twisted.logger import Logger
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.settings import GIB, KIB, MIB
 from nuntwist.config import NodeConfig
+from nuntwist.settings import GIB, KIB, MIB
 
 PROCESS_MEMORY: Final = 100 * MIB
 """The resident memory of a process without data, including ``MINIMUM_POOLS``."""

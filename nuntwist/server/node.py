@@ -21,8 +21,8 @@ from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app.execution.executor import Executor
 from nuntwist.app.execution.threads import Threads, no_threads
 from nuntwist.app.jobs.operations import Jobs
+from nuntwist.app.plugins.change_listeners import Listening
 from nuntwist.app.plugins.commands import PluginCommands
-from nuntwist.app.plugins.listeners import Listening
 from nuntwist.app.queries.calls import Queries
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.transactions.calls import Functions
@@ -31,7 +31,6 @@ from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import Epoch, StampClock
 from nuntwist.base.metrics import Counters, NodeInfo
-from nuntwist.base.settings import ACCOUNTS_URL
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.commit.journal import Journal
@@ -51,34 +50,34 @@ from nuntwist.interfaces import (
     IWriteValidator,
 )
 from nuntwist.links import dialer
-from nuntwist.links.exchange import Parts
-from nuntwist.links.registry import Sites
+from nuntwist.links.exchange import LinkParts
 from nuntwist.links.service import Links
+from nuntwist.links.site_registry import Sites
 from nuntwist.operations.admin.archives import Archives
 from nuntwist.operations.admin.cluster import Cluster
 from nuntwist.operations.admin.databases import Databases
 from nuntwist.operations.admin.figures import Sampler
+from nuntwist.operations.admin.file_objects import Objects
 from nuntwist.operations.admin.links import LinkOperations
-from nuntwist.operations.admin.objects import Objects
 from nuntwist.operations.admin.refusals import Refusals
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.admin.sessions import Sessions
-from nuntwist.operations.admin.status import Status
+from nuntwist.operations.admin.status import StatusOperations
 from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
-from nuntwist.operations.connection import Connection
-from nuntwist.operations.files import FileOperations
+from nuntwist.operations.connection import ConnectionOperations
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.in_process.local_driver import CallFromThread
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
+from nuntwist.operations.key_expiry import Expiry
 from nuntwist.operations.logins import Logins
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.reads import Reads
+from nuntwist.operations.uploads import FileOperations
 from nuntwist.operations.visitors import Visitors
 from nuntwist.operations.watches import Watches
 from nuntwist.operations.writes.conflicts import Conflicts
-from nuntwist.operations.writes.expiry import Expiry
 from nuntwist.operations.writes.growth import GrowthLimit
 from nuntwist.operations.writes.validators import PluginCalls, Validators
 from nuntwist.operations.writes.write_calls import Writes
@@ -91,9 +90,10 @@ from nuntwist.pipeline.response_expiry import ResponseExpiry
 from nuntwist.pipeline.revocation import Access
 from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.plugins import check_plugins
+from nuntwist.settings import ACCOUNTS_URL
 from nuntwist.storage.backups.restore import Restore
 from nuntwist.storage.backups.transfers import Transfers
-from nuntwist.storage.files import Files, InThread
+from nuntwist.storage.data_directory import Files, InThread
 from nuntwist.storage.recovery import Recovery
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 from nuntwist.watches.index_cache import IndexCache
@@ -232,7 +232,7 @@ class Node:
         """Build the parts that sync writes with linked sites (other deployments)."""
         self._history = ChangeHistory(self.journal, self.counters, self.limits.resume_cache)
         sites = Sites(self.state, self.journal, self.secrets.random_bytes)
-        parts = Parts(
+        parts = LinkParts(
             sites,
             self.journal,
             self._history,
@@ -463,7 +463,7 @@ class Node:
             watches,
             FileOperations(self.writer, self.files, self.uploads),
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
-            Connection(self.registry, self.pipeline.batches.concerns),
+            ConnectionOperations(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),
             LinkOperations(self.catalogue, self.links, self.secrets),
             Databases(
@@ -472,7 +472,7 @@ class Node:
             Sessions(self.pipeline.connections, self.info, self.clock),
             self.refusals,
             self.sampler,
-            Status(
+            StatusOperations(
                 replica_set=replica_set,
                 catalogue=self.catalogue,
                 journal=self.journal,

@@ -9,7 +9,7 @@ import signal
 from twisted.internet.defer import Deferred
 
 from nuntwist.server import notify
-from nuntwist.server.process import exit_without_waiting_for_threads
+from nuntwist.server.process_setup import exit_without_waiting_for_threads
 from nuntwist.server.service import NodeService, exit_with_failure
 
 

@@ -17,13 +17,13 @@ from nuntwist.cluster.bully.election.kinds import find_election
 from nuntwist.cluster.bully.member import Member
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.state_swap import StateSwap
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.cluster.peers.connection_manager import ConnectionManager, peer_endpoint
 from nuntwist.cluster.peers.handshake import Peer, peer_key
-from nuntwist.cluster.peers.table import CHECK_SECONDS, SetOptions, Timing
+from nuntwist.cluster.peers.table import CHECK_SECONDS, ReplicaSetOptions, Timing
 from nuntwist.cluster.replica import Replica
-from nuntwist.cluster.services import Parts
+from nuntwist.cluster.services import ReplicaParts
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.cluster.shared_log.member import SharedLogMember
 from nuntwist.cluster.shared_log.secret import SetSecret
@@ -35,7 +35,7 @@ from nuntwist.files.stores import FolderStore
 from nuntwist.interfaces import Engine
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.node import Node
-from nuntwist.storage.files import Files, InThread
+from nuntwist.storage.data_directory import Files, InThread
 
 CONNECT_SECONDS = 2
 """The timeout for connecting to another node, in seconds."""
@@ -124,10 +124,10 @@ def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
     )
 
 
-def parts_of(node: Node, files: Files, in_thread: InThread) -> Parts:
+def parts_of(node: Node, files: Files, in_thread: InThread) -> ReplicaParts:
     """Collect the components of a node that replication uses."""
     installer = installer_of(node, files, in_thread)
-    return Parts(node.pipeline, replica_of(node), installer, node.arbitration)
+    return ReplicaParts(node.pipeline, replica_of(node), installer, node.arbitration)
 
 
 class Replicas(ABC):
@@ -153,7 +153,7 @@ class Replicas(ABC):
     worker_key = b""
 
     def __init__(
-        self, node: Node, identity: Identity, files: Files, world: World, concern: Concern
+        self, node: Node, identity: NodeIdentity, files: Files, world: World, concern: Concern
     ) -> None:
         journal = node.pipeline.journal
         journal.majority = concern.majority
@@ -259,7 +259,7 @@ class BullyReplicas(Replicas):
         self,
         config: NodeConfig,
         node: Node,
-        identity: Identity,
+        identity: NodeIdentity,
         files: Files,
         reactor: Any,
         world: World,
@@ -329,7 +329,7 @@ class SharedLogReplicas(Replicas):
         self,
         config: NodeConfig,
         node: Node,
-        identity: Identity,
+        identity: NodeIdentity,
         files: Files,
         reactor: Any,
         world: World,
@@ -404,12 +404,12 @@ def _forbid_folder(config: NodeConfig, node: Node, is_alone: bool) -> bool:
     return True
 
 
-def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> SetOptions:
+def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> ReplicaSetOptions:
     address = node.info.address
     has_workers = is_alone and config.workers > 1
     key = world.rng.randbytes(32) if has_workers else b"" if is_alone else world.key()
     election_timeout_ms = WORKER_TIMEOUT_MS if has_workers else config.election_timeout_ms
-    return SetOptions(
+    return ReplicaSetOptions(
         address=address,
         others=tuple(sorted(set(config.replicate_addresses) - {address})),
         quorum=config.election_quorum,

@@ -41,10 +41,10 @@ from nuntwist.base.heap import freeze_heap, permanent_objects, tune_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import Counters, NodeInfo
-from nuntwist.client.connection import Connection, Settings
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
 from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.config import NodeConfig
@@ -66,7 +66,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
 from nuntwist.net.http.accounts_proxy import accounts_proxy
 from nuntwist.net.http.monitoring import Monitoring, host_metrics
-from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import Listeners, share_port
 from nuntwist.net.tcp import TcpFactory
@@ -75,8 +75,8 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
+from nuntwist.server.app_folder import RULES_FILE, app_plugins, warn_of_other_rules
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
-from nuntwist.server.application import RULES_FILE, app_plugins, warn_of_other_rules
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.deployment import Deployment
@@ -84,7 +84,7 @@ from nuntwist.server.logger import AuditFile
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
-from nuntwist.server.process import end_forks_with_their_parent, exit_now
+from nuntwist.server.process_setup import end_forks_with_their_parent, exit_now
 from nuntwist.server.ready_notice import ReadyNotice
 from nuntwist.server.replicas import (
     WORKER_TIMEOUT_MS,
@@ -100,9 +100,14 @@ from nuntwist.server.workers.cleaning import clean_workers_too
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import run_relayed
 from nuntwist.server.workers.same_history import summarize
-from nuntwist.server.workers.supervisor import Plan, Workers, reader_config, remove_worker_data
+from nuntwist.server.workers.supervisor import (
+    WorkerPlan,
+    Workers,
+    reader_config,
+    remove_worker_data,
+)
 from nuntwist.sessions.audit import Audit
-from nuntwist.storage.files import DiskFiles, InThread
+from nuntwist.storage.data_directory import DiskFiles, InThread
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -260,7 +265,7 @@ class NodeService(MultiService):
         else:
             self._app = AppSetup(config, app_plugins(config))
         self._budget = memory_budget(config, has_app_process=self._app.supervisor is not None)
-        identity = Identity(files, random.SystemRandom())
+        identity = NodeIdentity(files, random.SystemRandom())
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
         self._writing = self._threads("writing")
@@ -326,7 +331,7 @@ class NodeService(MultiService):
             return f"{address}/{self._identity.node_id >> 32:08x}"
         return address
 
-    def _make_log(self, files: DiskFiles, identity: Identity) -> IOplog:
+    def _make_log(self, files: DiskFiles, identity: NodeIdentity) -> IOplog:
         factory = self._oplog_factory
         if factory is FileOplog:
             factory = partial(FileOplog, waiting_limit=self._budget.queue)
@@ -370,7 +375,7 @@ class NodeService(MultiService):
             # Logging may fail too when no memory is left.
             exit_with_failure()
 
-    def _dial(self, settings: Settings) -> Connection:
+    def _dial(self, settings: ConnectionSettings) -> ReconnectingSession:
         return new_connection(settings, self._reactor)
 
     def _fetch(self, url: str) -> Deferred[bytes]:
@@ -585,7 +590,9 @@ class NodeService(MultiService):
         theirs = replace(theirs, max_memory=node.limits.memory, total_memory=self._budget.total)
         self._workers = Workers(
             count=config.workers - 1,
-            plan=Plan(theirs, node.info.address, self._replicas.worker_key, self._app.sources),
+            plan=WorkerPlan(
+                theirs, node.info.address, self._replicas.worker_key, self._app.sources
+            ),
             sockets=[share_port(port) for port in self._shared_ports],
             run_operation=partial(run_relayed, node),
             summarize=partial(summarize, node),

@@ -26,9 +26,9 @@ from twisted.python.failure import Failure
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import PERMISSION_PREFIX, SIGNED
 from nuntwist.errors import SHOWN, CommandError, Error, shorten
-from nuntwist.protocol.calls.call import Call, Needs, Operation
+from nuntwist.protocol.calls.call import Call, DeclaredOperation, Needs
 from nuntwist.protocol.calls.results import Authenticated
-from nuntwist.protocol.classic.commands import BY_WORD, Command, Kind
+from nuntwist.protocol.classic.commands import BY_WORD, ArgumentKind, ClassicCommand
 from nuntwist.sessions.session import Session
 
 NAMESPACE: Final = "nuntwist.audit"
@@ -56,7 +56,10 @@ class Audit:
     """
 
     def __init__(
-        self, catalogue: Catalogue, operations: Mapping[str, Operation], source: object = None
+        self,
+        catalogue: Catalogue,
+        operations: Mapping[str, DeclaredOperation],
+        source: object = None,
     ) -> None:
         self._logger = Logger(namespace=NAMESPACE, source=source)
         self._catalogue = catalogue
@@ -99,7 +102,7 @@ class Audit:
         """Log that a call is forwarded to the primary."""
         self.outcome(session, call, "forwarded")
 
-    def _texts(self, session: Session, command: Command, words: Sequence[Any]) -> list[str]:
+    def _texts(self, session: Session, command: ClassicCommand, words: Sequence[Any]) -> list[str]:
         texts = shown(command, words)
         if command.kind == "set" and words[0].startswith(PERMISSION_PREFIX) and words[-1]:
             # This value is a permission list, which is not secret, so it is logged like
@@ -113,7 +116,7 @@ class Audit:
         return texts
 
 
-def is_audited(call: Call, operation: Operation) -> bool:
+def is_audited(call: Call, operation: DeclaredOperation) -> bool:
     """Whether a call must be recorded in the audit log."""
     # This runs for each forwarded write, and for an IntFlag ``in`` is faster than ``&``.
     if call.as_admin or Needs.ADMIN in operation.needs or call.operation in _LOGINS:
@@ -123,7 +126,7 @@ def is_audited(call: Call, operation: Operation) -> bool:
     return operation.right is not None and call.arguments[0].startswith(b"$$")
 
 
-def shown(command: Command, arguments: Sequence[bytes | int]) -> list[str]:
+def shown(command: ClassicCommand, arguments: Sequence[bytes | int]) -> list[str]:
     """The arguments of a command, with secrets hidden."""
     texts = []
     for number, (argument, value) in enumerate(zip(command.arguments, arguments, strict=True)):
@@ -134,7 +137,7 @@ def shown(command: Command, arguments: Sequence[bytes | int]) -> list[str]:
             # This is a user name only if exactly one word follows. Otherwise it may be a token, or
             # the beginning of a password with spaces.
             token = command.arguments[number + 1]
-            secret = token.kind is not Kind.WORD or not arguments[number + 1]
+            secret = token.kind is not ArgumentKind.WORD or not arguments[number + 1]
         longest = MAX_LIST if argument.name == "LIST" else SHOWN
         texts.append(HIDDEN if secret else _text(value, longest))
     return texts

@@ -1,6 +1,6 @@
 """Accounts for the CPU time that visitors, and callers without a login, have used recently.
 
-Each address has a :class:`Usage`, and each user at that address has an :class:`CpuAccount`.
+Each address has a :class:`RecentCpuTime`, and each user at that address has an :class:`CpuAccount`.
 Visitors without a user share one account of their address, and so do the callers that have not
 logged in. Sessions with a token, and those of the admin, have no account.
 
@@ -35,7 +35,7 @@ def level_above_now(fraction: float) -> float:
     return HALF_LIFE * math.log2(fraction * HALF_LIFE / math.log(2))
 
 
-class Usage:
+class RecentCpuTime:
     """The CPU time that an IP address or a user has used recently.
 
     :ivar level: the monotonic time at which the decayed usage will equal one second; a higher level
@@ -53,7 +53,7 @@ class Usage:
         self.level = now + HALF_LIFE * math.log2(used)
 
 
-class AddressUsage(Usage):
+class AddressUsage(RecentCpuTime):
     """The recent CPU usage of all accounts at one IP address.
 
     :ivar long_tasks: the part of that usage that was spent in long tasks of users whose own usage
@@ -64,10 +64,10 @@ class AddressUsage(Usage):
 
     def __init__(self) -> None:
         super().__init__()
-        self.long_tasks = Usage()
+        self.long_tasks = RecentCpuTime()
 
 
-class CpuAccount(Usage):
+class CpuAccount(RecentCpuTime):
     """The recent CPU usage and the queued work of one user at one IP address.
 
     :ivar name: the address, for the server log.
@@ -93,7 +93,7 @@ class CpuAccount(Usage):
         return self.user not in (NOT_LOGGED_IN, HANDSHAKES)
 
 
-U = TypeVar("U", bound=Usage)
+U = TypeVar("U", bound=RecentCpuTime)
 
 
 class _UsageTable(Generic[U]):

@@ -22,7 +22,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.input import Reason
-from nuntwist.sessions.output import Item, Kind, Output
+from nuntwist.sessions.output import Item, Output, OutputKind
 from nuntwist.sessions.session import Session
 
 
@@ -71,7 +71,7 @@ class Delivery:
         Output.add_event(sessions, Item("event", data, index), self.dirty)
 
     def add_responses(
-        self, session: Session, kind: Kind, data: bytes, calls: int, cost: int
+        self, session: Session, kind: OutputKind, data: bytes, calls: int, cost: int
     ) -> bool:
         """Add responses to the batch; see :meth:`Output.add_answers`.
 

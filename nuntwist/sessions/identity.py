@@ -47,7 +47,7 @@ class JobRun:
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Identity:
+class SessionIdentity:
     """Who a client is. Other modules read the fields, and change them only through the methods.
 
     Invariants:

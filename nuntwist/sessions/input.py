@@ -57,7 +57,7 @@ _STOPS_RUNNING: Final = _WAITS_FOR_NODE | Reason.TRANSPORT_FULL
 _STOPS_READING: Final = Reason.TRANSPORT_FULL | Reason.HELD_OUTPUT | Reason.RATE
 
 
-class Reader(Protocol):
+class InputTransport(Protocol):
     """The reading side of a transport. Each method may be called repeatedly."""
 
     def pause_reading(self) -> None:
@@ -120,8 +120,8 @@ class Input:
 
     __slots__ = ("_reader", "backlog", "forwards", "may_run", "queued", "reasons", "waiting")
 
-    def __init__(self, reader: Reader) -> None:
-        self._reader: Reader | None = reader
+    def __init__(self, reader: InputTransport) -> None:
+        self._reader: InputTransport | None = reader
         self.backlog: deque[tuple[Requests, int, bool]] = deque()
         self.reasons = 0
         self.waiting = False

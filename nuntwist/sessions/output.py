@@ -25,7 +25,7 @@ from typing import Final, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct, structs
 
-Kind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "batch"]
+OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "batch"]
 """The kind of a queued piece of output. It decides what happens to the output if commits stall:
 
 - ``response``  responses to calls that may have written. Their outcome is reported as unknown.
@@ -51,7 +51,7 @@ class Item(Struct, frozen=True, eq=False, gc=False):
     :ivar parts: the items of which a batch consists.
     """
 
-    kind: Kind
+    kind: OutputKind
     data: bytes
     index: int = 0
     calls: int = 0
@@ -168,7 +168,9 @@ class Output:
         """Set how many bytes of responses the session may produce before it must yield."""
         self.room = room
 
-    def add_responses(self, kind: Kind, data: bytes, calls: int, index: int, cost: int) -> None:
+    def add_responses(
+        self, kind: OutputKind, data: bytes, calls: int, index: int, cost: int
+    ) -> None:
         """Add the responses to consecutive calls. No responses may be parked (see :meth:`park`) at
         this time. The caller must then call :meth:`mark_dirty`.
 

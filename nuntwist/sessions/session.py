@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from nuntwist.sessions.identity import Identity
-from nuntwist.sessions.input import Input, Reader
+from nuntwist.sessions.closing import ClosingStatus
+from nuntwist.sessions.identity import SessionIdentity
+from nuntwist.sessions.input import Input, InputTransport
 from nuntwist.sessions.output import Output
-from nuntwist.sessions.status import Status
 from nuntwist.sessions.watch_set import ReadScope, WatchSet
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ SILENT: Final = b"silent for too long"
 """The reasons that a client is sent when the node closes its connection, except at shutdown."""
 
 
-class Connection(Reader, Protocol):
+class SessionTransport(InputTransport, Protocol):
     """The transport of a session."""
 
     def write(self, data: bytes) -> None:
@@ -48,7 +48,7 @@ class Connection(Reader, Protocol):
 class ConnectionSlot(Protocol):
     """The slot that a session's socket occupies in the node's limit on open connections."""
 
-    def note_login(self, identity: Identity) -> None:
+    def note_login(self, identity: SessionIdentity) -> None:
         """Record that the client has logged in. Its identity decides whether the socket may be
         closed to make room for new connections."""
 
@@ -111,13 +111,13 @@ class Session:
         own.
     """
 
-    connection: Connection
+    connection: SessionTransport
     encoding: Encoding
-    identity: Identity
+    identity: SessionIdentity
     watches: WatchSet = field(default_factory=WatchSet, init=False)
     input: Input = field(init=False)
     output: Output = field(default_factory=Output, init=False)
-    status: Status = field(default_factory=Status, init=False)
+    status: ClosingStatus = field(default_factory=ClosingStatus, init=False)
     write: Callable[[bytes], None] = field(init=False)
     send: Callable[[bytes], int] = takes_nothing
     speaks_json: bool = False

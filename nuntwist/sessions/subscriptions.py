@@ -42,8 +42,11 @@ from nuntwist.database.queries.window import Window
 from nuntwist.database.ranges import END, common_prefix
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.protocol.calls.results import RightsChanged
-from nuntwist.sessions.changes.query_results import QueryResult, ResultTopic
-from nuntwist.sessions.changes.topics import (
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.eviction import holder_of, victims
+from nuntwist.sessions.query_results import QueryResult, ResultTopic
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.topics import (
     ChangeTracker,
     KeyTopic,
     LiveTopic,
@@ -51,10 +54,7 @@ from nuntwist.sessions.changes.topics import (
     WindowGroups,
     WindowTopic,
 )
-from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.eviction import holder_of, victims
-from nuntwist.sessions.guards import Guard
-from nuntwist.sessions.session import Session
+from nuntwist.sessions.watch_guards import Guard
 from nuntwist.sessions.watch_set import ReadScope
 
 AT_ONCE: Final = 1_000

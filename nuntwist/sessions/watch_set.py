@@ -12,8 +12,8 @@ from nuntwist.database.database import SERVER_PREFIXES
 if TYPE_CHECKING:
     from nuntwist.database.database import StoredDatabase
     from nuntwist.protocol.jsonrpc.encoding import Notify
-    from nuntwist.sessions.changes.query_results import ResultTopic
-    from nuntwist.sessions.changes.topics import LiveTopic
+    from nuntwist.sessions.query_results import ResultTopic
+    from nuntwist.sessions.topics import LiveTopic
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class WatchSet:
     :ivar watched_as: the identity with whose rights it watches keys, by database.
     :ivar size: the memory of its subscriptions, without the shared results of live
         queries.
-    :ivar known: the sequence number (:mod:`nuntwist.sessions.changes.topics`) up to which the
+    :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the
         changes of its watches were sent to it, or queued for it.
     """
 

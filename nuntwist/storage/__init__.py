@@ -5,7 +5,7 @@ the log before that index can be deleted. A *backup* is a portable archive that 
 
 Read in this order:
 
-- ``files``       the data directory, and an in-memory substitute that can inject faults
+- ``data_directory``       the data directory, and an in-memory substitute that can inject faults
 - ``oplog/``      the operation log
 - ``snapshots/``  when snapshots are taken, and where they are stored
 - ``recovery``    rebuilds the state at startup from the snapshots and the log

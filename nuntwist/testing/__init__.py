@@ -33,30 +33,30 @@ from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.files.stores import FileStore
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.links import dialer
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.http.monitoring import Monitoring
-from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.timeouts import Timeout
+from nuntwist.net.timeouts import ConnectionTimeout
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.net.websocket_frames import frame_size
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.protocol.framing import frame
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.files import Files, MemoryFiles
+from nuntwist.storage.data_directory import Files, MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import HEAD_SIZE
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing.clock import EPOCH_2026 as EPOCH_2026
 from nuntwist.testing.clock import HeapClock as HeapClock
-from nuntwist.testing.clock import SkewedClock, Timer
+from nuntwist.testing.clock import SimulatedCall, SkewedClock
 
 USER = "nun"
 PASSWORD = "nun-pwd"
@@ -363,7 +363,7 @@ class MemoryNode:
         )
         self.node.recover(files)
         config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
-        identity = Identity(MemoryFiles(), rng)
+        identity = NodeIdentity(MemoryFiles(), rng)
         world = World(rng, lambda address: None, "", bytes, execute)
         self.replicas = BullyReplicas(config, self.node, identity, files, self.clock, world)
         if not in_set:
@@ -421,13 +421,13 @@ class MemoryNode:
             action()
             self.settle()
 
-    def timers(self) -> list[Timer]:
+    def timers(self) -> list[SimulatedCall]:
         """Return the pending delayed calls, except those of connection timeouts."""
         calls = self.clock.getDelayedCalls()
         return [
             call
             for call in calls
-            if not isinstance(getattr(call.function, "__self__", None), Timeout)
+            if not isinstance(getattr(call.function, "__self__", None), ConnectionTimeout)
         ]
 
     def database(self, name: str) -> LocalDatabase:

@@ -24,7 +24,7 @@ EPOCH_2026 = 1_767_225_600.0
 
 
 @implementer(IDelayedCall)
-class Timer:
+class SimulatedCall:
     """A delayed call. It stays active until the function is called, even if it is overdue."""
 
     __slots__ = ("_called", "_moves", "_process", "args", "function", "kwargs", "time")
@@ -90,7 +90,7 @@ class Process:
     def __init__(self, clock: HeapClock, after: Callable[[], None] | None = None) -> None:
         self.clock = clock
         self.paused = self.ended = False
-        self.timers: dict[Timer, None] = {}
+        self.timers: dict[SimulatedCall, None] = {}
         self._after = after
         self._held: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
 
@@ -111,11 +111,11 @@ class Process:
 
     def callLater(
         self, delay: float, callable: Callable[..., Any], *args: Any, **kwargs: Any
-    ) -> Timer:
+    ) -> SimulatedCall:
         """Call in ``delay`` seconds, or later if the process is paused then."""
-        return Timer(self, self.clock.now + delay, callable, args, kwargs)
+        return SimulatedCall(self, self.clock.now + delay, callable, args, kwargs)
 
-    def getDelayedCalls(self) -> list[Timer]:
+    def getDelayedCalls(self) -> list[SimulatedCall]:
         return list(self.timers)
 
     def run(self, function: Callable[..., object], *args: Any) -> None:

@@ -29,13 +29,13 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.window import UNKNOWN
-from nuntwist.sessions.changes.topics import KeyTopic
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.topics import KeyTopic
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.notifications import BEHIND, Notifications
-from nuntwist.watches.reruns import Reruns
+from nuntwist.watches.query_reruns import Reruns
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
 CHUNK: Final = 32 << 10

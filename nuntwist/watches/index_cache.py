@@ -42,7 +42,7 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.key_index import BATCH, KeyIndex, SortedIndex
 from nuntwist.database.queries.array_index import LIMITS, ArrayIndex, is_array
 from nuntwist.database.queries.field_index import EACH, FieldIndex
-from nuntwist.database.queries.query import Query, Selection
+from nuntwist.database.queries.query import IndexQuery, Selection
 from nuntwist.database.ranges import (
     END,
     EVERYTHING,
@@ -178,7 +178,7 @@ class IndexCache(NodePart):
         self,
         session: Session,
         database: StoredDatabase,
-        query: Query,
+        query: IndexQuery,
         policy: Policy | None = None,
         keys_at_once: int | None = 0,
     ) -> Selection | Deferred[None]:

@@ -17,10 +17,10 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import encode_key
 from nuntwist.protocol.calls.requests import Published
 from nuntwist.protocol.calls.results import RightsChanged
-from nuntwist.sessions.changes.topics import LiveTopic
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
+from nuntwist.sessions.topics import LiveTopic
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.resume import position_of
 

@@ -1,6 +1,6 @@
 """Sends changes to watchers of the JSON dialect. Under load, it merges them into fewer messages.
 
-A write is only recorded (:mod:`nuntwist.sessions.changes.topics`). At the end of the reactor
+A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the reactor
 iteration, each changed *topic* (a watched key, pattern or live query) begins a *pass* over its
 sessions. A session gets one message with the latest values for all its watches and the current log
 position, so it never sees part of a transaction at a position. Sessions that are missing the same
@@ -34,21 +34,21 @@ from nuntwist.commit.pauses import CHECK_SECONDS, Pauses
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.json_values import encode_entry
 from nuntwist.protocol.calls.requests import Transaction, Write
-from nuntwist.sessions.changes.topics import (
+from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.topics import (
     LARGE_TOPIC,
+    ChangeSource,
     KeyTopic,
     LiveTopic,
-    Source,
     Topic,
     WindowGroup,
     WindowTopic,
 )
-from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.session import Session
-from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.catch_up import CatchUp
 from nuntwist.watches.notifications import BEHIND, Notifications
-from nuntwist.watches.reruns import Reruns
+from nuntwist.watches.query_reruns import Reruns
 
 SLICE: Final = 256
 """How many sessions or live queries one delivery of changes (a pass) serves before it yields to
@@ -119,7 +119,7 @@ class _Pass:
     :ivar cost: the seconds that it has taken so far.
     """
 
-    source: Source
+    source: ChangeSource
     followers: list[Any]
     sequence: int
     done: int = 0
@@ -246,7 +246,7 @@ class ChangeSender:
             if not self.catch_up.must_wait(session, written=(), may_work=False):
                 self._delivery.unpark(session)
 
-    def _begin(self, source: Source) -> _Pass:
+    def _begin(self, source: ChangeSource) -> _Pass:
         followers: list[Any]
         if isinstance(source, WindowGroup):
             followers = [*source.topics, *source.reads]
@@ -305,7 +305,7 @@ class ChangeSender:
             return max(rest, min(this_pass.cost * BUSY_REST, MAX_BUSY_REST))
         return rest
 
-    def _end_rest(self, source: Source) -> None:
+    def _end_rest(self, source: ChangeSource) -> None:
         self._tracker.rested(source)
         self._scheduler.open_turn()
 

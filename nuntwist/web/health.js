@@ -1,5 +1,5 @@
 // Health checks over HTTP, which tell a lost node from a busy node or a slow network.
-// The Python client has the same logic, in nuntwist/client/network/health.py.
+// The Python client has the same logic, in nuntwist/client/health.py.
 
 /** The timeout of a watchdog's health check. */
 const HEALTH_MS = 35_000;

@@ -10,12 +10,18 @@ from nuntwist.access.rules.templates import Template
 from nuntwist.access.tokens import secrets
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups import sources
-from nuntwist.storage.backups.entries import HIGHEST_VERSION
+from nuntwist.storage.backups import import_sources
 from nuntwist.storage.backups.firebase import Conversion, WrongExport, read_export
-from nuntwist.storage.backups.format import DatabaseHead, Head, Piece, Reader, Writer
-from nuntwist.storage.backups.sources import WrongLine, line_of, read_lines
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.backups.format import (
+    ArchiveHead,
+    ArchiveReader,
+    ArchiveWriter,
+    DatabaseHead,
+    Piece,
+)
+from nuntwist.storage.backups.import_sources import WrongLine, line_of, read_lines
+from nuntwist.storage.backups.validation import HIGHEST_VERSION
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.fuzz.language import parse_number
@@ -32,7 +38,7 @@ def archive(data: bytes) -> None:
     results = []
     for pieces in ways_to_cut(data):
         found = list[Piece]()
-        reader = Reader("a test")
+        reader = ArchiveReader("a test")
         output = ""
         try:
             for piece in pieces:
@@ -56,15 +62,15 @@ def _check_reason(error: CorruptData) -> None:
 
 
 def _written(pieces: list[Piece]) -> list[Piece]:
-    writer, written = Writer(), b""
+    writer, written = ArchiveWriter(), b""
     for piece in pieces:
-        if isinstance(piece, Head):
+        if isinstance(piece, ArchiveHead):
             written += writer.begin(piece)
         elif isinstance(piece, DatabaseHead):
             written += writer.database(piece)
         elif isinstance(piece, list):
             written += writer.entries(piece)
-    return list(Reader("a test").feed(written + writer.end()))
+    return list(ArchiveReader("a test").feed(written + writer.end()))
 
 
 def _entries(pieces: list[Piece]) -> list[object]:
@@ -162,10 +168,10 @@ def _check_entry(op: LogEntry) -> None:
 def files(data: bytes) -> None:
     """Check that NunDB's data files are either reported as corrupt or parse to valid entries."""
     meta, keys, values = unbundle(data, 3)
-    strategy = tried(CorruptData, sources.strategy_in, "meta", meta)
+    strategy = tried(CorruptData, import_sources.strategy_in, "meta", meta)
     assert strategy in (None, b"none", b"newer", b"arbiter")
     try:
-        found = list(sources.entries_in("d", keys, values))
+        found = list(import_sources.entries_in("d", keys, values))
     except CorruptData as error:
         str(error).encode()
         assert len(error.reason) <= MAX_REASON

@@ -12,14 +12,14 @@ from twisted.python.failure import Failure
 from nuntwist.access.policy import Principal
 from nuntwist.cluster.bully.membership.members import MAX_MEMBERS, decode_members
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Outcome
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.cluster.peers.connection import PeerProtocol
-from nuntwist.cluster.peers.frames import FrameError, FrameReader, Message, encode
+from nuntwist.cluster.peers.frames import FrameError, FrameReader, PeerMessage, encode
 from nuntwist.cluster.peers.handshake import Handshake, Peer
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.audit import Audit
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog import record
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.fuzz import repairs
@@ -35,7 +35,7 @@ def frames(data: bytes) -> None:
     that valid frames are unchanged after being encoded and parsed again."""
     results = []
     for pieces in ways_to_cut(data):
-        reader, found, damaged = FrameReader(), list[Message](), False
+        reader, found, damaged = FrameReader(), list[PeerMessage](), False
         for piece in pieces:
             messages = tried(FrameError, reader.feed, piece)
             if messages is None:
@@ -64,7 +64,7 @@ class _Seen:
     def connected(self, connection: PeerProtocol) -> None:
         self.notifications.append(connection.peer)
 
-    def received(self, connection: PeerProtocol, message: Message) -> None:
+    def received(self, connection: PeerProtocol, message: PeerMessage) -> None:
         self.notifications.append(encode(message))
 
     def disconnected(self, connection: PeerProtocol) -> None:
@@ -188,7 +188,7 @@ def identity(data: bytes) -> None:
     files = MemoryFiles()
     files.contents[FILE_NAME] = bytearray(data)
     try:
-        found = Identity(files, random.Random(1))
+        found = NodeIdentity(files, random.Random(1))
     except StartError as error:
         assert FILE_NAME in str(error)
         return
@@ -197,7 +197,7 @@ def identity(data: bytes) -> None:
         assert 0 <= one < U64
     assert found.node_id
     found.save(boot="another", clean=not standing.clean)
-    again = Identity(files, random.Random(2))
+    again = NodeIdentity(files, random.Random(2))
     assert (again.node_id, again.epoch, again.hard_state) == (
         found.node_id,
         found.epoch,

@@ -9,7 +9,7 @@ from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
 from nuntwist.errors import CommandError
 from nuntwist.operations.connection import MAX_MS, parse_concern
 from nuntwist.protocol.classic import parser
-from nuntwist.protocol.classic.commands import BY_WORD, Kind
+from nuntwist.protocol.classic.commands import BY_WORD, ArgumentKind
 from nuntwist.protocol.classic.messages import write_concern
 from nuntwist.protocol.framing import TOO_LONG, LineFramer, split_commands
 from tests.fuzz.target import tried, ways_to_cut
@@ -18,7 +18,10 @@ LIMIT = 64
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 MAX_ERROR = 400
 """The maximum size of an error message in bytes, for any input."""
-_LIMITS = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (INT64_MIN, INT64_MAX)}
+_LIMITS = {
+    ArgumentKind.VERSION: (VERSION_MIN, VERSION_MAX),
+    ArgumentKind.NUMBER: (INT64_MIN, INT64_MAX),
+}
 
 
 def lines(data: bytes) -> None:
@@ -80,7 +83,7 @@ def command(data: bytes) -> None:
     assert BY_WORD[name] is found
     for place, (argument, value) in enumerate(zip(found.arguments, words, strict=True)):
         text = b"".join(given[place : place + 1])
-        if argument.kind is Kind.REST:
+        if argument.kind is ArgumentKind.REST:
             text = b" ".join(given[place:]).replace(b"\n", b"")
         elif argument.kind in _LIMITS and place == len(words) - 1:
             text = b"".join(given[place:])

@@ -22,7 +22,7 @@ from nuntwist.base.log_entry import (
 )
 from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode

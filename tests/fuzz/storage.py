@@ -7,7 +7,7 @@ from twisted.internet.defer import execute
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import decode, encode, manifest_name
 from tests.fuzz.target import tried, unbundle

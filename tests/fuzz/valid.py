@@ -19,19 +19,19 @@ from nuntwist.cluster.bully.membership.members import Hello, MemberList, Members
 from nuntwist.cluster.bully.replication.messages import Append, LogSummary
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
 from nuntwist.cluster.full_sync.messages import SyncBegin
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.cluster.peers.frames import encode as framed
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.protocol.calls.results import Written
-from nuntwist.storage.backups import sources
-from nuntwist.storage.backups.entries import entry
+from nuntwist.storage.backups import import_sources
 from nuntwist.storage.backups.format import DatabaseHead
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.backups.validation import entry
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import BASE, SEGMENT_HEAD, write_base
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.storage.snapshots.stores.manifest import Part, Snapshot
+from nuntwist.storage.snapshots.stores.manifest import PartitionFile, Snapshot
 from nuntwist.storage.snapshots.stores.manifest import encode as encode_manifest
 from nuntwist.testing import client_frame
 from tests.fuzz.cluster import handshake_lines
@@ -120,7 +120,7 @@ def _snapshot() -> list[bytes]:
 
 def _all_snapshots() -> bytes:
     """Return a manifest that covers two databases, as the S3 storage writes it."""
-    part = Part(f"database-0-{5:016x}-01.part", 7)
+    part = PartitionFile(f"database-0-{5:016x}-01.part", 7)
     admin = SnapshotHeader(0, b"$admin", b"newer", 9, EPOCH, 2, STAMP, ((1, b"shop"), (6, b"b")))
     shop = SnapshotHeader(1, b"shop", b"newer", 9, EPOCH, 1, STAMP)
     return encode_manifest([Snapshot(admin, (None, part)), Snapshot(shop, (None,))])
@@ -128,7 +128,7 @@ def _all_snapshots() -> bytes:
 
 def _identity() -> bytes:
     files = MemoryFiles()
-    one = Identity(files, random.Random(1))
+    one = NodeIdentity(files, random.Random(1))
     one.raise_epoch(EPOCH, 9)
     one.save(formed=7, boot="0f3c", clean=False)
     return bytes(files.contents[FILE_NAME])
@@ -150,7 +150,11 @@ def _nundb() -> bytes:
         )
 
     values = text(b"one") + bytes(4) + text("två".encode()) + bytes(4)
-    keys = place(b"a", 1, 0) + place("b\u00e9".encode(), 7, 15) + place(b"gone", sources.DELETED, 0)
+    keys = (
+        place(b"a", 1, 0)
+        + place("b\u00e9".encode(), 7, 15)
+        + place(b"gone", import_sources.DELETED, 0)
+    )
     meta = (1).to_bytes(8, "little") + (2).to_bytes(4, "little")
     return bundle(meta, keys + place(b"a", 2, 15), values)
 

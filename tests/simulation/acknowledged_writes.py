@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from nuntwist.base.log_entry import KEY, KIND, SET, VALUE
 from nuntwist.database.database import CONFLICT_PREFIX
 from nuntwist.interfaces import Received
-from nuntwist.storage.files import Files
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 
 

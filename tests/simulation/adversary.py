@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Final, TypeAlias
 
-from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.shared_log.entries import CALL_SECONDS
 from nuntwist.errors import CommandError
@@ -545,7 +545,7 @@ class Adversary:
 def _has_won(node: SimulatedNode) -> bool:
     if node.engine is not None:
         return node.running and node.shared.appender is not None
-    return node.running and not node.is_reader and node.machine.state is State.PRIMARY
+    return node.running and not node.is_reader and node.machine.state is ElectionState.PRIMARY
 
 
 def _may_lack_data(node: SimulatedNode) -> bool:

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH
-from nuntwist.cluster.shared_log.entries import Entry, decode
+from nuntwist.cluster.shared_log.entries import EngineEntry, decode
 from nuntwist.commit.journal import Staleness
 from nuntwist.storage.oplog.record import split
 from tests.simulation.acknowledged_writes import Violation
@@ -63,7 +63,7 @@ class EngineInvariants(Invariants):
         self._processes[node.place] = _Process()
 
     def _appended(self, number: int, data: bytes) -> None:
-        entry = decode(data, Entry)
+        entry = decode(data, EngineEntry)
         assert entry is not None
         end = self._hashes[entry.end.epoch, entry.end.index] if entry.end.index else b""
         if not self.is_set_back and not self._continues(entry, end):
@@ -73,7 +73,7 @@ class EngineInvariants(Invariants):
         self._epoch, self._index, self._end = entry.epoch, entry.end.index, end
         self._commit(end)
 
-    def _continues(self, entry: Entry, end: bytes) -> bool:
+    def _continues(self, entry: EngineEntry, end: bytes) -> bool:
         is_whole = entry.is_last and not entry.piece
         records = split(entry.data, "a batch") if is_whole else ()
         is_next = not records or records[0].entries[0][INDEX] == self._index + 1

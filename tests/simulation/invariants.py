@@ -31,7 +31,7 @@ from operator import itemgetter
 from typing import Final
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, LogEntry, Position
-from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.database.view import checksum
@@ -55,7 +55,7 @@ class _Seen:
 
     log: list[tuple[int, bytes]] = field(default_factory=list)
     last: Position = START
-    role: tuple[State, int] | None = None
+    role: tuple[ElectionState, int] | None = None
     leads: bool = False
     applied: int = -1
 
@@ -107,7 +107,7 @@ class Invariants:
             self._check_reader(node)
         elif seen.role != (role := (node.machine.state, node.machine.epoch_number)):
             seen.role = role
-            if node.machine.state is State.PRIMARY:
+            if node.machine.state is ElectionState.PRIMARY:
                 self._check_new_primary(node)
         # A primary may commit a record and step down in the same event, so also read the commit
         # index of a node that was primary at the previous check.

@@ -18,7 +18,7 @@ from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IOplog
@@ -28,7 +28,7 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, Replicas, SharedLogReplicas, World
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
@@ -206,7 +206,7 @@ class SimulatedNode:
         """Start a process with the existing files."""
         self.process = self._make_process()
         self.lives += 1
-        identity = Identity(self.identity_files, self._rng)
+        identity = NodeIdentity(self.identity_files, self._rng)
         if self.lives == 1:
             identity.node_id = self.node_id
             identity.write()
@@ -271,7 +271,7 @@ class SimulatedNode:
         )
         self.node.recover(self.disk)
 
-    def _make_replicas(self, identity: Identity) -> None:
+    def _make_replicas(self, identity: NodeIdentity) -> None:
         process = self.process
         world = World(
             self._rng,

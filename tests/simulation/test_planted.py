@@ -24,17 +24,17 @@ from nuntwist.client.state import Watch
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.messages import Heartbeat, StaleEpoch, Victory
 from nuntwist.cluster.bully.election.quorum import Lease
-from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.bully.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.cluster.bully.replication.receiver import LogReceiver
 from nuntwist.cluster.bully.replication.sender import last_index
-from nuntwist.cluster.forwarding.executor import Executor, Response
+from nuntwist.cluster.forwarding.executor import ForwardedCallExecutor, Response
 from nuntwist.cluster.forwarding.requests import Forward
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.read_index import ReadIndex
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.appender import Appender
-from nuntwist.cluster.shared_log.entries import Entry, checksum_of, decode
+from nuntwist.cluster.shared_log.entries import EngineEntry, checksum_of, decode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import Takeover
 from nuntwist.commit.concerns import WriteConcerns
@@ -50,10 +50,10 @@ from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.saved_responses import SavedResponses
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.protocol.calls.call import Operation
+from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.watch_set import ReadScope
-from nuntwist.storage.files import Files, MemoryFiles
+from nuntwist.storage.data_directory import Files, MemoryFiles
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery
 from nuntwist.watches.notifications import Notifications
@@ -99,17 +99,17 @@ def epoch_not_saved(patch: Patch) -> None:
     """Planted bug: a node does not store its vote on disk, so after a restart it votes again in the
     same epoch."""
 
-    def forgetful(self: Identity, epoch: Epoch, reached: int = 0) -> None:
+    def forgetful(self: NodeIdentity, epoch: Epoch, reached: int = 0) -> None:
         self.epoch = max(self.epoch, epoch)
 
-    patch.setattr(Identity, "raise_epoch", forgetful)
+    patch.setattr(NodeIdentity, "raise_epoch", forgetful)
 
 
 def never_step_down(patch: Patch) -> None:
     """Planted bug: a primary ignores the messages of a later primary, and never steps down."""
 
     def heard(self: Bully, sender: int, message: Any, now: float) -> None:
-        if self.state is not State.PRIMARY:
+        if self.state is not ElectionState.PRIMARY:
             original(self, sender, message, now)
 
     original = Bully._on_heartbeat
@@ -238,13 +238,13 @@ def trust_half_a_full_sync(patch: Patch) -> None:
 def forward_twice(patch: Patch) -> None:
     """Planted bug: the primary runs each forwarded write twice."""
 
-    def run(self: Executor, sender: str, message: Forward, response: Response) -> None:
+    def run(self: ForwardedCallExecutor, sender: str, message: Forward, response: Response) -> None:
         original(self, sender, message, response)
         if message.session:
             original(self, sender, message, response)
 
-    original = Executor.run
-    patch.setattr(Executor, "run", run)
+    original = ForwardedCallExecutor.run
+    patch.setattr(ForwardedCallExecutor, "run", run)
     patch.setattr(SavedResponses, "add", lambda self, *args: None)
 
 
@@ -471,7 +471,7 @@ def run_queries_locally(patch: Patch) -> None:
     stale."""
     original = WriteConcerns.holds
 
-    def holds(self: WriteConcerns, client: Session, operation: Operation) -> bool:
+    def holds(self: WriteConcerns, client: Session, operation: DeclaredOperation) -> bool:
         return original(self, client, operation) and (
             operation.writes or operation.right is not None
         )
@@ -530,7 +530,7 @@ def skip_a_hole(patch: Patch) -> None:
     original = Follower._take
 
     def take(self: Follower, number: int, data: bytes) -> bool:
-        entry = decode(data, Entry)
+        entry = decode(data, EngineEntry)
         assert entry is not None
         self.number, self._checksum = number - 1, entry.previous
         return original(self, number, data)
@@ -547,7 +547,7 @@ def go_back_with_the_engine(patch: Patch) -> None:
         last = await self._log.last()
         if last is not None and last[0] < self.number:
             self.number = self.known = last[0]
-            self.head, self._checksum = decode(last[1], Entry), checksum_of(last[1])
+            self.head, self._checksum = decode(last[1], EngineEntry), checksum_of(last[1])
         await original(self)
 
     patch.setattr(Follower, "step", step)

@@ -12,7 +12,7 @@ import pytest
 
 from nuntwist.base.log_entry import SET
 from nuntwist.cluster.bully.election.bully import Bully
-from nuntwist.cluster.bully.election.states import Event, State
+from nuntwist.cluster.bully.election.states import ElectionState, Event
 from tests.support.memory_nodes.faulty import FaultyFiles
 from tests.support.memory_sets.quiet_set import QuietSet
 
@@ -32,7 +32,7 @@ def a_node_that_returns_deposes_no_primary() -> bool:
 
 def without_pre_vote(patch: Patch) -> None:
     def enter(self: Bully, now: float, event: Event) -> Event | None:
-        if self.state is State.PRE_CANDIDATE and self._may_win():
+        if self.state is ElectionState.PRE_CANDIDATE and self._may_win():
             return Event.AGREED
         return original(self, now, event)
 

@@ -15,7 +15,7 @@ from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.writes.plan import NODE
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.saved_responses import SavedResponses
-from nuntwist.sessions.guards import Guard
+from nuntwist.sessions.watch_guards import Guard
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan

@@ -19,7 +19,7 @@ from msgspec import NODEFAULT, inspect, structs
 
 from nuntwist.cluster.forwarding.requests import _SentCall
 from nuntwist.cluster.peers import handshake
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.links import messages as links
 from nuntwist.server import replicas
 
@@ -67,9 +67,9 @@ class Protocol(NamedTuple):
 
 PROTOCOLS = (
     Protocol(
-        "nodes", handshake.__name__, handshake.VERSION, (*Message.__subclasses__(), _SentCall)
+        "nodes", handshake.__name__, handshake.VERSION, (*PeerMessage.__subclasses__(), _SentCall)
     ),
-    Protocol("sites", links.__name__, links.VERSION, (links.Hello, links.Start, links.Chunk)),
+    Protocol("sites", links.__name__, links.VERSION, (links.SiteHello, links.Start, links.Chunk)),
 )
 
 

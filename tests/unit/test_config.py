@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from nuntwist.base.settings import GIB, KIB, MIB, size
 from nuntwist.config import SETTINGS, NodeConfig, make_config
 from nuntwist.errors import ConfigError
 from nuntwist.server.memory_budget import memory_budget
+from nuntwist.settings import GIB, KIB, MIB, size
 
 CREDENTIALS = {"NUN_USER": "ada", "NUN_PWD": "lovelace"}
 KEYS = {"NUN_S3_KEY_ID": "id", "NUN_S3_SECRET_KEY": "hush2"}

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.many_cases
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "nuntwist"
 
-BASE = {"", "base", "errors", "interfaces", "config"}
+BASE = {"", "base", "errors", "interfaces", "settings", "config"}
 PURE = BASE | {"database", "access", "protocol"}
 PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
 OPERATIONS = PIPELINE | {"client", "files", "links", "storage", "operations"}
@@ -26,7 +26,8 @@ MAY_IMPORT = {
     "base": set(),
     "errors": {"base"},
     "interfaces": {"base", "errors"},
-    "config": {"base", "errors"},
+    "settings": {"base"},
+    "config": {"base", "errors", "settings"},
     "database": BASE,
     "access": BASE | {"database"},
     "protocol": BASE | {"database", "access"},
@@ -57,7 +58,7 @@ NARROWER = {
     "protocol.classic": PURE - {"access"},
     "protocol.jsonrpc": PURE - {"access"},
     "storage.oplog": BASE,
-    "storage.files": BASE,
+    "storage.data_directory": BASE,
 }
 """Subpackages and modules that may import less than the rest of their part."""
 

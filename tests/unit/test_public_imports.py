@@ -54,8 +54,8 @@ def test_only_public_modules_are_imported(pattern: str) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        "from nuntwist.storage.files import DiskFiles",
-        "import nuntwist.storage.files",
+        "from nuntwist.storage.data_directory import DiskFiles",
+        "import nuntwist.storage.data_directory",
         "from nuntwist.testing import (\n    MemoryNode,\n    clock,\n)",
     ],
 )

@@ -15,7 +15,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.access.rules.expressions import Expression
 from nuntwist.access.rules.schemas import Schema
 from nuntwist.access.rules.templates import KeyForm, Template
-from nuntwist.database.files import FILE_FIELD
+from nuntwist.database.file_records import FILE_FIELD
 from nuntwist.database.queries.array_index import is_array
 from nuntwist.database.ranges import Ranges, range_of, union
 

@@ -17,7 +17,7 @@ from nuntwist.access.rules.templates import NO_VARIABLES
 from nuntwist.base.log_entry import INDEX
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import plain_field
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.ranges import Ranges, intersection, matched_by
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 
@@ -296,7 +296,7 @@ class VisitorPolicy(Policy):
             is_read = action in (Action.READ, Action.LIST)
             raise CommandError(rule_error(self.rules.of_key(key), "read" if is_read else "write"))
 
-    def check_query(self, query: Query) -> None:
+    def check_query(self, query: IndexQuery) -> None:
         """Check the options of a query whose pattern has already been allowed.
 
         :raise CommandError: if visitors may not use them.

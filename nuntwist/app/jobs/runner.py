@@ -24,7 +24,7 @@ from nuntwist.app.execution.queue import MAX_RUNNING, SLICE_JOBS, JobQueue, Queu
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.jobs.outcomes import Outcomes, runs_alone
-from nuntwist.app.jobs.runs import Run, Stage, thread_name
+from nuntwist.app.jobs.runs import JobAttempt, RunStage, thread_name
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.base.time_limit import TimeLimit
@@ -93,7 +93,7 @@ class Runner:
         self._time_limit = time_limit
         self._isolation = isolation
         self._scheduler = scheduler
-        self.running: dict[bytes, Run] = {}
+        self.running: dict[bytes, JobAttempt] = {}
         # The database whose jobs are queued; None if the queue must be rebuilt.
         self._database: StoredDatabase | None = None
         self._queue = JobQueue()
@@ -125,7 +125,7 @@ class Runner:
         """Store the outcomes of the runs that have ended. Cancel the other runs, without counting
         them as failed attempts. Call this just before the node steps down as primary or stops."""
         for run in tuple(self.running.values()):
-            if run.stage is Stage.ENDED:
+            if run.stage is RunStage.ENDED:
                 self._review_run(run)
                 continue
             if self._is_stored(run) and self._database and self._journal.refusal is None:
@@ -248,7 +248,7 @@ class Runner:
         database = self._writer.catalogue.by_name.get(self._name)
         return self._leads() and database is not None and database is self._database
 
-    def _is_stored(self, run: Run) -> bool:
+    def _is_stored(self, run: JobAttempt) -> bool:
         """Whether the job of a run is still stored unchanged: it has not been replaced, cancelled
         or discarded since the run began."""
         database = self._database if self._is_current() else None
@@ -274,21 +274,21 @@ class Runner:
             self._store_starts(database)
         self._launch_next()
 
-    def _review_run(self, run: Run) -> None:
-        is_obsolete = run.stage is Stage.STORED and not self._is_stored(run)
+    def _review_run(self, run: JobAttempt) -> None:
+        is_obsolete = run.stage is RunStage.STORED and not self._is_stored(run)
         if is_obsolete or not self._is_current():
             self._drop(run)
             return
         remaining = run.remaining_seconds(self._clock.seconds())
-        if run.stage is Stage.RUNNING and remaining > 0:
+        if run.stage is RunStage.RUNNING and remaining > 0:
             self._wake(min(max(remaining, 0.001), REVIEW_SECONDS))
-        elif run.stage is Stage.RUNNING:
+        elif run.stage is RunStage.RUNNING:
             run.cancel(Failure(TimeoutError(f"the job ran for over {run.job.timeout:g} s")))
-        if run.stage is Stage.ENDED and self._database and self._journal.refusal is None:
+        if run.stage is RunStage.ENDED and self._database and self._journal.refusal is None:
             self._store_end(self._database, run)
             self._drop(run)
 
-    def _store_end(self, database: StoredDatabase, run: Run) -> None:
+    def _store_end(self, database: StoredDatabase, run: JobAttempt) -> None:
         if run.has_crashed and self._is_stored(run):
             self._outcomes.interrupted(database, run.entry)
         elif run.failure is not None and run.failure.check(NotStarted) and self._is_stored(run):
@@ -296,14 +296,14 @@ class Runner:
         else:
             self._outcomes.ended(database, run.entry, run.job, run.failure)
 
-    def _drop(self, run: Run) -> None:
+    def _drop(self, run: JobAttempt) -> None:
         """Cancel a run and stop tracking it. If a job is still stored under the same key, such as a
         retry or a replacement, queue that job."""
         key = run.entry[KEY]
         if self.running.get(key) is not run:
             return
         del self.running[key]
-        if run.stage is not Stage.STORED:
+        if run.stage is not RunStage.STORED:
             remaining = max(0.0, min(run.job.timeout, run.remaining_seconds(self._clock.seconds())))
             seconds = run.job.timeout - remaining
             self._writer.counters.note_call(self._name, "job", run.job.name, seconds)
@@ -313,7 +313,7 @@ class Runner:
             self._enqueue(self._database, entry)
         self._wake()
 
-    def _release_successors(self, run: Run) -> None:
+    def _release_successors(self, run: JobAttempt) -> None:
         database = self._database if self._is_current() else None
         for key in run.successors:
             if database is None or self._journal.refusal is not None:
@@ -379,16 +379,16 @@ class Runner:
     def _store_start(self, database: StoredDatabase, queued: QueuedJob) -> None:
         job = self._jobs[queued.name]
         entry = self._outcomes.started(database, database.jobs[queued.key], self._is_in_node(job))
-        self.running[queued.key] = Run(entry, job, self._executor, self._wake)
+        self.running[queued.key] = JobAttempt(entry, job, self._executor, self._wake)
 
-    def _is_committed(self, run: Run) -> bool:
+    def _is_committed(self, run: JobAttempt) -> bool:
         return run.entry[INDEX] <= min(self._journal.committed, self._journal.visible)
 
     def _launch_next(self) -> None:
         """Call the function of one job whose start is committed to the log. Only one is launched at
         a time, so that requests are served in between. If none is ready, wait for the commit, or
         until this node is no longer primary."""
-        waiting = next((run for run in self.running.values() if run.stage is Stage.STORED), None)
+        waiting = next((run for run in self.running.values() if run.stage is RunStage.STORED), None)
         if waiting is not None and self._is_committed(waiting):
             driver = LocalDriver(
                 requests=self._requests,

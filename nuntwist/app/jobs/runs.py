@@ -36,7 +36,7 @@ They all raise ``RuntimeError``, so only the text identifies the cause."""
 _MAX_CAUSES: Final = 10
 
 
-class Stage(Enum):
+class RunStage(Enum):
     """The stage that a run has reached."""
 
     STORED = auto()
@@ -47,7 +47,7 @@ class Stage(Enum):
     """The function can no longer use the database. The outcome of the run may not be stored yet."""
 
 
-class Run:
+class JobAttempt:
     """One attempt at a job.
 
     :param entry: the job, as it was stored at the start of this run.
@@ -64,7 +64,7 @@ class Run:
         self.header = header_of(entry)
         self.id = records.id_of(entry[KEY], self.header)
         self.successors: set[bytes] = set()
-        self.stage = Stage.STORED
+        self.stage = RunStage.STORED
         self._deadline = math.inf
         self.failure: Failure | None = None
         self._executor = executor
@@ -83,7 +83,7 @@ class Run:
 
         :param time_limit: interrupts an ``async`` function that blocks the reactor.
         """
-        self.stage = Stage.RUNNING
+        self.stage = RunStage.RUNNING
         self._deadline = now + self.job.timeout
         self._driver = driver
         if self.job.is_async:
@@ -117,7 +117,7 @@ class Run:
 
     def cancel(self, failure: Failure | None = None) -> None:
         """End the run without waiting for its function, which may ignore the cancellation."""
-        if self.stage is Stage.ENDED:
+        if self.stage is RunStage.ENDED:
             return
         self._end(failure)
         if self._task is not None:
@@ -136,12 +136,12 @@ class Run:
         await driver.drain()
 
     def _returned(self, failure: Failure | None) -> None:
-        if self.stage is not Stage.ENDED:
+        if self.stage is not RunStage.ENDED:
             self._end(failure)
             self._on_end()
 
     def _end(self, failure: Failure | None) -> None:
-        self.stage = Stage.ENDED
+        self.stage = RunStage.ENDED
         self.failure = failure
         driver, self._driver = self._driver, None
         if driver is not None:

@@ -24,7 +24,7 @@ from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Needs, Operation
+from nuntwist.protocol.calls.call import DeclaredOperation, Needs
 from nuntwist.protocol.calls.results import Written
 from nuntwist.protocol.classic.commands import plugin_command
 from nuntwist.protocol.jsonrpc.methods import plugin_method
@@ -94,7 +94,7 @@ class PluginCommands:
             run = partial(self._run, provider.name, command)
             for operation in (plain, writing):
                 writes = operation == writing
-                registry.operations[operation] = Operation(
+                registry.operations[operation] = DeclaredOperation(
                     run, Needs.DATABASE, right, writes, sets_index=True
                 )
             registry.commands[name.encode()] = plugin_command(name, plain, command.help)

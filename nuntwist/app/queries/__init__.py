@@ -4,6 +4,6 @@
 - ``context``      ``QueryContext``, which records the *read set* of a run
 - ``calls``        the operations ``read_call`` and ``watch_call``
 
-:mod:`nuntwist.sessions.changes.query_results` finds the results that a write makes stale, and
-:mod:`nuntwist.watches.reruns` runs them again.
+:mod:`nuntwist.sessions.query_results` finds the results that a write makes stale, and
+:mod:`nuntwist.watches.query_reruns` runs them again.
 """

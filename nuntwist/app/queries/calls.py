@@ -27,7 +27,7 @@ from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Returned, Watching
 from nuntwist.protocol.jsonrpc.query_functions import window_name
-from nuntwist.sessions.changes.query_results import QueryResult, Run
+from nuntwist.sessions.query_results import QueryResult, QueryRun
 from nuntwist.sessions.session import Session
 from nuntwist.watches.resume import position_of
 
@@ -142,10 +142,10 @@ class Queries:
 
     def _run(
         self, function: QueryFunction, arguments: bytes, session: Session, is_watched: bool
-    ) -> Run:
+    ) -> QueryRun:
         database = selected(session)
         if (unsorted := self._reads.indexes.when_sorted(database, session)) is not None:
-            return Run(SORTING, reads={}, index_built=unsorted)
+            return QueryRun(SORTING, reads={}, index_built=unsorted)
         began = self._reads.clock.seconds()
         cpu_before = self._calls.time_limit.cpu_time()
         interruptions = self._calls.interruptions
@@ -170,8 +170,8 @@ class Queries:
             # Do not wait for the new index, because the next run would evict it in turn.
             if recording.index_built is not None:
                 recording.index_built.addErrback(lambda failure: failure.trap(CommandError))
-            return Run(_TOO_MANY_INDEXES, {}, is_temporary=True)
-        return Run(
+            return QueryRun(_TOO_MANY_INDEXES, {}, is_temporary=True)
+        return QueryRun(
             outcome=staged.failure or outcome,
             reads=recording.reads,
             is_temporary=recording.is_temporary,

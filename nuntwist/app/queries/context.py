@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
     from nuntwist.operations.reads import Reads
-    from nuntwist.sessions.changes.query_results import ReadSet
+    from nuntwist.sessions.query_results import ReadSet
     from nuntwist.sessions.session import Session
 
 MAX_INDEX_WORK: Final = 5_000

@@ -40,21 +40,21 @@ _BUILDING: Final = Error(
 )
 
 
-class Conditions(TypedDict, total=False):
+class ContextConditions(TypedDict, total=False):
     """The conditions of a write, as in the Python client."""
 
     if_version: str
     if_exists: bool | None
 
 
-class SetOptions(Conditions, total=False):
+class ContextSetOptions(ContextConditions, total=False):
     """The options of ``Context.set`` that can be passed only as keyword arguments."""
 
     ephemeral: bool | None
     owner: str
 
 
-class WriteOptions(SetOptions, total=False):
+class ContextWriteOptions(ContextSetOptions, total=False):
     """The conditions and the lifetime of a write, as in the Python client."""
 
     ttl_ms: int | None
@@ -98,7 +98,7 @@ class Context(ReadContext):
         value: object,
         ttl_ms: int | None = None,
         keep_ttl: bool | None = None,
-        **others: Unpack[SetOptions],
+        **others: Unpack[ContextSetOptions],
     ) -> None:
         """Set a key.
 
@@ -114,7 +114,7 @@ class Context(ReadContext):
         if keep_ttl is not None:
             options["keep_ttl"] = keep_ttl
         if options:
-            self._check_options(name, WriteOptions, options)
+            self._check_options(name, ContextWriteOptions, options)
         self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))
 
     def add(
@@ -130,16 +130,16 @@ class Context(ReadContext):
         sort by time, also among those of the clients' ``add``. The options are those of ``set``."""
         check_value("prefix", str, prefix)
         key = GENERATOR.next(prefix, self.now)
-        options: SetOptions = {"ephemeral": ephemeral}
+        options: ContextSetOptions = {"ephemeral": ephemeral}
         if owner is not None:
             options["owner"] = owner
         self.set(key, value, ttl_ms, **options)
         return key
 
-    def merge(self, key: str, members: object, **options: Unpack[WriteOptions]) -> None:
+    def merge(self, key: str, members: object, **options: Unpack[ContextWriteOptions]) -> None:
         """Merge fields into an existing object; a field set to None is removed."""
         name = key_of(key)
-        self._check_options(name, WriteOptions, options)
+        self._check_options(name, ContextWriteOptions, options)
         patch = encode_patch(members)
         require_object("members", members, patch)
         compute = KINDS["merge"].compute
@@ -147,10 +147,10 @@ class Context(ReadContext):
         merged = compute(self._read(name), Write("json", "merge", name, bytes(patch)))
         self._set(name, merged, options, keep_ttl=True, patch=bytes(patch))
 
-    def remove(self, key: str, **options: Unpack[Conditions]) -> None:
+    def remove(self, key: str, **options: Unpack[ContextConditions]) -> None:
         """Remove a key, if it exists."""
         name = self._single_key(key, instead="remove_matching")
-        self._check_options(name, Conditions, options)
+        self._check_options(name, ContextConditions, options)
         self._stage(Write("json", "remove", name))
 
     def remove_matching(self, pattern: str) -> int:
@@ -301,7 +301,7 @@ class Context(ReadContext):
         self,
         key: bytes,
         text: bytes,
-        options: WriteOptions,
+        options: ContextWriteOptions,
         keep_ttl: bool,
         patch: bytes | None = None,
     ) -> None:

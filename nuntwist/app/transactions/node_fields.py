@@ -11,7 +11,7 @@ from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.field_paths import first_obstacle, with_paths
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FILE_FIELD
+from nuntwist.database.file_records import FILE_FIELD
 from nuntwist.database.json_values import parsed, plain_field
 from nuntwist.errors import CommandError, ErrorKind, UsageError
 from nuntwist.operations.writes.attachments import file_field

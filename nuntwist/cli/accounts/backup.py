@@ -23,7 +23,7 @@ import click
 from nuntwist.accounts.config import PENDING
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, say, shown
-from nuntwist.storage.files import flush_to_disk, sync_directory
+from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
 _SECRET: Final = "secret"
 DATABASE: Final = "accounts.sqlite3"

@@ -19,7 +19,7 @@ from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import printable, remark, say
 from nuntwist.cli.python_client import admin, client_errors
 from nuntwist.cli.rule_lines import check_rules
-from nuntwist.server.application import RULES_FILE
+from nuntwist.server.app_folder import RULES_FILE
 
 
 @click.command()

@@ -27,7 +27,7 @@ from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.server.app_process.environment import DATA_FOLDER
 from nuntwist.storage.backups.references import References
-from nuntwist.storage.files import sync_directory
+from nuntwist.storage.data_directory import sync_directory
 
 ARCHIVE: Final = "data.nun"
 ACCOUNTS: Final = "accounts.zip"

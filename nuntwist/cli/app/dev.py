@@ -24,7 +24,7 @@ from nuntwist.cli.python_client import client_errors
 from nuntwist.client.env_file import ENV_FILE, env_file_variables, ignored_settings
 from nuntwist.client.testing import ROUTINE_LINE, inherited_environment
 from nuntwist.config import NodeConfig
-from nuntwist.server.application import RULES_FILE
+from nuntwist.server.app_folder import RULES_FILE
 
 DATA_DIRECTORY: Final = ".nuntwist"
 POLL_MS: Final = 400

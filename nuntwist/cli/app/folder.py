@@ -6,7 +6,7 @@ from pathlib import Path
 
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cli.rule_lines import check_rules, read_rules
-from nuntwist.server.application import RULES_FILE
+from nuntwist.server.app_folder import RULES_FILE
 
 
 def checked_rules(folder: Path) -> str:

@@ -16,12 +16,12 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.base.checksum import Checksum
-from nuntwist.base.settings import Settings
 from nuntwist.cli.archive_files import S3, STANDARD, archives_beside, reading, s3_settings
 from nuntwist.cli.output import remark, shown
 from nuntwist.errors import StorageUnavailable
+from nuntwist.files.checksum import Checksum
 from nuntwist.files.stores import FileStore, FolderStore, open_store
+from nuntwist.settings import Settings
 from nuntwist.storage.backups.references import Reference, References
 from nuntwist.storage.backups.selection import ArchivePass
 

@@ -17,11 +17,11 @@ from itertools import groupby
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.base.checksum import Checksum
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intact
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NuntwistError, counted
+from nuntwist.files.checksum import Checksum
 from nuntwist.storage.backups.references import Reference, References
 
 RENEW_SECONDS: Final = 30.0

@@ -15,7 +15,7 @@ from nuntwist.base.log_entry import (
     Epoch,
 )
 from nuntwist.cli.output import CliError, shown
-from nuntwist.storage.files import DiskFiles, Files
+from nuntwist.storage.data_directory import DiskFiles, Files
 from nuntwist.storage.oplog.inspect import Moment
 from nuntwist.storage.oplog.segment import Segment, segments_in
 from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN

@@ -35,8 +35,8 @@ from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.database import is_secret
 from nuntwist.database.ranges import Ranges, matched_by
 from nuntwist.errors import CorruptData
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.database_ids import ids_by_name
-from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.inspect import (
     Logged,
     Moment,

@@ -15,9 +15,9 @@ from nuntwist.cli.oplog.common import moment, open_directory, time_text
 from nuntwist.cli.output import CliError, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import CorruptData, counted
-from nuntwist.storage.backups.format import Piece, Reader
+from nuntwist.storage.backups.format import ArchiveReader, Piece
 from nuntwist.storage.backups.point_in_time import PointInTime, Unreachable
-from nuntwist.storage.files import Files
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.inspect import Moment, read_batches, segments_from
 
 READ_AT_ONCE: Final = 1 << 20
@@ -70,7 +70,7 @@ def _rebuild(files: Files, until: Moment, backup: str | None, is_trusted: bool) 
 
 
 def _pieces(backup: str) -> Iterator[Piece]:
-    reader = Reader("the backup" if backup == STANDARD else shown(backup))
+    reader = ArchiveReader("the backup" if backup == STANDARD else shown(backup))
     with reading(backup) as file, progress("Loading", os.fstat(file.fileno()).st_size) as bar:
         while data := file.read(READ_AT_ONCE):
             yield from reader.feed(data)

@@ -25,12 +25,12 @@ from nuntwist.cli.oplog.common import (
 from nuntwist.cli.oplog.set_aside import check_allowed, check_names, download_others, set_aside
 from nuntwist.cli.output import CliError, complain, flush, say
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.files import Files
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.record import Newer
-from nuntwist.storage.oplog.repair import Held, Plan, carry_out, plan
+from nuntwist.storage.oplog.repair import Held, RepairPlan, carry_out, plan
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
 from nuntwist.storage.snapshots.stores.manifest import KNOWN, NEWER
@@ -156,8 +156,8 @@ def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
     return complain(NOT_CHANGED) if damaged and not yes else 0
 
 
-def _repair_log(files: Files, todo: Plan, held: Held, yes: bool) -> int:
-    identity = Identity(files, random.SystemRandom()) if FILE_NAME in files.names() else None
+def _repair_log(files: Files, todo: RepairPlan, held: Held, yes: bool) -> int:
+    identity = NodeIdentity(files, random.SystemRandom()) if FILE_NAME in files.names() else None
     in_set = identity is not None and identity.hard_state.formed != 0 and todo.lost is not None
     if yes and identity is not None and in_set:
         identity.save(incomplete=True)
@@ -171,7 +171,7 @@ def _repair_log(files: Files, todo: Plan, held: Held, yes: bool) -> int:
     return complain(NOT_CHANGED)
 
 
-def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
+def _consequences(todo: RepairPlan, alone: bool, in_set: bool) -> Iterator[str]:
     """Describe the consequences of a repair, and what the operator can do about them.
 
     :param alone: whether the data directory contains no snapshots.

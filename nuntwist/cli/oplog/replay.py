@@ -24,7 +24,7 @@ from nuntwist.cli.classic_client import RemoteNode, batches, first_line
 from nuntwist.cli.exec import parts_of
 from nuntwist.cli.output import interruptible, say
 from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import (
     Logged,
     read_entries,

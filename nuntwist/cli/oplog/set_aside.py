@@ -19,14 +19,14 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import ADMIN_ID, INDEX, NO_EPOCH, LogEntry
 from nuntwist.cli.output import CliError, shown
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.config import make_config
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.backups.format import Reader
-from nuntwist.storage.files import Files, pieces_of
-from nuntwist.storage.oplog.repair import Cut, Plan, carry_out
+from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.storage.data_directory import Files, pieces_of
+from nuntwist.storage.oplog.repair import Cut, RepairPlan, carry_out
 from nuntwist.storage.oplog.segment import segments_in
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
@@ -57,7 +57,7 @@ def check_allowed(files: Files, damaged: Sequence[SnapshotReport], names: Collec
     :raise CliError: if not; its text says what to do instead.
     """
     if FILE_NAME in files.names():
-        state = Identity(files, random.SystemRandom()).hard_state
+        state = NodeIdentity(files, random.SystemRandom()).hard_state
         if state.formed or state.shared or state.reader:
             # Refuse on a member of a replica set. Its log would still match that of the other
             # nodes, so they would consider it up to date, and never send it the discarded database.
@@ -92,7 +92,9 @@ def set_aside(files: Files, reports: Sequence[SnapshotReport], dry_run: bool) ->
         names = [match[0] for match in matches if match and int(match[1]) == report.number]
         names += {manifest_name(report.number)}.intersection(files.names())
         yield str(report.damage)
-        yield from carry_out(files, Plan(cuts=tuple(map(Cut, names)), first=0, last=0), dry_run)
+        yield from carry_out(
+            files, RepairPlan(cuts=tuple(map(Cut, names)), first=0, last=0), dry_run
+        )
         if report is admin:
             yield "The keys that were written to $admin are lost. All other databases are kept."
         elif report.number > header.index:
@@ -144,7 +146,7 @@ def _write_admin(
 
 def _blocks(files: Files, snapshot: Snapshot) -> Iterator[list[LogEntry]]:
     for part in filter(None, snapshot.parts):
-        reader = Reader(part.name)
+        reader = ArchiveReader(part.name)
         for data in pieces_of(files, part.name, 0):
             yield from (piece for piece in reader.feed(data) if isinstance(piece, list))
 
@@ -159,7 +161,8 @@ def download_others(files: Files, names: Collection[str], dry_run: bool) -> Iter
     """
     config = make_config({}, os.environ)
     is_new = (
-        FILE_NAME not in files.names() or Identity(files, random.SystemRandom()).epoch == NO_EPOCH
+        FILE_NAME not in files.names()
+        or NodeIdentity(files, random.SystemRandom()).epoch == NO_EPOCH
     )
     if config.read_strategy != S3 or not is_new:
         raise CliError(

@@ -11,12 +11,12 @@ from typing import Final
 import click
 
 from nuntwist.base.addresses import ip_address, is_local
-from nuntwist.base.settings import WELL_KNOWN
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.serve import restart_loop
 from nuntwist.client.env_file import ENV_FILE
 from nuntwist.config import NodeConfig, make_config
+from nuntwist.settings import WELL_KNOWN
 
 MIN_PASSWORD: Final = 12
 """The minimum length of the admin's password on a port that other machines may reach."""

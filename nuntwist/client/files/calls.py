@@ -15,10 +15,10 @@ from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Caller, Driver
 from nuntwist.client.errors import Forbidden, Invalid, NuntwistError, Timeout
 from nuntwist.client.files.reader import AsyncFile, Location, StoredFile
-from nuntwist.client.files.source import Source
+from nuntwist.client.files.source import UploadSource
 from nuntwist.client.files.transfer import Transfer
 from nuntwist.client.files.uploads import Upload
-from nuntwist.client.requests import Kind, Reply, Request
+from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import decode, encode
 from nuntwist.client.values.unset import encode_patch
 
@@ -67,12 +67,14 @@ class FileCalls(Caller):
             if value is not None and (patch := encode_patch(value)) != text:
                 # A new key needs the defaults of a model, but they must not replace stored fields.
                 with suppress(Forbidden):
-                    if (await self._call("get", {"key": key}, options, Kind.READ)).version:
+                    if (await self._call("get", {"key": key}, options, RequestKind.READ)).version:
                         text = patch
             fields = json.decode(text, type=dict[str, Raw])
             fields.pop("file", None)
             timeout = self._transfer_timeout(options)
-            with closing(await self._driver.offload(partial(Source, data, name, type))) as source:
+            with closing(
+                await self._driver.offload(partial(UploadSource, data, name, type))
+            ) as source:
                 described = params_of({"type": source.type, "name": source.name or None})
                 params = {"key": key, "size": source.size, "value": fields, **described}
                 request = partial(upload.request_ticket, params)
@@ -106,7 +108,7 @@ class FileCalls(Caller):
 
         await self._driver.wait(start, None)
 
-    def _submit(self, request: Request) -> GiveUp:
+    def _submit(self, request: PendingRequest) -> GiveUp:
         if self._uploads:
             for upload in tuple(self._uploads.values()):
                 if any(map(upload.is_superseded_by, request.operations)):
@@ -133,7 +135,7 @@ class FileCalls(Caller):
         return self._backend.base_url + location.path
 
     async def _locate_file(self, key: str, options: Timed) -> Location:
-        response = await self._call("file_url", {"key": key}, options, Kind.READ)
+        response = await self._call("file_url", {"key": key}, options, RequestKind.READ)
         return Location(response.url, decode(key, response.file, StoredFile), response.checksum)
 
     def _transfer_timeout(self, options: Timed) -> float | None:

@@ -13,7 +13,7 @@ from typing import Any
 from nuntwist.client.errors import Invalid, WrongType
 
 
-class Source:
+class UploadSource:
     """Gives random access to the content, because a node may ask for earlier bytes again.
 
     :param data: bytes, a path or a binary file object.

@@ -10,8 +10,8 @@ from typing import Final
 
 from nuntwist.client.driver import Driver
 from nuntwist.client.errors import TEMPORARY, NuntwistError, Timeout, Unavailable
-from nuntwist.client.files.source import Source
-from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
+from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
+from nuntwist.client.files.source import UploadSource
 
 MAX_CHUNK_BYTES: Final = 1 << 20
 MIN_CHUNK_BYTES: Final = 1 << 16
@@ -45,7 +45,7 @@ class Transfer:
         self._chunk_bytes = chunk_bytes
 
     async def upload(
-        self, path: str, source: Source, on_progress: Callable[[int, int], object] | None
+        self, path: str, source: UploadSource, on_progress: Callable[[int, int], object] | None
     ) -> str:
         """Send the content to the path of a ticket, and return the receipt."""
         offset = furthest = rewinds = 0

@@ -14,7 +14,7 @@ from msgspec import MsgspecError, Raw, json
 from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Driver
 from nuntwist.client.errors import Conflict, Timeout
-from nuntwist.client.requests import Kind, Reply, Request
+from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import Body, matches
 
 
@@ -52,14 +52,14 @@ class Upload:
                     self._driver.soon(self.cancel)
             reply(outcome)
 
-        request = Request("upload", params, Kind.WRITE, on_ticket)
+        request = PendingRequest("upload", params, RequestKind.WRITE, on_ticket)
         withdraw = self._submit(request)
         return lambda: Timeout("the upload has not begun") if request.may_be_done else withdraw()
 
     def write(self, params: dict[str, Any], reply: Reply) -> GiveUp:
         """Write the key. From now on, the session keeps later calls behind this one."""
         self._leave()
-        return self._submit(Request("set", params, Kind.WRITE, reply))
+        return self._submit(PendingRequest("set", params, RequestKind.WRITE, reply))
 
     def cancel(self) -> None:
         """End the upload, and ask the node to free its room."""
@@ -69,7 +69,9 @@ class Upload:
             params = {"url": self._url}
             self._url = ""
             # If this request fails, the node treats the upload as idle.
-            request = Request("cancel_upload", params, Kind.UNNUMBERED, lambda _: None)
+            request = PendingRequest(
+                "cancel_upload", params, RequestKind.UNNUMBERED, lambda _: None
+            )
             self._driver.backend.submit(request)
 
     def is_superseded_by(self, operation: dict[str, Any]) -> bool:
@@ -84,7 +86,7 @@ class Upload:
                 return fields.get("file") == Raw(b"null")
         return bool(operation["op"] == "remove")
 
-    def _submit(self, request: Request) -> GiveUp:
+    def _submit(self, request: PendingRequest) -> GiveUp:
         if self._is_cancelled:
             request.reply(self._conflict())
             return self._conflict

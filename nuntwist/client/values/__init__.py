@@ -36,7 +36,7 @@ ENCODING_ERRORS: Final = (MsgspecError, TypeError, ValueError, OverflowError, Re
 _ZONED_TIME: Final = re.compile(rb"T[0-9]{2}:[0-9:.]{5,12}[Z+-]")
 
 
-class Entry(Struct, gc=False):
+class KeyValue(Struct, gc=False):
     """A key with its value as JSON text. A removed key has no value."""
 
     key: str
@@ -51,7 +51,7 @@ class Level(Struct):
     count: int
 
 
-class Refusal(Struct):
+class ErrorObject(Struct):
     """A JSON-RPC error object."""
 
     message: str
@@ -72,7 +72,7 @@ class Move(Struct):
     position: str = ""
     digest: str = ""
     value: Raw = MISSING
-    error: Refusal | None = None
+    error: ErrorObject | None = None
 
 
 class Body(Struct, gc=False):
@@ -82,8 +82,8 @@ class Body(Struct, gc=False):
     value: Raw = MISSING
     version: str | None = None
     values: tuple[Raw, ...] = ()
-    entries: tuple[Entry, ...] = ()
-    changes: tuple[Entry, ...] = ()
+    entries: tuple[KeyValue, ...] = ()
+    changes: tuple[KeyValue, ...] = ()
     windows: tuple[Move, ...] = ()
     prefixes: tuple[Level, ...] = ()
     messages: tuple[str, ...] = ()
@@ -124,7 +124,7 @@ class Envelope(Struct, gc=False):
 
     id: int | None = None
     result: Body | None = None
-    error: Refusal | None = None
+    error: ErrorObject | None = None
     method: str = ""
     params: Body | None = None
 

@@ -34,10 +34,10 @@ from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.state_check import StateCheck
 from nuntwist.cluster.bully.status import ClusterStatus
 from nuntwist.cluster.bully.waiting_messages import WaitingMessages
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.handshake import Peer
-from nuntwist.cluster.peers.table import PeerConnection, SetOptions
-from nuntwist.cluster.services import Parts, Services
+from nuntwist.cluster.peers.table import PeerConnection, ReplicaSetOptions
+from nuntwist.cluster.services import ReplicaParts, Services
 from nuntwist.interfaces import IElectionKind
 
 _RANDOM_BITS: Final = 20
@@ -63,9 +63,9 @@ class Member:
 
     def __init__(
         self,
-        identity: Identity,
-        parts: Parts,
-        options: SetOptions,
+        identity: NodeIdentity,
+        parts: ReplicaParts,
+        options: ReplicaSetOptions,
         kind: IElectionKind,
         clock: IClock,
         rng: random.Random,

@@ -13,12 +13,12 @@ from typing import Final
 
 from nuntwist.cluster.forwarding.requests import decode_call
 from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.call import Call, DeclaredOperation
 from nuntwist.protocol.calls.requests import Transaction, Write
-from nuntwist.protocol.classic.commands import BY_WORD, Kind
+from nuntwist.protocol.classic.commands import BY_WORD, ArgumentKind
 from nuntwist.protocol.framing import is_text
 
-_NUMBERS: Final = (Kind.VERSION, Kind.NUMBER)
+_NUMBERS: Final = (ArgumentKind.VERSION, ArgumentKind.NUMBER)
 
 
 class CallChecker:
@@ -53,7 +53,7 @@ class CallChecker:
         fits = is_refused or self._arguments_fit(call, operation)
         return call if fits and (not call.name or _words_fit(call)) else None
 
-    def _arguments_fit(self, call: Call, operation: Operation) -> bool:
+    def _arguments_fit(self, call: Call, operation: DeclaredOperation) -> bool:
         """Whether the call's arguments match the type annotations of the operation's function, and
         are valid."""
         if (parameters := self._parameters.get(call.operation)) is None:

@@ -36,7 +36,7 @@ from nuntwist.pipeline.saved_responses import SavedResponses, encode_results
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import GONE, Session
 
 Response = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
@@ -56,7 +56,7 @@ REQUEST_TURNS: Final = 3
 those has to be sent again."""
 
 
-class Executor:
+class ForwardedCallExecutor:
     """Runs the requests of all nodes, on the primary."""
 
     def __init__(
@@ -207,7 +207,7 @@ class Executor:
         name = identity.name
         owner = identity.owner
         session = Session(
-            GONE, LINES, Identity(sender, principal=principal, name=name, owner=owner)
+            GONE, LINES, SessionIdentity(sender, principal=principal, name=name, owner=owner)
         )
         session.identity.set_address(identity.address)
         session.identity.act_for(identity.address)

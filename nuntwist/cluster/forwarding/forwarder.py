@@ -52,7 +52,7 @@ from nuntwist.commit.replica_set import WriteForwarder
 from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, ErrorKind, outcome_unknown
 from nuntwist.pipeline.dispatch import depends_on_data, unmet_need
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.call import Call, DeclaredOperation
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.input import ForwardedCommands, Requests
@@ -160,7 +160,7 @@ class Forwarder(WriteForwarder):
             operation.writes and not operation.is_local and not unmet_need(session, operation, call)
         )
 
-    def refusal(self, operation: Operation, reason: Error) -> Error:
+    def refusal(self, operation: DeclaredOperation, reason: Error) -> Error:
         """Return the error for a write that this node can neither run nor forward."""
         if operation.is_local and self._address and reason is NOT_PRIMARY:
             return Error(ErrorKind.UNAVAILABLE, RESTORE_THERE % self._address)

@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from msgspec import MsgspecError, Struct, msgpack, structs
 
 from nuntwist.access.policy import Principal
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.errors import Error
-from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.call import Call, DeclaredOperation
 from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
 from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.audit import is_audited
@@ -67,7 +67,7 @@ class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
 _decode_call = msgpack.Decoder(_SentCall).decode
 
 
-def encode_call(call: Call, operation: Operation) -> bytes:
+def encode_call(call: Call, operation: DeclaredOperation) -> bytes:
     """Encode a call for the primary."""
     audited = (call.name, call.words, call.as_admin) if is_audited(call, operation) else ()
     sent = _SentCall(call.operation, call.arguments, call.numbering, call.error, *audited)
@@ -96,7 +96,7 @@ def decode_call(data: bytes) -> Call | None:
     )
 
 
-class Forward(Message):
+class Forward(PeerMessage):
     """A secondary asks the primary to run commands of the secondary's clients.
 
     :ivar session: the sender's id in the primary's idempotency table
@@ -117,7 +117,7 @@ class Forward(Message):
     is_heavy: bool = False
 
 
-class Outcome(Message):
+class Outcome(PeerMessage):
     """The primary's response to a :class:`Forward`.
 
     :ivar session: the secondary's id in the idempotency table; 0 if the primary does not know it.

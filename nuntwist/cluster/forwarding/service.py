@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from nuntwist.cluster.forwarding.executor import Executor
+from nuntwist.cluster.forwarding.executor import ForwardedCallExecutor
 from nuntwist.cluster.forwarding.forwarder import Forwarder, Items
 from nuntwist.cluster.forwarding.requests import Forward, Outcome, RequestCipher
 from nuntwist.cluster.peers.table import PeerConnection, Peers
@@ -47,7 +47,7 @@ class ForwardingService:
         self._trouble = trouble
         self._held_by: Error | None = None
         self._scheduler = pipeline.scheduler
-        self._executor = Executor(
+        self._executor = ForwardedCallExecutor(
             pipeline.dispatcher,
             pipeline.idempotency,
             catalogue,

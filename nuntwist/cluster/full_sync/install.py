@@ -29,7 +29,7 @@ from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StorageUnavailable
-from nuntwist.storage.files import Files, InThread
+from nuntwist.storage.data_directory import Files, InThread
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 _logger = Logger()

@@ -6,18 +6,18 @@ The state is sent as an archive (:mod:`nuntwist.storage.backups.format`), in pie
 from __future__ import annotations
 
 from nuntwist.base.log_entry import Position
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 
 
-class SyncNeeded(Message):
+class SyncNeeded(PeerMessage):
     """The primary tells a secondary to request a full sync, and to start over if one is running."""
 
 
-class SyncRequest(Message):
+class SyncRequest(PeerMessage):
     """A secondary asks the primary to send the whole state."""
 
 
-class SyncBegin(Message):
+class SyncBegin(PeerMessage):
     """The primary announces the archive that holds its state.
 
     :ivar position: the log position of the last entry that the state includes.
@@ -30,13 +30,13 @@ class SyncBegin(Message):
     databases: tuple[tuple[int, int], ...]
 
 
-class SyncData(Message):
+class SyncData(PeerMessage):
     """The primary sends the next bytes of the archive."""
 
     data: bytes
 
 
-class SyncAck(Message):
+class SyncAck(PeerMessage):
     """The secondary acknowledges that it has processed ``size`` more bytes."""
 
     size: int

@@ -27,7 +27,7 @@ from nuntwist.cluster.full_sync.messages import (
     SyncNeeded,
     SyncRequest,
 )
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
@@ -108,7 +108,7 @@ class SyncSender:
     commit: Callable[[], None]
     limits: Limits
     epoch: Callable[[], int | None]
-    send: Callable[[int, Message], None]
+    send: Callable[[int, PeerMessage], None]
     clock: IClock
     on_sent: Callable[[int], None] | None
     is_committed: bool = False

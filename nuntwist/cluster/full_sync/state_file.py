@@ -25,8 +25,15 @@ from twisted.internet.defer import Deferred
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
-from nuntwist.storage.files import COPIED_AT_ONCE, NEW, Files, InThread, WriteBack, write_all
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
+from nuntwist.storage.data_directory import (
+    COPIED_AT_ONCE,
+    NEW,
+    Files,
+    InThread,
+    WriteBack,
+    write_all,
+)
 from nuntwist.storage.oplog.segment import read_base, remove_log, segments_in
 
 NAME: Final = "full-sync"
@@ -43,7 +50,7 @@ class StateLoader:
         self.begin = begin
         self.catalogue = catalogue
         self.complete = False
-        self._reader = Reader(NAME)
+        self._reader = ArchiveReader(NAME)
         self._databases = deque(begin.databases)
         self._current = catalogue.admin
 
@@ -57,7 +64,7 @@ class StateLoader:
                 self._current.load(piece)
             elif isinstance(piece, DatabaseHead):
                 self._begin_database(piece)
-            elif isinstance(piece, Head) and len(piece.databases) != len(self._databases):
+            elif isinstance(piece, ArchiveHead) and len(piece.databases) != len(self._databases):
                 raise CorruptData(NAME, 0, "its databases do not match its header")
         if self._reader.ended:
             self.catalogue.loaded()

@@ -33,9 +33,15 @@ from twisted.python.failure import Failure
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.addresses import in_short, peer_name
 from nuntwist.base.clock import IClock, cancel_timer
-from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, Message, encode
-from nuntwist.cluster.peers.handshake import LONGEST, NOT_THE_SAME_SECRET, Handshake, Peer, Stage
-from nuntwist.net.connection_slots import Rank, slot_of
+from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, PeerMessage, encode
+from nuntwist.cluster.peers.handshake import (
+    LONGEST,
+    NOT_THE_SAME_SECRET,
+    Handshake,
+    HandshakeStage,
+    Peer,
+)
+from nuntwist.net.connection_slots import SlotPriority, slot_of
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import error_text
 
@@ -66,7 +72,7 @@ class PeerHandler(Interface):
     def connected(self, connection: PeerProtocol) -> None:
         """A handshake has succeeded; ``connection.peer`` is the other node."""
 
-    def received(self, connection: PeerProtocol, message: Message) -> None:
+    def received(self, connection: PeerProtocol, message: PeerMessage) -> None:
         """A message has arrived."""
 
     def disconnected(self, connection: PeerProtocol) -> None:
@@ -170,27 +176,27 @@ class PeerProtocol(Protocol):
     def _read_line(self, line: bytes) -> None:
         handshake = self.handshake
         peer = peer_name(self.transport)
-        if self.connecting and handshake.stage is Stage.BEGUN and line == GREETING:
+        if self.connecting and handshake.stage is HandshakeStage.BEGUN and line == GREETING:
             return
-        is_proof = not self.connecting and handshake.stage is Stage.GREETED
+        is_proof = not self.connecting and handshake.stage is HandshakeStage.GREETED
         secrets = self.secrets if is_proof else None
         if secrets is not None and not secrets.may_now(peer):
             self.transport.write(b"refused %b\n" % TOO_MANY_FAILURES.encode())
             self.drop(TOO_MANY_FAILURES)
             return
         response = handshake.receive(line)
-        if secrets is not None and handshake.stage is Stage.PROVED:
+        if secrets is not None and handshake.stage is HandshakeStage.PROVED:
             secrets.passed(peer)
         elif secrets is not None and handshake.refusal == NOT_THE_SAME_SECRET:
             secrets.failed(peer)
         if response:
             self.transport.write(response)
-        if handshake.stage is Stage.REFUSED:
+        if handshake.stage is HandshakeStage.REFUSED:
             self.drop(str(handshake.refusal))
         elif handshake.peer is not None:
             self.peer = handshake.peer
             if (slot := slot_of(self.transport)) is not None:
-                slot.raise_rank(Rank.PROTECTED)
+                slot.raise_rank(SlotPriority.PROTECTED)
             self._sent_at = self.clock.seconds()
             self._settle(None)
             self.handler.connected(self)
@@ -202,7 +208,7 @@ class PeerProtocol(Protocol):
 
     # -- messages ----------------------------------------------------------------------------
 
-    def send(self, message: Message) -> None:
+    def send(self, message: PeerMessage) -> None:
         """Send a message; it is dropped unless the connection is established."""
         if self.peer is not None and not self._has_ended:
             self._sent_at = self.clock.seconds()

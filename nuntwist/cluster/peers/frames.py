@@ -1,7 +1,7 @@
 """Messages between two nodes, as frames on a connection.
 
-A message is a subclass of :class:`Message`; it can be sent as soon as its module is imported. Its
-body is a MessagePack array: the name of the class, then its fields. A frame is::
+A message is a subclass of :class:`PeerMessage`; it can be sent as soon as its module is imported.
+Its body is a MessagePack array: the name of the class, then its fields. A frame is::
 
     0  u32  length of the body, little endian
     4  u32  CRC32 of the length and the body
@@ -39,7 +39,7 @@ class FrameError(NuntwistError):
     """The data on a connection is invalid, so the connection must be closed."""
 
 
-class Message(Struct, array_like=True, tag=True):
+class PeerMessage(Struct, array_like=True, tag=True):
     """A message between two nodes.
 
     :ivar epoch_number: the number of the epoch to which the message belongs; 0 for none.
@@ -48,7 +48,7 @@ class Message(Struct, array_like=True, tag=True):
     epoch_number: int
 
 
-class Idle(Message):
+class Idle(PeerMessage):
     """Keeps a connection alive."""
 
     epoch_number: int = 0
@@ -60,10 +60,10 @@ _encode = Encoder().encode
 @cache
 def _decoder() -> Decoder[Any]:
     """Make the decoder on first use, when all message classes have been defined."""
-    return Decoder(Union[tuple(Message.__subclasses__())])  # noqa: UP007  # of a tuple
+    return Decoder(Union[tuple(PeerMessage.__subclasses__())])  # noqa: UP007  # of a tuple
 
 
-def encode(message: Message) -> bytes:
+def encode(message: PeerMessage) -> bytes:
     """Encode a message as a frame."""
     body = _encode(message)
     length = len(body)
@@ -82,7 +82,7 @@ class FrameReader:
         self._held = 0
         self._wanted = _HEAD.size
 
-    def feed(self, data: bytes) -> list[Message]:
+    def feed(self, data: bytes) -> list[PeerMessage]:
         """Add received data, and return the messages that it completes.
 
         :raise FrameError: if the data is invalid. The reader cannot be used after that.
@@ -96,7 +96,7 @@ class FrameReader:
         buffer = b"".join(self._pieces)
         at = 0
         view = memoryview(buffer)
-        found: list[Message] = []
+        found: list[PeerMessage] = []
         while len(buffer) - at >= _HEAD.size:
             length, checksum = _HEAD.unpack_from(buffer, at)
             if length > self._limit:
@@ -114,11 +114,11 @@ class FrameReader:
         return found
 
 
-def _decode(body: memoryview, checksum: int) -> Message:
+def _decode(body: memoryview, checksum: int) -> PeerMessage:
     if checksum != crc32(body, crc32(_LENGTH.pack(len(body)))):
         raise FrameError("a frame does not match its checksum")
     try:
-        message: Message = _decoder().decode(body)
+        message: PeerMessage = _decoder().decode(body)
     except DecodeError as error:
         raise FrameError(f"a frame has no valid message: {error}") from None
     return message

@@ -67,7 +67,7 @@ def peer_key(secret: bytes) -> bytes:
     return hashlib.scrypt(secret, salt=b"nuntwist peer", n=1 << 14, r=8, p=1, dklen=32)
 
 
-class Stage(Enum):
+class HandshakeStage(Enum):
     """The state of a handshake."""
 
     BEGUN = "nothing has been received"
@@ -117,7 +117,7 @@ class Handshake:
         self._mine = b"peer %d %016x %016x %b" % (VERSION, me.node, me.run, nonce)
         self._greetings = b""
         self.connecting = connecting
-        self.stage = Stage.BEGUN
+        self.stage = HandshakeStage.BEGUN
         self.peer: Peer | None = None
         self.refusal: str | None = None
         self.opening = self._mine + b"\n"
@@ -129,32 +129,32 @@ class Handshake:
         :return: the reply with its newline; may be empty. If ``refusal`` is set afterwards, the
             caller must close the connection.
         """
-        if self.stage in (Stage.WELCOME, Stage.REFUSED):
+        if self.stage in (HandshakeStage.WELCOME, HandshakeStage.REFUSED):
             raise ValueError("the handshake is over")
         if refused := _REFUSED.fullmatch(line):
             self.refusal = f"the other node says: {refused[1].decode()}"
-            self.stage = Stage.REFUSED
+            self.stage = HandshakeStage.REFUSED
             return b""
         try:
             return self._respond(line)
         except _Refused as why:
             self.refusal = str(why)
-            self.stage = Stage.REFUSED
+            self.stage = HandshakeStage.REFUSED
             return b"refused %b\n" % self.refusal.encode()
 
     def _respond(self, line: bytes) -> bytes:
         if len(line) > LONGEST:
             raise _Refused(_NOT_UNDERSTOOD)
-        if self.stage is Stage.BEGUN:
+        if self.stage is HandshakeStage.BEGUN:
             self._node, self._run = self._read_greeting(line)
             return self._prove(b"prove") if self.connecting else self.opening
-        if self.stage is Stage.GREETED and not self.connecting:
+        if self.stage is HandshakeStage.GREETED and not self.connecting:
             self._read_proof(b"prove", line)
-            self.stage = Stage.PROVED
+            self.stage = HandshakeStage.PROVED
             return self._prove(b"proof", self._me.address)
         address = self._read_proof(b"proof" if self.connecting else b"welcome", line)
         self.peer = Peer(self._node, address, self._run)
-        self.stage = Stage.WELCOME
+        self.stage = HandshakeStage.WELCOME
         return self._prove(b"welcome", self._me.address) if self.connecting else b""
 
     def _read_greeting(self, line: bytes) -> tuple[int, int]:
@@ -169,7 +169,7 @@ class Handshake:
         if other == (self._me.node, self._me.run):
             raise _Refused(ITSELF)
         self._greetings = b"\n".join((self._mine, line) if self.connecting else (line, self._mine))
-        self.stage = Stage.GREETED
+        self.stage = HandshakeStage.GREETED
         return other
 
     def _prove(self, word: bytes, address: str = "") -> bytes:

@@ -170,7 +170,7 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
-class SetOptions:
+class ReplicaSetOptions:
     """The settings of this node that concern its replica set.
 
     :ivar address: where other nodes reach this one, ``host:port``.
@@ -231,7 +231,7 @@ class Peers:
     """
 
     def __init__(
-        self, me: int, options: SetOptions, clock: IClock, on_in_sync: Callable[[], None]
+        self, me: int, options: ReplicaSetOptions, clock: IClock, on_in_sync: Callable[[], None]
     ) -> None:
         self.me = me
         self.options = options

@@ -16,7 +16,7 @@ from twisted.logger import Logger
 
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.peers.table import Peers
-from nuntwist.cluster.services import Parts, Services
+from nuntwist.cluster.services import ReplicaParts, Services
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
@@ -31,7 +31,7 @@ count as in sync."""
 _logger = Logger()
 
 
-class CatchUp:
+class FollowerCatchUp:
     """Tracks whether this node keeps up with the log in NATS or PostgreSQL.
 
     :ivar at_end_at: when this node last read that log to its end.
@@ -40,7 +40,7 @@ class CatchUp:
     def __init__(
         self,
         peers: Peers,
-        parts: Parts,
+        parts: ReplicaParts,
         services: Services,
         follower: Follower,
         checkpoints: Checkpoints,

@@ -25,7 +25,7 @@ from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, START, Epoch, Position
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.sender import whole_state
 from nuntwist.cluster.full_sync.state_file import StagedState
-from nuntwist.cluster.services import Parts
+from nuntwist.cluster.services import ReplicaParts
 from nuntwist.cluster.shared_log.entries import PIECE, Contradiction, TimedLog, decode, encode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.database.catalogue import Catalogue
@@ -69,7 +69,7 @@ class Checkpoint(Struct, frozen=True, array_like=True):
     history: tuple[Span, ...] = ()
 
 
-class Part(Struct, frozen=True, array_like=True):
+class CheckpointPart(Struct, frozen=True, array_like=True):
     """One entry of a checkpoint.
 
     :ivar epoch: the epoch of the primary that has written this entry.
@@ -91,7 +91,9 @@ class Checkpoints:
     :param log: the checkpoint log; ``entries`` is the main log.
     """
 
-    def __init__(self, log: TimedLog, entries: TimedLog, follower: Follower, parts: Parts) -> None:
+    def __init__(
+        self, log: TimedLog, entries: TimedLog, follower: Follower, parts: ReplicaParts
+    ) -> None:
         self._log = log
         self._entries = entries
         self._follower = follower
@@ -115,7 +117,7 @@ class Checkpoints:
         """Update ``_newest`` from the checkpoint log; return its last entry's number and epoch."""
         last = await self._log.last()
         newest = self._follower.newest
-        part = None if last is None else decode(last[1], Part)
+        part = None if last is None else decode(last[1], CheckpointPart)
         if last is not None and part is None:
             raise EngineUnavailable(f"entry {last[0]}, the last of its checkpoint log, is damaged")
         # Ignore checkpoints of another replica set. They are left over if an operator has emptied
@@ -155,7 +157,7 @@ class Checkpoints:
             size=0,
             history=history,
         )
-        part = Part(follower.head.set_id, epoch, begin, before, b"")
+        part = CheckpointPart(follower.head.set_id, epoch, begin, before, b"")
         try:
             await self._journal.when_committed(begin.position.index)
             done = await self._write_parts(backup, part, new, own_epoch)
@@ -183,7 +185,11 @@ class Checkpoints:
         return tuple(sorted(spans.values())[-EPOCHS:])
 
     async def _write_parts(
-        self, backup: Backup, part: Part, new: Checkpoint, own_epoch: Callable[[], int | None]
+        self,
+        backup: Backup,
+        part: CheckpointPart,
+        new: Checkpoint,
+        own_epoch: Callable[[], int | None],
     ) -> Checkpoint | None:
         """Append an archive; return its checkpoint, or None if this node is no longer primary.
 
@@ -268,10 +274,10 @@ class Checkpoints:
             if staged is not None and not is_installed:
                 self._scheduler.work(staged.discard())
 
-    async def _part(self, number: int) -> Part:
+    async def _part(self, number: int) -> CheckpointPart:
         result = await self._log.read(number - 1, 1)
         is_there = result.entries and result.entries[0][0] == number
-        part = decode(result.entries[0][1], Part) if is_there else None
+        part = decode(result.entries[0][1], CheckpointPart) if is_there else None
         if part is None:
             raise EngineUnavailable(f"entry {number} of its checkpoint log is missing or damaged")
         return part

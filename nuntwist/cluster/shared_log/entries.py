@@ -47,7 +47,7 @@ class Claimant(Struct, frozen=True, array_like=True):
     address: str
 
 
-class Entry(Struct, frozen=True, array_like=True):
+class EngineEntry(Struct, frozen=True, array_like=True):
     """An entry in NATS or PostgreSQL: a piece of a batch of the primary's log records, or a
     *claim*, which makes a node primary. A claim is an empty batch whose epoch is its own number.
 

@@ -14,12 +14,12 @@ from typing import Final
 from twisted.logger import Logger
 
 from nuntwist.base.log_entry import INDEX, START, Position
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.entries import (
     Claimant,
     Contradiction,
-    Entry,
+    EngineEntry,
     TimedLog,
     checksum_of,
     decode,
@@ -52,15 +52,15 @@ class Follower:
     """
 
     def __init__(
-        self, log: TimedLog, replica: Replica, identity: Identity, secret: SetSecret
+        self, log: TimedLog, replica: Replica, identity: NodeIdentity, secret: SetSecret
     ) -> None:
         self._log = log
         self._replica = replica
         self._identity = identity
         self._secret = secret
         self.number = self.known = 0
-        self.head: Entry | None = None
-        self.newest: Entry | None = None
+        self.head: EngineEntry | None = None
+        self.newest: EngineEntry | None = None
         self.lacks: str | None = None
         self.is_divergent = False
         self.common: int | None = None
@@ -116,7 +116,7 @@ class Follower:
         end: Position | None,
         is_first: bool,
         reach: int = 0,
-    ) -> Entry:
+    ) -> EngineEntry:
         """Build the entry to append after ``head``.
 
         :param end: the last position in the batch if this entry completes it; otherwise None.
@@ -124,7 +124,9 @@ class Follower:
         set_id = self._identity.new_id() if self.head is None else self.head.set_id
         piece = 0 if is_first else len(self._pieces)
         place = self._checksum, self.total, piece, end is not None, end or self.end
-        return Entry(set_id, epoch, claimant, *place, data, reach, self._secret.verifier(set_id))
+        return EngineEntry(
+            set_id, epoch, claimant, *place, data, reach, self._secret.verifier(set_id)
+        )
 
     # -- reading -------------------------------------------------------------------------------
 
@@ -182,7 +184,7 @@ class Follower:
         if not result.entries:
             raise self._shortfall(result.last)
         number, data = result.entries[0]
-        is_there = number == self.number and decode(data, Entry) is not None
+        is_there = number == self.number and decode(data, EngineEntry) is not None
         if is_there and checksum_of(data) != self._checksum:
             raise Contradiction(f"its entry {number} has changed since this node read it")
         self._is_in_doubt = False
@@ -195,11 +197,11 @@ class Follower:
             " emptied, see docs/operations/scale.md; this node keeps its data and does not lead"
         )
 
-    async def _look_at_end(self) -> tuple[int, Entry] | None:
+    async def _look_at_end(self) -> tuple[int, EngineEntry] | None:
         last = await self._log.last()
         if last is None:
             return None
-        entry = decode(last[1], Entry)
+        entry = decode(last[1], EngineEntry)
         if entry is None:
             raise EngineUnavailable(
                 f"its last entry, number {last[0]}, is damaged or is not from nuntwist"
@@ -238,11 +240,11 @@ class Follower:
         self._is_in_doubt = False
         self._missed = 0
 
-    async def _complete_entry(self, first: int, last: int) -> tuple[int, Entry, bytes] | None:
+    async def _complete_entry(self, first: int, last: int) -> tuple[int, EngineEntry, bytes] | None:
         """Find the first entry in a range that completes a batch."""
         while (result := await self._log.read(first - 1, 1)).entries:
             number, data = result.entries[0]
-            entry = decode(data, Entry)
+            entry = decode(data, EngineEntry)
             if number > last:
                 return None
             if entry is not None and entry.is_last:
@@ -254,7 +256,7 @@ class Follower:
 
     # -- processing entries --------------------------------------------------------------------
 
-    def _see(self, number: int, entry: Entry) -> None:
+    def _see(self, number: int, entry: EngineEntry) -> None:
         """Check that an entry of the shared log belongs to this replica set, is consistent with the
         entries already read, and was written with this node's cluster secret. Remember the entry if
         it is the newest so far."""
@@ -281,7 +283,7 @@ class Follower:
 
     def _take(self, number: int, data: bytes) -> bool:
         """Process an entry of the engine; return False if it could not be processed."""
-        entry = decode(data, Entry) if number == self.number + 1 else None
+        entry = decode(data, EngineEntry) if number == self.number + 1 else None
         if entry is None:
             self._missed += 1
             if self._missed >= HOLE_READS:
@@ -302,7 +304,7 @@ class Follower:
         self.advance(entry, data)
         return True
 
-    def advance(self, entry: Entry, data: bytes) -> None:
+    def advance(self, entry: EngineEntry, data: bytes) -> None:
         """Record an entry as the last one processed (``head``). If it completes a batch, commit
         that batch, whose records must already be in the local log."""
         self.number = self.number + 1

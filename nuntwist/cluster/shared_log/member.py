@@ -31,12 +31,12 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import in_short, node_address
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch, stamp_milliseconds
-from nuntwist.cluster.hard_state import Identity
-from nuntwist.cluster.peers.frames import Message
-from nuntwist.cluster.peers.table import PeerConnection, Peers, SetOptions
-from nuntwist.cluster.services import Parts, Services
+from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.cluster.peers.frames import PeerMessage
+from nuntwist.cluster.peers.table import PeerConnection, Peers, ReplicaSetOptions
+from nuntwist.cluster.services import ReplicaParts, Services
 from nuntwist.cluster.shared_log.appender import Appender
-from nuntwist.cluster.shared_log.catch_up import CatchUp
+from nuntwist.cluster.shared_log.catch_up import FollowerCatchUp
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
 from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
@@ -89,9 +89,9 @@ class SharedLogMember:
 
     def __init__(
         self,
-        identity: Identity,
-        parts: Parts,
-        options: SetOptions,
+        identity: NodeIdentity,
+        parts: ReplicaParts,
+        options: ReplicaSetOptions,
         engine: Engine,
         secret: SetSecret,
         clock: IClock,
@@ -118,7 +118,7 @@ class SharedLogMember:
         self.services = Services(
             parts, peers, self, syncs_committed=True, answered=self._answered_index
         )
-        self._catch_up = CatchUp(peers, parts, self.services, follower, self._checkpoints)
+        self._catch_up = FollowerCatchUp(peers, parts, self.services, follower, self._checkpoints)
         self.appender: Appender | None = None
         self.standings = Standings(peers, parts.replica.journal)
         peers.handlers[Standing] = self._standing_received
@@ -637,7 +637,7 @@ class SharedLogMember:
         self.services.lost(node)
         self._update()
 
-    def received(self, connection: PeerConnection, message: Message) -> None:
+    def received(self, connection: PeerConnection, message: PeerMessage) -> None:
         """Handle a message from another node."""
         node = self.peers.connections.node_of(connection)
         handler = self.peers.handlers.get(type(message))

@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import Final
 
 from nuntwist.access.tokens.secrets import derive
-from nuntwist.cluster.shared_log.entries import Entry
+from nuntwist.cluster.shared_log.entries import EngineEntry
 from nuntwist.errors import StartError
 
 VERIFIER_BYTES: Final = 8
@@ -64,7 +64,7 @@ class SetSecret:
         appends."""
         return self._verifiers_of(set_id)[0]
 
-    def check(self, entry: Entry) -> None:
+    def check(self, entry: EngineEntry) -> None:
         """Check that the newest entry of the shared log was written with this node's cluster
         secret.
 

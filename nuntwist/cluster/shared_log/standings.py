@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal
 
 
-class Standing(Message):
+class Standing(PeerMessage):
     """The status of a node. It is sent to all peers when it changes, and once per election timeout.
 
     :ivar epoch_number: the epoch in which the sender is primary; 0 if it is not the primary.

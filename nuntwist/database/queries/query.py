@@ -22,7 +22,7 @@ MAX_WHERE: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
+class IndexQuery:
     """The parameters of a query. Equal queries have the same result under the same rights.
 
     :ivar name: the id of a live query, which also names the subscription to it. It contains a
@@ -72,7 +72,7 @@ class Selection:
     :param ranges: the ranges of the index that contain exactly the keys that the session may see.
     """
 
-    query: Query
+    query: IndexQuery
     sorted_index: SortedIndex
     ranges: Ranges
 

@@ -8,10 +8,10 @@
 
 from __future__ import annotations
 
-from nuntwist.base.settings import Settings
 from nuntwist.files.stores.base import FileStore, MissingObject, NoRoom
 from nuntwist.files.stores.folder import FolderStore
 from nuntwist.files.stores.memory import MemoryStore
+from nuntwist.settings import Settings
 
 __all__ = ["FileStore", "FolderStore", "MemoryStore", "MissingObject", "NoRoom", "open_store"]
 

@@ -11,7 +11,7 @@ import re
 from hashlib import sha256
 from typing import Final, Protocol
 
-from nuntwist.database.files import FILE_ID
+from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 
 UNFINISHED: Final = "unfinished"

@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from nuntwist.database.files import FILE_ID
+from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.stores.base import (
     UNFINISHED,
@@ -27,7 +27,12 @@ from nuntwist.files.stores.base import (
     object_name,
     unfinished_name,
 )
-from nuntwist.storage.files import DiskFiles, flush_to_disk, replace_durably, sync_directory
+from nuntwist.storage.data_directory import (
+    DiskFiles,
+    flush_to_disk,
+    replace_durably,
+    sync_directory,
+)
 
 MIN_FREE_BYTES: Final = 1 << 30
 """Files leave this much of the disk to the log and the snapshots, or a quarter of a small disk."""

@@ -22,7 +22,7 @@ from itertools import islice
 from math import ceil
 from typing import Any, Final
 
-from nuntwist.database.files import FILE_ID
+from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.stores.base import (
     UNFINISHED,

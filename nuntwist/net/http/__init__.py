@@ -2,7 +2,7 @@
 
 In reading order:
 
-- ``routes``            selects the handler of a request, and checks its origin
+- ``router``            selects the handler of a request, and checks its origin
 - ``server``            the HTTP protocol, with size limits and timeouts
 - ``heads``             the limits of a request's headers and query parameters
 - ``responses``         helpers that write responses

@@ -24,7 +24,7 @@ from nuntwist.net.http.server import HttpRequest, admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, ResponseBody
 from nuntwist.protocol.framing import TOO_LONG, parts_of, split_commands
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import Session
 
 MAX_WITHOUT_LOGIN: Final = 100
@@ -59,7 +59,9 @@ class CommandRequest:
         self._allowed = MAX_WITHOUT_LOGIN
         self._body_size = self._size = 0
         self._done = self._is_running = False
-        self._session = Session(self, MARKED, Identity(peer, may_be_admin=admits_admin(request)))
+        self._session = Session(
+            self, MARKED, SessionIdentity(peer, may_be_admin=admits_admin(request))
+        )
         self._session.use_slot(slot_of(channel.transport))
         channel.session = self._session
         self._channel = channel

@@ -4,7 +4,7 @@
 - ``users``      users, their permissions and tokens, and the keys of signed tokens
 - ``rules``      the access rules for end users, and the job that recomputes count fields
 - ``archives``   backups and restores
-- ``objects``    purging files, and their bytes in backups and restores
+- ``file_objects``    purging files, and their bytes in backups and restores
 - ``links``      links to other sites, and their conflicts
 - ``status``     the state of the node, its log and its replica set
 - ``sessions``   listing sessions, and closing one

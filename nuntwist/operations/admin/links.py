@@ -22,12 +22,12 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import DIAL_PREFIX
 from nuntwist.errors import CommandError, ErrorKind, shorten
-from nuntwist.links.entries import Entry, ranked
+from nuntwist.links.crdt import CrdtEntry, ranked
 from nuntwist.links.service import Links
 from nuntwist.links.site import record_of
 from nuntwist.operations.common import depends_on_all, named, refuse_if_dropped, selected
 from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.results import Candidate, Conflict, ConflictList, Written
+from nuntwist.protocol.calls.results import Candidate, ConflictList, SiteConflict, Written
 from nuntwist.sessions.session import Session
 
 ALL: Final = b"all"
@@ -111,7 +111,7 @@ class LinkOperations:
         """List the keys to which linked sites have written different values concurrently, starting
         after the key ``after``."""
         database = named(self.catalogue, name)
-        found = list[Conflict]()
+        found = list[SiteConflict]()
         size = 0
         depends_on_all(session, database)
         if database.links is None or not database.links.lineage_id:
@@ -125,7 +125,7 @@ class LinkOperations:
             assert entry is not None
             winner, *siblings = (_candidate(database, value) for value in values)
             version = json_values.version_of(entry).decode()
-            found.append(Conflict(key.decode(), version, winner, siblings))
+            found.append(SiteConflict(key.decode(), version, winner, siblings))
             size += sum(len(value.value or b"") for value in values)
         return ConflictList(total=len(keys), conflicts=found, next=None)
 
@@ -150,7 +150,7 @@ def _check_urls(urls: bytes) -> list[str]:
     return [url for url in plain if not is_loopback(urlsplit(url).hostname or "")]
 
 
-def _candidate(database: StoredDatabase, entry: Entry) -> Candidate:
+def _candidate(database: StoredDatabase, entry: CrdtEntry) -> Candidate:
     assert database.links is not None
     value = Raw(json_values.to_json(entry.value or b""))
     time = stamp_milliseconds(entry.stamp)

@@ -17,7 +17,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
 from nuntwist.protocol.calls.call import Call, Needs, operation
@@ -156,7 +156,7 @@ def _asked(session: Session, call: Call, error: Error) -> tuple[str, bytes | Non
     match first:
         case Write():
             return first.kind, first.key
-        case Query():
+        case IndexQuery():
             return request, first.pattern
         case list() if first:
             return request, _refused_pattern(session, first)

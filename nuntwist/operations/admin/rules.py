@@ -36,7 +36,7 @@ from nuntwist.operations.visitors import assumed_principal
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Question
-from nuntwist.protocol.calls.results import InvalidValues, RulesText, Verdict
+from nuntwist.protocol.calls.results import AccessCheckResult, RulesText, ValueCheckResult
 from nuntwist.sessions.session import Session
 from nuntwist.watches.index_cache import IndexCache
 
@@ -115,7 +115,7 @@ class RuleOperations(NodePart):
         return RulesText(parser.text_of(database), warnings)
 
     @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
-    def check_access(self, session: Session, question: Question) -> Verdict:
+    def check_access(self, session: Session, question: Question) -> AccessCheckResult:
         """Report whether the access rules would allow an end user to perform an action now. Rate
         limits are ignored."""
         database = selected(session)
@@ -149,16 +149,16 @@ class RuleOperations(NodePart):
                     reason += _failing_terms(policy, rule, action, segments)
             if unknown := b", ".join(role for role in roles if role not in rules.roles):
                 reason += f"; no condition names the role {unknown.decode()}"
-            return Verdict(False, None if template is None else str(template), reason)
+            return AccessCheckResult(False, None if template is None else str(template), reason)
         first = reached[0]
         assert first is not None
         condition = policy.allowing(first, action, segments)
         setting = action if condition in first.conditions[action] else "superusers"
         reason = f'{setting} = "{condition and condition.text}"{unchecked}'
-        return Verdict(True, first.template.text, reason)
+        return AccessCheckResult(True, first.template.text, reason)
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True, sets_index=True)
-    def check_values(self, session: Session, text: bytes | None) -> Deferred[InvalidValues]:
+    def check_values(self, session: Session, text: bytes | None) -> Deferred[ValueCheckResult]:
         """Count the stored values that violate the given rules. Other requests run during the scan.
 
         :param text: the rules, which are not stored; None for those of the database.
@@ -166,15 +166,15 @@ class RuleOperations(NodePart):
         database = selected(session)
         rules = _required(database) if text is None else _parse_for(database, text.decode())
 
-        def respond(found: InvalidValues) -> InvalidValues:
+        def respond(found: ValueCheckResult) -> ValueCheckResult:
             depends_on_all(session, database)
             return found
 
         return self.find_invalid(database, rules).addCallback(respond)
 
-    def find_invalid(self, database: StoredDatabase, rules: Rules) -> Deferred[InvalidValues]:
+    def find_invalid(self, database: StoredDatabase, rules: Rules) -> Deferred[ValueCheckResult]:
         """Scan a database in the background; fires with the values that violate the rules."""
-        found = InvalidValues(0, {})
+        found = ValueCheckResult(0, {})
 
         def steps() -> Iterator[object]:
             checked = [

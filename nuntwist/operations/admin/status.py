@@ -28,7 +28,7 @@ SLICE: Final = 10_000
 
 
 @dataclass(eq=False)
-class Status:
+class StatusOperations:
     """The operations that show the state of a node and its replica set.
 
     :param replica_set: returns the replica set of this node.

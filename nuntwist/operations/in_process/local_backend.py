@@ -11,7 +11,7 @@ from msgspec import json
 
 from nuntwist.client.connection import GiveUp, NewKeys, Status
 from nuntwist.client.errors import Invalid, Timeout, WriteTimeout
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.state import Subscription
 
 CHUNK_TIMEOUT: Final = partial(Timeout, "the file store has not responded in time")
@@ -61,14 +61,14 @@ class LocalBackend:
         """Do nothing, because :meth:`subscribe` never starts a subscription."""
 
 
-def encode_params(request: Request) -> bytes:
+def encode_params(request: PendingRequest) -> bytes:
     """Return the parameters of a request as JSON, after generating its key if it needs one."""
     if request.make_key is not None:
         request.params["key"] = request.make_key()
     return json.encode(request.params)
 
 
-def timeout_of(request: Request) -> GiveUp:
+def timeout_of(request: PendingRequest) -> GiveUp:
     """Return the function that creates the error for a request that has timed out."""
-    error = Timeout if request.kind is Kind.READ else WriteTimeout
+    error = Timeout if request.kind is RequestKind.READ else WriteTimeout
     return partial(error, "the call got no response in time")

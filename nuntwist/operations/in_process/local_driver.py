@@ -15,8 +15,8 @@ from twisted.internet.task import deferLater
 from nuntwist.base.clock import IClock
 from nuntwist.client.connection import GiveUp, Start, wait_for
 from nuntwist.client.errors import Closed, Invalid, error_of
-from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
-from nuntwist.client.requests import Reply, Request
+from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
+from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import NOT_RUNNING, CommandError, Error
@@ -171,7 +171,7 @@ class LocalDriver(LocalBackend):
 
     # -- the client's interface for running requests --------------------------------------------
 
-    def submit(self, request: Request) -> GiveUp:
+    def submit(self, request: PendingRequest) -> GiveUp:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
         self._track(self._respond(request), request.reply)
         return timeout_of(request)
@@ -191,7 +191,7 @@ class LocalDriver(LocalBackend):
         """Store or read a chunk of a file. The errors are those of :meth:`run`."""
         return await self._attempt(lambda requests: requests.move_chunk(self._name, request))
 
-    async def _respond(self, request: Request) -> Body:
+    async def _respond(self, request: PendingRequest) -> Body:
         return json.decode(await self.request(request.method, encode_params(request)), type=Body)
 
     async def request(self, method: str, params: bytes) -> bytes:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
+from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import (

@@ -21,7 +21,7 @@ from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Notice
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.protocol.jsonrpc.encoding import Notify, notification_of
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.watch_set import ReadScope
 
@@ -56,7 +56,7 @@ class LocalSession:
     ) -> None:
         self.pipeline = pipeline
         self.notify = notify
-        self.session = Session(self, self, Identity(peer, may_be_admin=may_be_admin))
+        self.session = Session(self, self, SessionIdentity(peer, may_be_admin=may_be_admin))
         self.session.use_json(notify)
         self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive
         self._unsent: deque[tuple[Call, Any]] = deque()

@@ -17,11 +17,11 @@ from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FILE_FIELD, FileRecord, named_file, safe_name
+from nuntwist.database.file_records import FILE_FIELD, FileRecord, named_file, safe_name
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import CommandError, ErrorKind
-from nuntwist.files.signatures import receipt_of
-from nuntwist.operations.writes.plan import Author, Plan
+from nuntwist.files.signing import receipt_of
+from nuntwist.operations.writes.plan import Author, WritePlan
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
 _HOW_TO_REMOVE: Final = 'to remove the file, `merge` {"file": null}'
@@ -102,7 +102,7 @@ def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Wr
 def attachment_of(
     author: Author,
     database: StoredDatabase,
-    plan: Plan,
+    plan: WritePlan,
     write: Write,
     held: bytes | None,
     value: bytes,
@@ -164,7 +164,7 @@ def attachment_of(
     return kept
 
 
-def check_moves(database: StoredDatabase, plan: Plan) -> None:
+def check_moves(database: StoredDatabase, plan: WritePlan) -> None:
     """Check that each file that moves has left its key, for one key whose template allows it.
 
     :raise CommandError: if not. ``plan.position`` is then that of the write which names the file.
@@ -219,7 +219,7 @@ def _names_own_file(database: StoredDatabase, key: bytes, value: bytes) -> bool:
 
 
 def _may_take(
-    author: Author, database: StoredDatabase, plan: Plan, file_id: str, now: float
+    author: Author, database: StoredDatabase, plan: WritePlan, file_id: str, now: float
 ) -> bool:
     """Whether a file belongs to a key of this request that the author may read."""
     source = database.key_with_file(file_id)

@@ -33,7 +33,7 @@ from nuntwist.access.policy import Action
 from nuntwist.database.database import CONFLICT_PREFIX, CONNECTIONS_KEY
 from nuntwist.database.json_values import key_of, to_text, writable_key_of
 from nuntwist.errors import CommandError, ErrorKind
-from nuntwist.protocol.calls.requests import Source
+from nuntwist.protocol.calls.requests import WriteSource
 
 
 def _check_json_key(key: bytes, gets_value: bool) -> None:
@@ -71,7 +71,7 @@ class Conventions:
 
 
 _CLASSIC: Final = Conventions()
-CONVENTIONS: Final[dict[Source, Conventions]] = {
+CONVENTIONS: Final[dict[WriteSource, Conventions]] = {
     "classic": _CLASSIC,
     "json": Conventions(
         stored=to_text,

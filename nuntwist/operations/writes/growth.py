@@ -29,9 +29,9 @@ from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import Error, ErrorKind
-from nuntwist.links.entries import Kind
+from nuntwist.links.crdt import CrdtKind
 from nuntwist.links.site import record_of
-from nuntwist.operations.writes.plan import Author, Change
+from nuntwist.operations.writes.plan import Author, PlannedChange
 
 REMEMBERED_KEYS: Final = 50_000
 """The maximum number of keys for which the node remembers which IP address was charged. The key
@@ -47,7 +47,7 @@ _READ: Final = Action.READ
 _logger = Logger()
 
 
-def memory_before(database: StoredDatabase, change: Change) -> int:
+def memory_before(database: StoredDatabase, change: PlannedChange) -> int:
     """Return the estimated memory that a key uses before a planned change is applied."""
     if change.old is None:
         return 0
@@ -56,7 +56,7 @@ def memory_before(database: StoredDatabase, change: Change) -> int:
     return size + LIFETIME_MEMORY + len(key) if key in database.lifetimes.by_key else size
 
 
-def memory_after(change: Change) -> int:
+def memory_after(change: PlannedChange) -> int:
     """Return the estimated memory that a key has after a change."""
     if change.value is None:
         return 0
@@ -64,14 +64,16 @@ def memory_after(change: Change) -> int:
     return size if change.lifetime == (0, b"") else size + LIFETIME_MEMORY + len(change.key)
 
 
-def _starts_linked_counter(database: StoredDatabase, change: Change) -> bool:
+def _starts_linked_counter(database: StoredDatabase, change: PlannedChange) -> bool:
     """Whether a change creates the internal record that lets linked sites merge the increments of a
     key. Ephemeral keys get no such record."""
     if change.write is None or change.write.kind != "increment" or change.lifetime[1]:
         return False
     if database.links is None or not database.links.lineage_id:
         return False
-    return all(entry.kind is not Kind.TOTAL for entry in record_of(database, change.key).entries)
+    return all(
+        entry.kind is not CrdtKind.TOTAL for entry in record_of(database, change.key).entries
+    )
 
 
 class Cost(Struct, gc=False):
@@ -97,7 +99,7 @@ class Cost(Struct, gc=False):
 
 
 def cost_of(
-    author: Author, database: StoredDatabase, rules: Rules | None, changes: Iterable[Change]
+    author: Author, database: StoredDatabase, rules: Rules | None, changes: Iterable[PlannedChange]
 ) -> Cost | None:
     """Compute what planned changes are charged or refunded under the ``growth`` limit (on the data
     that one IP address adds); None if they do not affect it."""

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.access.rules.definitions import Rate, ranges_of
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.ranges import intersection, matched_by
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
 from nuntwist.protocol.calls.requests import MAX_WRITES
@@ -64,7 +64,7 @@ def keys_to_remove(
     # The scan stopped early among keys that match no key template of the rules, and any number of
     # those may follow. Use the query index for end users instead: it omits such keys, and is built
     # in the background within a budget.
-    selection = indexes.select(session, database, Query(b"", pattern))
+    selection = indexes.select(session, database, IndexQuery(b"", pattern))
     if isinstance(selection, Deferred):
         # The index is built in the background. Ignore the failure of a build that exceeds a limit,
         # because the retry of this request gets the same error.

@@ -12,7 +12,7 @@ from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FileRecord
+from nuntwist.database.file_records import FileRecord
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session
 
@@ -61,7 +61,7 @@ NODE: Final = Author(Principal(admin=True), ADMIN)
 """The author of the node's own writes, such as expiry."""
 
 
-class Change(Struct, gc=False):
+class PlannedChange(Struct, gc=False):
     """A planned change to one key, which is applied once all checks have passed.
 
     :ivar old: the key's current entry; None if the key has no value.
@@ -79,7 +79,7 @@ class Change(Struct, gc=False):
     write: Write | None = None
 
 
-class Plan(Struct, gc=False):
+class WritePlan(Struct, gc=False):
     """The state that is collected while the writes of one request are checked.
 
     :ivar key_rules: the rule that matches each key; empty if the database has no rules.
@@ -97,7 +97,7 @@ class Plan(Struct, gc=False):
     # msgspec gives each instance its own copy of an empty default.
     key_rules: dict[bytes, KeyRule | None] = {}
     allowed: dict[bytes, bool] = {}
-    changes: dict[bytes, Change] = {}
+    changes: dict[bytes, PlannedChange] = {}
     sizes: dict[bytes, int] = {}
     files: list[tuple[str, FileRecord]] = []
     read: int = 0

@@ -22,11 +22,11 @@ from nuntwist.access.rules.visitor_policy import (
 )
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FILE_FIELD
+from nuntwist.database.file_records import FILE_FIELD
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.writes.attachments import Attachment
-from nuntwist.operations.writes.plan import Author, Plan
+from nuntwist.operations.writes.plan import Author, WritePlan
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
@@ -87,7 +87,11 @@ def refuse_unchecked(author: Author, database: StoredDatabase, rules: Rules, wri
 
 
 def measure(
-    author: Author, database: StoredDatabase, write: Write, meter: value_checks.Meter, plan: Plan
+    author: Author,
+    database: StoredDatabase,
+    write: Write,
+    meter: value_checks.Meter,
+    plan: WritePlan,
 ) -> None:
     """Record the size of a visitor's authorised write in a plan, without decoding the value.
 
@@ -161,7 +165,7 @@ def spend(
     author: Author,
     database: StoredDatabase,
     writes: Sequence[Write],
-    plan: Plan,
+    plan: WritePlan,
     dry_run: bool = False,
 ) -> None:
     """Charge a visitor's writes to its rate limits; see :meth:`TokenBuckets.spend_writes`."""
@@ -176,7 +180,7 @@ def last_refusal(
     author: Author,
     database: StoredDatabase,
     writes: Sequence[Write],
-    plan: Plan,
+    plan: WritePlan,
 ) -> Error | None:
     """Charge a visitor's writes to its rate limits, and then report a refusal that was deferred.
 
@@ -200,7 +204,7 @@ def unmet_requirement(
     author: Author,
     database: StoredDatabase,
     writes: Sequence[Write],
-    plan: Plan,
+    plan: WritePlan,
     now: float,
     limit: int,
 ) -> Error | None:
@@ -241,7 +245,7 @@ def unmet_requirement(
     return None
 
 
-def _discreet_refusal(author: Author, writes: Sequence[Write], plan: Plan) -> Error | None:
+def _discreet_refusal(author: Author, writes: Sequence[Write], plan: WritePlan) -> Error | None:
     """If a request writes a key that the end user may not read, return a generic error; otherwise
     return None. The error always names the first such key, so it does not reveal which write was
     refused, or why."""

@@ -25,7 +25,7 @@ from nuntwist.database.database import (
     is_secret,
 )
 from nuntwist.database.json_values import to_json
-from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.lifetimes import StoredLifetime
 from nuntwist.database.ranges import matched_by
 from nuntwist.database.versions import ANY_VERSION
 from nuntwist.errors import DENIED, SORTING, CommandError, Error, ErrorKind, shorten
@@ -260,7 +260,7 @@ class Writes:
             # A database that was dropped and created again has a new id, so it is not found either.
             raise CommandError(NO_DATABASE_TO_REPLAY, ErrorKind.NOT_FOUND)
         write = Write("classic", "set", _decoded(key), _decoded(value))
-        lifetime = Lifetime.decode(_decoded(stored_lifetime))
+        lifetime = StoredLifetime.decode(_decoded(stored_lifetime))
         entry = database.find(write.key)
         if write.key.startswith(b"$"):
             raise CommandError(b"keys that begin with $ are not replayed")

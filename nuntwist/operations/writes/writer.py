@@ -55,16 +55,16 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     StoredDatabase,
 )
-from nuntwist.database.files import record_key
+from nuntwist.database.file_records import record_key
 from nuntwist.database.versions import ANY_VERSION, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
-from nuntwist.links.registry import Sites
+from nuntwist.links.site_registry import Sites
 from nuntwist.operations.writes import rule_checks
 from nuntwist.operations.writes.attachments import attachment_of, check_moves, resolve_upload
 from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
-from nuntwist.operations.writes.plan import NODE, Author, Change, Plan
+from nuntwist.operations.writes.plan import NODE, Author, PlannedChange, WritePlan
 from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.pipeline.arbitration import Arbitration
@@ -124,13 +124,13 @@ class Writer:
             return Error(ErrorKind.TOO_LARGE, text)
         rules = author.rules_in(database)
         if rules is None:
-            return self._write(author, database, writes, Plan())
+            return self._write(author, database, writes, WritePlan())
         if not database.key_index.is_complete:
             rule_checks.refuse_unsorted(author, rules, writes)
         if database.files.records:
             writes = [resolve_upload(author, database, write) for write in writes]
         key_rules = {write.key: rules.of_key(write.key) for write in writes}
-        plan = Plan(rules, key_rules, is_counted=is_counted)
+        plan = WritePlan(rules, key_rules, is_counted=is_counted)
         result = self._write(author, database, writes, plan)
         if author.principal.is_visitor and isinstance(result, Error) and not plan.is_counted:
             size = sum(
@@ -141,7 +141,7 @@ class Writer:
         return result
 
     def _write(
-        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> Written | Error:
         """Run all stages of a request. Nothing is applied until every check has passed."""
         is_limited = plan.rules is not None and author.principal.is_visitor and not plan.is_counted
@@ -171,7 +171,7 @@ class Writer:
         return _result(author.policy, database, writes, plan.changes)
 
     def _authorise_all(
-        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> None:
         """Check the author's right to each write, and that no key is written twice."""
         for position, write in enumerate(writes):
@@ -183,7 +183,7 @@ class Writer:
                 rule_checks.refuse_unchecked(author, database, plan.rules, write)
 
     def _check_sizes_and_rates(
-        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> None:
         """Check the value sizes and the rate limits of an end user's writes, before any value is
         decoded."""
@@ -195,7 +195,7 @@ class Writer:
         rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
 
     def _plan_all(
-        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> Error | None:
         """Plan the change of each write. Stop at a conflict, and return its error."""
         for position, write in enumerate(writes):
@@ -207,7 +207,7 @@ class Writer:
         return None
 
     def _visitor_refusal(
-        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: Plan
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> Error | None:
         """Run the last checks of an end user's writes, and return the first error, if any. These
         are the rate limits, a refusal that was postponed to hide whether a key exists, and the
@@ -218,7 +218,7 @@ class Writer:
         now = self.clock.wall()
         return rule_checks.unmet_requirement(author, database, writes, plan, now, self.limits.line)
 
-    def _apply_all(self, database: StoredDatabase, plan: Plan) -> None:
+    def _apply_all(self, database: StoredDatabase, plan: WritePlan) -> None:
         """Apply the planned changes, and update the fields that count the changed keys."""
         try:
             for change in plan.changes.values():
@@ -232,7 +232,7 @@ class Writer:
             raise
 
     def _plan(
-        self, author: Author, database: StoredDatabase, write: Write, plan: Plan
+        self, author: Author, database: StoredDatabase, write: Write, plan: WritePlan
     ) -> Error | None:
         """Add the change of an authorised write to a plan.
 
@@ -292,7 +292,7 @@ class Writer:
                 self.validators.run(author.principal, database, write, None, b"")
             return self._open_conflict(author, database, write, old, value or b"")
         lifetime = self._lifetime(author, database, write, old)
-        plan.changes[key] = Change(key, old, value, version, lifetime, write)
+        plan.changes[key] = PlannedChange(key, old, value, version, lifetime, write)
         return None
 
     def decide(
@@ -404,9 +404,9 @@ class Writer:
         number = self.stamps.next()
         conflict = b"%b%b_%d" % (CONFLICT_PREFIX, key, number)
         text = b"resolve %d %b %d %b %b %b" % (number, database.name, shown, key, before, value)
-        changes = [Change(conflict, None, text, above)]
+        changes = [PlannedChange(conflict, None, text, above)]
         if current != IN_RESOLUTION:
-            changes.append(Change(key, old, before, IN_RESOLUTION))
+            changes.append(PlannedChange(key, old, before, IN_RESOLUTION))
         refusal = self._lack_of_room(author, database, changes)
         if refusal is not None:
             return refusal
@@ -421,7 +421,7 @@ class Writer:
     # -- counts --------------------------------------------------------------------------------
 
     def _update_counts(
-        self, database: StoredDatabase, rules: Rules, changes: Iterable[Change]
+        self, database: StoredDatabase, rules: Rules, changes: Iterable[PlannedChange]
     ) -> None:
         came_or_went = (
             change.key for change in changes if (change.old is None) != (change.value is None)
@@ -465,7 +465,7 @@ class Writer:
             raise CommandError(self._memory_refusal())
 
     def _lack_of_room(
-        self, author: Author, database: StoredDatabase, changes: Collection[Change]
+        self, author: Author, database: StoredDatabase, changes: Collection[PlannedChange]
     ) -> Error | None:
         """Return an error if changes would exceed the memory limit or the database's quota."""
         memory = self.catalogue.memory
@@ -493,7 +493,9 @@ class Writer:
             )
         return _MEMORY_FULL
 
-    def _over_quota(self, database: StoredDatabase, changes: Collection[Change]) -> Error | None:
+    def _over_quota(
+        self, database: StoredDatabase, changes: Collection[PlannedChange]
+    ) -> Error | None:
         """Return an error if changes would exceed the quota; warn at most once a minute."""
         usage = database.usage
         # `$$` keys are exempt from the quota, so that an admin can still manage a full database.
@@ -534,7 +536,7 @@ class Writer:
             return expires or lifetime.expires, owner or saved_owner
         return expires, owner
 
-    def _apply(self, database: StoredDatabase, change: Change) -> None:
+    def _apply(self, database: StoredDatabase, change: PlannedChange) -> None:
         if change.key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
             self.decide(database, ANONYMOUS_KEY, proof_key)
         site = None if database.links is None or change.key[:1] == b"$" else self.sites.of(database)
@@ -550,14 +552,14 @@ class Writer:
         is_response = change.write is not None and change.write.source == "arbiter"
         site.after_write(self._store(database, change), held, by, is_response)
 
-    def _store(self, database: StoredDatabase, change: Change) -> LogEntry:
+    def _store(self, database: StoredDatabase, change: PlannedChange) -> LogEntry:
         kind = REMOVE if change.value is None else SET
         entry = self.state.change(database, kind, change.key, change.value, change.version)
         self.state.set_lifetime(database, entry, *change.lifetime)
         return entry
 
 
-def _growth(database: StoredDatabase, changes: Iterable[Change]) -> int:
+def _growth(database: StoredDatabase, changes: Iterable[PlannedChange]) -> int:
     """Return the bytes that changes add to the estimated memory."""
     # `$$` keys other than jobs are exempt, so that an admin can still manage a full node.
     counted = (
@@ -566,7 +568,7 @@ def _growth(database: StoredDatabase, changes: Iterable[Change]) -> int:
     return sum(memory_after(change) - memory_before(database, change) for change in counted)
 
 
-def _added(change: Change) -> int | None:
+def _added(change: PlannedChange) -> int | None:
     """Return the amount by which an increment has changed a number. Return None for other writes,
     and if a validator has replaced the sum with something that is not a number."""
     if change.write is None or change.write.kind != "increment":
@@ -580,7 +582,10 @@ def _added(change: Change) -> int | None:
 
 
 def _result(
-    policy: Policy, database: StoredDatabase, writes: Sequence[Write], changes: dict[bytes, Change]
+    policy: Policy,
+    database: StoredDatabase,
+    writes: Sequence[Write],
+    changes: dict[bytes, PlannedChange],
 ) -> Written:
     last = None
     values = []

@@ -29,7 +29,7 @@ class Needs(IntFlag):
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class DeclaredOperation:
     """Something that a client can do. The dispatcher enforces all that is declared here.
 
     :ivar run: takes the session and the arguments of a call. It returns the result or an Error, or
@@ -76,10 +76,10 @@ def operation(
     needs: Needs, right: Action | None = None, **properties: bool
 ) -> Callable[[_Handler], _Handler]:
     """Return a decorator that declares a method as the operation of the same name. The arguments
-    are fields of :class:`Operation`."""
+    are fields of :class:`DeclaredOperation`."""
 
     def declare(handler: _Handler) -> _Handler:
-        vars(handler)["operation"] = Operation(handler, needs, right, **properties)
+        vars(handler)["operation"] = DeclaredOperation(handler, needs, right, **properties)
         return handler
 
     return declare

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Meta, Raw, Struct
 
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.versions import ANY_VERSION
 
 MAX_WRITES: Final = 1_000
@@ -16,7 +16,7 @@ MAX_WRITES: Final = 1_000
 TIMEOUT_MS: Final = 5000
 """The default time that a write waits for its write concern to be met, in milliseconds."""
 
-Source: TypeAlias = Literal["classic", "json", "arbiter", "node"]
+WriteSource: TypeAlias = Literal["classic", "json", "arbiter", "node"]
 """Where a write comes from. :mod:`nuntwist.operations.writes.conventions` lists how writes from
 each source behave differently, for example in their version numbers."""
 
@@ -40,7 +40,7 @@ class Write(Struct, array_like=True, tag=True, gc=False):
         expiry time of the key (milliseconds since 1970) and the session that owned it.
     """
 
-    source: Source
+    source: WriteSource
     kind: str
     key: bytes
     value: bytes | None = None
@@ -182,7 +182,7 @@ class Question(NamedTuple):
     action: str
     key: bytes
     value: bytes | None
-    query: Query | None = None
+    query: IndexQuery | None = None
     claims: Mapping[str, Any] | None = None
 
 

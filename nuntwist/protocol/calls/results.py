@@ -34,7 +34,7 @@ WriteResult: TypeAlias = Written | Error | None
 """What an operation that writes can return. These are sent between nodes, and kept in the log."""
 
 
-class Entries(NamedTuple):
+class QueryEntries(NamedTuple):
     """The result of a query.
 
     :ivar entries: in the order of the query.
@@ -156,7 +156,7 @@ class RulesText(Struct, omit_defaults=True):
     warnings: tuple[str, ...] = ()
 
 
-class Verdict(Struct):
+class AccessCheckResult(Struct):
     """The result of ``check_access``: whether the rules allow an action.
 
     :ivar template: the key template whose rule has decided; None if none matches the key.
@@ -168,7 +168,7 @@ class Verdict(Struct):
     reason: str
 
 
-class InvalidValues(Struct):
+class ValueCheckResult(Struct):
     """The result of ``check_values``: the number of stored values that violate the rules, and a few
     examples that map a key to the reason."""
 
@@ -228,7 +228,7 @@ class Candidate(Struct):
     local: bool
 
 
-class Conflict(Struct):
+class SiteConflict(Struct):
     """A key to which linked sites have written concurrently. Reads return ``winner``, and
     ``losers`` are the other values. A write resolves the conflict by passing ``version`` as
     ``if_version``."""
@@ -244,7 +244,7 @@ class ConflictList(Struct):
     None at the end."""
 
     total: int
-    conflicts: list[Conflict]
+    conflicts: list[SiteConflict]
     next: str | None
 
 

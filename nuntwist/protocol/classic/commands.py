@@ -24,7 +24,7 @@ Build: TypeAlias = Callable[..., tuple[str, tuple[Any, ...]]]
 """Maps the arguments of a command to the name and the arguments of the operation to call."""
 
 
-class Kind(StrEnum):
+class ArgumentKind(StrEnum):
     """How an argument is parsed."""
 
     WORD = "word"
@@ -47,13 +47,13 @@ class Argument:
     """
 
     name: str
-    kind: Kind = Kind.WORD
+    kind: ArgumentKind = ArgumentKind.WORD
     default: bytes | int | None = None
     secret: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class ClassicCommand:
     """One command of NunDB's classic text protocol.
 
     :param word: the name of the command, which is the first word of its line.
@@ -95,13 +95,13 @@ _NUMBERS: Final = frozenset(
 _SECRETS: Final = frozenset({"TOKEN", "PWD", "VALUE", "VALUE64", "BASE64", "COMMAND", "KEYS"})
 
 
-def command(usage: str, help: str, missing: str = "", **more: Any) -> Command:
+def command(usage: str, help: str, missing: str = "", **more: Any) -> ClassicCommand:
     """Define a command.
 
     :param usage: its word with aliases (``use-db|use``), then the names of its arguments.
         ``[NAME]`` is optional and ``[NAME=1]`` has a default; ``NAME...`` takes the rest.
     :param missing: the error message for a missing argument, if the default one does not fit.
-    :param more: further fields of :class:`Command`.
+    :param more: further fields of :class:`ClassicCommand`.
     """
     first, *given = usage.split()
     word, *aliases = first.split("|")
@@ -111,10 +111,10 @@ def command(usage: str, help: str, missing: str = "", **more: Any) -> Command:
         missing = f"{word} must {what}"
     operation = more.pop("operation", word.replace("-", "_"))
     arguments = tuple(map(_argument, given))
-    return Command(word, arguments, operation, help, missing, aliases=tuple(aliases), **more)
+    return ClassicCommand(word, arguments, operation, help, missing, aliases=tuple(aliases), **more)
 
 
-def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> Command:
+def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> ClassicCommand:
     """Define a command that performs a write of the given ``kind``, such as ``set``.
 
     :param usage: as for :func:`command`. Its arguments are among ``DB`` (a database to use instead
@@ -137,7 +137,7 @@ def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> C
     return command(usage, help, missing, operation=operation, build=build, kind=kind, **more)
 
 
-def plugin_command(word: str, operation: str, help: str) -> Command:
+def plugin_command(word: str, operation: str, help: str) -> ClassicCommand:
     """Define the command of a plugin."""
 
     def build(key: bytes, value: bytes) -> tuple[str, tuple[Any, ...]]:
@@ -148,22 +148,28 @@ def plugin_command(word: str, operation: str, help: str) -> Command:
     return command(usage, help, operation=operation, build=build, show=show)
 
 
-def _ignored(usage: str) -> Command:
+def _ignored(usage: str) -> ClassicCommand:
     return command(usage, "Ignored.", operation="ignore", cluster=True)
 
 
 def _argument(text: str) -> Argument:
     named, _, default = text.strip("[]").partition("=")
     name = named.removesuffix("...")
-    kind = Kind.VERSION if name == "VERSION" else Kind.NUMBER if name in _NUMBERS else Kind.WORD
+    kind = (
+        ArgumentKind.VERSION
+        if name == "VERSION"
+        else ArgumentKind.NUMBER
+        if name in _NUMBERS
+        else ArgumentKind.WORD
+    )
     value: bytes | int | None = None
     if text.startswith("["):
-        value = int(default) if kind is Kind.NUMBER else default.encode()
-    return Argument(name, Kind.REST if name != named else kind, value, name in _SECRETS)
+        value = int(default) if kind is ArgumentKind.NUMBER else default.encode()
+    return Argument(name, ArgumentKind.REST if name != named else kind, value, name in _SECRETS)
 
 
 # fmt: off
-TABLE: tuple[Command, ...] = (
+TABLE: tuple[ClassicCommand, ...] = (
     command(
         "auth [USER] [PWD...]", "Authenticates this connection as the admin.",
         response="valid auth|invalid auth", show=messages.authenticated,
@@ -373,7 +379,7 @@ BY_WORD = {word.encode(): command for command in TABLE for word in (command.word
 """All commands, by name and by alias."""
 
 
-def help_line(command: Command) -> str:
+def help_line(command: ClassicCommand) -> str:
     """Return the line that the ``help`` command shows for a command."""
     also = f" (also: {', '.join(command.aliases)})" if command.aliases else ""
     return f"{command.synopsis}: {command.help}{also}"

@@ -1,9 +1,10 @@
 """Encodes responses and events in the classic dialect, for each transport.
 
 The response to a command is zero or more messages, then a closing line (``ok`` or ``error``). An
-:class:`Encoding` encodes them for a transport: as lines (TCP), as one text frame each (WebSocket),
-or with marker bytes between them (HTTP, whose response has only the first message of each command).
-Encodings are stateless, so an event is encoded once for all watchers with the same encoding.
+:class:`ClassicEncoding` encodes them for a transport: as lines (TCP), as one text frame each
+(WebSocket), or with marker bytes between them (HTTP, whose response has only the first message of
+each command). Encodings are stateless, so an event is encoded once for all watchers with the same
+encoding.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _ERRORS: Final[dict[str, tuple[Sequence[bytes], bytes]]] = {
 messages that come first, and the text of the final ``error`` line."""
 
 
-class Encoding:
+class ClassicEncoding:
     """How messages, closing lines and events are encoded for one kind of transport.
 
     This base class is the encoding for TCP, which sends each message unchanged.
@@ -88,7 +89,7 @@ class Encoding:
         return message
 
 
-class FrameEncoding(Encoding):
+class FrameEncoding(ClassicEncoding):
     """The encoding for WebSocket, which sends each message, and the final ``ok`` or ``error`` line,
     as its own text frame."""
 
@@ -114,7 +115,7 @@ _MESSAGE = _MARK + b"m"
 _ERROR = _MARK + b"e"
 
 
-class MarkedEncoding(Encoding):
+class MarkedEncoding(ClassicEncoding):
     """The encoding for HTTP. It separates the output with marker bytes, from which
     :class:`ResponseBody` builds the response.
 
@@ -209,6 +210,6 @@ class ResponseBody:
         return b";".join([*self._slices, *more])
 
 
-LINES = Encoding()
+LINES = ClassicEncoding()
 FRAMES = FrameEncoding()
 MARKED = MarkedEncoding()

@@ -16,15 +16,18 @@ from nuntwist.database.json_values import whole_number
 from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
 from nuntwist.errors import CommandError, shorten
 from nuntwist.protocol.calls.call import INVALID, Call
-from nuntwist.protocol.classic.commands import BY_WORD, Argument, Command, Kind
+from nuntwist.protocol.classic.commands import BY_WORD, Argument, ArgumentKind, ClassicCommand
 from nuntwist.protocol.framing import is_text
 
 Value: TypeAlias = bytes | int
 
-_LIMITS: Final = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (-(2**63), 2**63 - 1)}
+_LIMITS: Final = {
+    ArgumentKind.VERSION: (VERSION_MIN, VERSION_MAX),
+    ArgumentKind.NUMBER: (-(2**63), 2**63 - 1),
+}
 
 
-def parse(text: bytes, commands: Mapping[bytes, Command] = BY_WORD) -> Call:
+def parse(text: bytes, commands: Mapping[bytes, ClassicCommand] = BY_WORD) -> Call:
     """Parse one command.
 
     :param text: a line, or the text between two ``;``.
@@ -40,7 +43,7 @@ def parse(text: bytes, commands: Mapping[bytes, Command] = BY_WORD) -> Call:
     return Call(name, arguments, command.word, command.show, words)
 
 
-def _carried(text: bytes, commands: Mapping[bytes, Command]) -> Call:
+def _carried(text: bytes, commands: Mapping[bytes, ClassicCommand]) -> Call:
     """Parse the command wrapped in ``rp``, which NunDB nodes use to send each other commands."""
     if text.lstrip(b" ").partition(b" ")[0] == b"rp":
         call = Call(INVALID, error=CommandError(b"rp cannot carry rp").error)
@@ -51,8 +54,8 @@ def _carried(text: bytes, commands: Mapping[bytes, Command]) -> Call:
 
 
 def split(
-    text: bytes, commands: Mapping[bytes, Command] = BY_WORD
-) -> tuple[Command, tuple[Value, ...]]:
+    text: bytes, commands: Mapping[bytes, ClassicCommand] = BY_WORD
+) -> tuple[ClassicCommand, tuple[Value, ...]]:
     """Look up a command, and parse one value for each of its arguments, filling in defaults.
 
     :raise CommandError: if the command is invalid; the message is the one that NunDB uses.
@@ -72,9 +75,9 @@ def split(
     return command, tuple(arguments)
 
 
-def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, bytes]:
+def _take(command: ClassicCommand, argument: Argument, rest: bytes) -> tuple[Value, bytes]:
     limits = _LIMITS.get(argument.kind)
-    if argument.kind is Kind.REST:
+    if argument.kind is ArgumentKind.REST:
         word = rest.replace(b"\n", b"")
         rest = b""
     elif limits is not None and argument is command.arguments[-1]:

@@ -14,7 +14,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json, structs
 
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.json_values import encode_entry, fields_of, key_of, query_pattern_of
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import (
@@ -29,7 +29,7 @@ from nuntwist.protocol.calls.requests import (
     Write,
     session_name,
 )
-from nuntwist.protocol.calls.results import Counted, Entries, JobState, Written
+from nuntwist.protocol.calls.results import Counted, JobState, QueryEntries, Written
 from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of, query_with
 from nuntwist.protocol.jsonrpc.query_functions import FunctionParams, read_call
 from nuntwist.protocol.jsonrpc.watches import WatchParams, unwatch, watch
@@ -341,7 +341,7 @@ def _entry(entry: LogEntry | None, *_: object) -> bytes:
     return b"{}" if entry is None else b"{%b}" % fields_of(entry)
 
 
-def _respond(found: Entries | Counted, query: Query) -> bytes:
+def _respond(found: QueryEntries | Counted, query: IndexQuery) -> bytes:
     if isinstance(found, Counted):
         return b'{"count":%d,"position":"%b"}' % found
     fields: dict[str, object] = {"more": found.last is not None}

@@ -16,7 +16,7 @@ from msgspec import MsgspecError, Raw, Struct, ValidationError, json
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 from nuntwist.protocol.calls.call import INVALID, Call
 from nuntwist.protocol.classic import parser as classic
-from nuntwist.protocol.classic.commands import Command
+from nuntwist.protocol.classic.commands import ClassicCommand
 from nuntwist.protocol.framing import is_text
 from nuntwist.protocol.jsonrpc.methods import Method, Numbered, numbering_of
 from nuntwist.protocol.jsonrpc.queries import MISSING
@@ -53,7 +53,7 @@ _message = json.Decoder(_Message).decode
 def parse(
     text: bytes,
     methods: Mapping[str, Method],
-    commands: Mapping[bytes, Command],
+    commands: Mapping[bytes, ClassicCommand],
     refuse: Callable[[str], Call | None] | None = None,
 ) -> Call:
     """Parse a message.
@@ -81,7 +81,7 @@ def parse(
     return call
 
 
-def call_of(method: Method, params: bytes | Raw, commands: Mapping[bytes, Command]) -> Call:
+def call_of(method: Method, params: bytes | Raw, commands: Mapping[bytes, ClassicCommand]) -> Call:
     """Build the call of a method from the JSON text of its parameters."""
     try:
         decoded = method.decode(params)
@@ -129,7 +129,7 @@ def _malformed(text: bytes, error: Exception) -> Call:
     return _refused("invalid_request", error, number if number and _is_id(number) else b"null")
 
 
-def _classic(text: str, commands: Mapping[bytes, Command]) -> Call:
+def _classic(text: str, commands: Mapping[bytes, ClassicCommand]) -> Call:
     if not commands:
         raise CommandError(b"visitors have no classic commands", ErrorKind.FORBIDDEN)
     if "\n" in text:

@@ -13,7 +13,7 @@ from msgspec import Meta, Raw, Struct, ValidationError, field, json, structs
 from nuntwist.database.json_values import is_json, query_pattern_of
 from nuntwist.database.queries.array_index import check_paths, is_array
 from nuntwist.database.queries.field_index import MAX_STRING, range_of_type, sort_key
-from nuntwist.database.queries.query import MAX_IN_WINDOW, MAX_WHERE, Query
+from nuntwist.database.queries.query import MAX_IN_WINDOW, MAX_WHERE, IndexQuery
 from nuntwist.database.ranges import END, NEXT
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 
@@ -28,7 +28,7 @@ CACHED_QUERIES: Final = 256
 MAX_CACHED_BYTES: Final = 1_024
 """A parsed query is cached only if its parameters have at most this many bytes as JSON.
 ``CACHED_QUERIES`` is the maximum number of cached queries."""
-_cached: Final[dict[bytes, Query]] = {}
+_cached: Final[dict[bytes, IndexQuery]] = {}
 _Paths = tuple[tuple[str, ...], ...]
 _Text = Annotated[str, Meta(max_length=20_000)]
 
@@ -49,7 +49,7 @@ class QueryParams(Struct, forbid_unknown_fields=True):
     where: dict[str, Raw] | None = None
 
 
-def query_of(params: QueryParams) -> Query:
+def query_of(params: QueryParams) -> IndexQuery:
     """Check the parameters of a query, and translate its bounds and its cursor into sort keys.
 
     :raise CommandError: if a parameter is invalid; the message names it.
@@ -68,7 +68,7 @@ def query_of(params: QueryParams) -> Query:
     return query
 
 
-def _parse(params: QueryParams) -> Query:
+def _parse(params: QueryParams) -> IndexQuery:
     if params.pattern is None:
         raise wrong_parameters("a query needs `pattern`")
     path = None if params.order_by is None else _field_path("order_by", params.order_by)
@@ -96,7 +96,7 @@ def _parse(params: QueryParams) -> Query:
     after = _item_of(params.after, path, where, wanted)
     if params.count and (low, high, after) == (b"", END, b""):
         path = None  # Sorting cannot change the count, so no index is built for it.
-    return Query(
+    return IndexQuery(
         name=_name(params),
         pattern=query_pattern_of(params.pattern),
         limit=params.limit or MAX_IN_WINDOW,
@@ -113,7 +113,7 @@ def _parse(params: QueryParams) -> Query:
     )
 
 
-def query_with(pattern: str, options: bytes) -> Query:
+def query_with(pattern: str, options: bytes) -> IndexQuery:
     """Like :func:`query_of`, for a pattern and a JSON object with the other parameters."""
     try:
         params = json.decode(options, type=QueryParams)
@@ -147,7 +147,7 @@ def _filter(given: dict[str, Raw]) -> tuple[_Paths, bytes]:
     return paths, b"".join([_bound("where", values[path], path) for path in paths])
 
 
-def cursor_of(query: Query, item: bytes) -> str:
+def cursor_of(query: IndexQuery, item: bytes) -> str:
     """Return the cursor with which a client requests the results after the sort key ``item``."""
     item = item.removeprefix(query.wanted)
     # If a query sorts by key, the last key itself serves as the cursor, unless that key happens to

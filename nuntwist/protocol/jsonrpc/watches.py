@@ -7,7 +7,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct, json
 
 from nuntwist.database.json_values import pattern_of
-from nuntwist.database.queries.query import MAX_IN_WINDOW, Query
+from nuntwist.database.queries.query import MAX_IN_WINDOW, IndexQuery
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Watching
@@ -40,7 +40,7 @@ def _watching(watching: Watching, *_: object) -> bytes:
     return b'{"position":"%b","reset":%b%b%b}' % (watching.position, reset, window, fields)
 
 
-def _watched(params: WatchParams) -> list[bytes] | Query | FunctionParams:
+def _watched(params: WatchParams) -> list[bytes] | IndexQuery | FunctionParams:
     if [params.patterns, params.query, params.call].count(None) != 2:
         raise wrong_parameters("give either `patterns` or `query` or `call`")
     if params.call is not None:
@@ -69,5 +69,5 @@ def unwatch(params: WatchParams) -> Call:
     watched = _watched(params)
     if isinstance(watched, FunctionParams):
         watched = [window_name(watched.name.encode(), bytes(watched.args))]
-    names = [watched.name] if isinstance(watched, Query) else watched
+    names = [watched.name] if isinstance(watched, IndexQuery) else watched
     return Call("unwatch", tuple(names), "json-unwatch")

@@ -26,13 +26,13 @@ from nuntwist.errors import StartError
 from nuntwist.server.app_process.messages import (
     LENGTH_BYTES,
     LOG_DESCRIPTOR,
+    AppProcessPlan,
     ErrorReport,
-    Plan,
     encode,
 )
 from nuntwist.server.app_process.relay import RelayDriver
 from nuntwist.server.logger import record_of, write_unbuffered
-from nuntwist.server.process import CHANNEL, end_forks_with_their_parent, exit_now
+from nuntwist.server.process_setup import CHANNEL, end_forks_with_their_parent, exit_now
 from nuntwist.server.python_logging import capture_python_logging
 
 COLLECTION_SHARE: Final = 0.05
@@ -124,7 +124,7 @@ def _send_to_server_log(event: LogEvent) -> None:
         write_unbuffered(LOG_DESCRIPTOR, json.dumps(record) + "\n")
 
 
-def run_application(plan: Plan) -> NoReturn:
+def run_application(plan: AppProcessPlan) -> NoReturn:
     """Load the application, and serve the node. Exit with status 1 if it cannot be loaded."""
     os.chdir(plan.folder)
     del os.environ["PYTHONPATH"]

@@ -29,7 +29,7 @@ from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
 from nuntwist.operations.plugin_types import Refused
-from nuntwist.server.children.sources import Sources
+from nuntwist.server.children.code_changes import Sources
 
 LENGTH_BYTES: Final = 8
 LOG_DESCRIPTOR: Final = 4
@@ -38,7 +38,7 @@ MAX_TEXT: Final = 64 << 10
 """The characters of an exception's message, and of its traceback, that reach the node."""
 
 
-class Plan(NamedTuple):
+class AppProcessPlan(NamedTuple):
     """What an application process receives at its start.
 
     :ivar folder: the application's folder, without symbolic links.

@@ -18,16 +18,16 @@ from twisted.python.failure import Failure
 from nuntwist.app.execution.executor import Execution
 from nuntwist.base.clock import IClock
 from nuntwist.client.errors import Internal, NuntwistError
-from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
+from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.server.app_process.messages import (
     LENGTH_BYTES,
     LOG_DESCRIPTOR,
+    AppProcessPlan,
     ErrorReport,
-    Plan,
     RemoteFailure,
     encode,
 )
-from nuntwist.server.children.sources import Sources, report_changed_sources
+from nuntwist.server.children.code_changes import Sources, report_changed_sources
 from nuntwist.server.children.supervision import PIPE_SECONDS, ChildProcess, parse_log_line
 from nuntwist.server.children.watchdog import TICK_SECONDS
 
@@ -93,7 +93,7 @@ class AppProcess(ChildProcess):
         self._group = 0
         self._has_exited = False
 
-    def spawn(self, plan: Plan) -> None:
+    def spawn(self, plan: AppProcessPlan) -> None:
         """Start the process; raise OSError if that fails."""
         self._sources = plan.sources
         self._spawn("nuntwist.server.app_process", plan, self._channel, ["r"])

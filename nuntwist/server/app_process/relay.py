@@ -14,8 +14,8 @@ from msgspec import json
 
 from nuntwist.client.connection import GiveUp, Start
 from nuntwist.client.errors import Closed, Invalid
-from nuntwist.client.network.chunks import ChunkRequest, ChunkResponse
-from nuntwist.client.requests import Reply, Request
+from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
+from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
@@ -80,7 +80,7 @@ class RelayDriver(LocalBackend):
     async def stop(self) -> None:
         """Do nothing, because each call has already waited for its response."""
 
-    def submit(self, request: Request) -> GiveUp:
+    def submit(self, request: PendingRequest) -> GiveUp:
         """Send a request to the node."""
         number = next(self._numbers)
         self._send(number, request.method, encode_params(request))

@@ -13,16 +13,16 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.config import NodeConfig
+from nuntwist.server.app_folder import app_plugins
 from nuntwist.server.app_process.environment import (
     StepsInFolder,
     call_in_folder,
     prepare_environment,
     with_real_paths,
 )
-from nuntwist.server.app_process.messages import Plan
+from nuntwist.server.app_process.messages import AppProcessPlan
 from nuntwist.server.app_process.supervisor import AppSupervisor
-from nuntwist.server.application import app_plugins
-from nuntwist.server.children.sources import Sources, imported_sources
+from nuntwist.server.children.code_changes import Sources, imported_sources
 
 
 @dataclass
@@ -72,6 +72,6 @@ def set_up_app(config: NodeConfig, counters: Counters, reactor: Any, clock: IClo
         # Workers and other readers never become primary, so they run no jobs.
         runs_jobs = config.role != "reader" and not all(job.is_async for job in app.jobs.values())
         if app.routes or runs_jobs:
-            plan = Plan(config.app, app.name, os.environ.get("PYTHONPATH"), setup.sources)
+            plan = AppProcessPlan(config.app, app.name, os.environ.get("PYTHONPATH"), setup.sources)
             setup.supervisor = AppSupervisor(plan, counters, reactor, clock)
     return setup

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.metrics import Counters
-from nuntwist.server.app_process.messages import Plan
+from nuntwist.server.app_process.messages import AppProcessPlan
 from nuntwist.server.app_process.process import AppProcess
 from nuntwist.server.children.supervision import MAX_DELAY, restart_delay
 
@@ -35,7 +35,9 @@ class AppSupervisor(Executor):
 
     is_in_node = False
 
-    def __init__(self, plan: Plan, counters: Counters, reactor: Any, clock: IClock) -> None:
+    def __init__(
+        self, plan: AppProcessPlan, counters: Counters, reactor: Any, clock: IClock
+    ) -> None:
         super().__init__()
         self.first_start: Deferred[None] = Deferred()
         self._plan = plan

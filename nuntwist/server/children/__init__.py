@@ -2,5 +2,5 @@
 
 - ``supervision``  starts a child process, logs its output, stops it, and delays its restarts
 - ``watchdog``     detects that a process has stopped responding
-- ``sources``      detects that a process has loaded other application code than the node
+- ``code_changes``      detects that a process has loaded other application code than the node
 """

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.access.policy import Principal
 from nuntwist.operations.admin.archives import Archives
 from nuntwist.operations.admin.cluster import Cluster
-from nuntwist.operations.admin.status import Status
+from nuntwist.operations.admin.status import StatusOperations
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
@@ -41,7 +41,9 @@ def relay_operations(registry: Registry, channel: Channel) -> None:
 
     for name, operation in registry.operations.items():
         subject = getattr(operation.run, "__self__", None)
-        is_about_node = name == "snapshot" or isinstance(subject, Archives | Cluster | Status)
+        is_about_node = name == "snapshot" or isinstance(
+            subject, Archives | Cluster | StatusOperations
+        )
         if is_about_node or operation.is_local:
             run = partial(relay, name)
             registry.operations[name] = replace(

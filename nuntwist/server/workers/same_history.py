@@ -33,7 +33,7 @@ SERVING_SECONDS: Final = 0.25
 _logger = Logger()
 
 
-class LogSummary(NamedTuple):
+class HistorySummary(NamedTuple):
     """A summary of one process's committed log, used to detect that two logs have diverged.
 
     :ivar set_id: the id of the replica set; 0 if the process has not joined one, or is standalone.
@@ -50,7 +50,7 @@ class LogSummary(NamedTuple):
     is_serving: bool
 
 
-def summarize(node: Node, asked: int = 0) -> LogSummary:
+def summarize(node: Node, asked: int = 0) -> HistorySummary:
     """Describe the committed log of a process.
 
     :param asked: the log index whose epoch the other process wants to know.
@@ -59,7 +59,7 @@ def summarize(node: Node, asked: int = 0) -> LogSummary:
     replica_set = node.replica_set
     # Compare only committed entries, because a normal failover may replace the others.
     index = min(journal.committed, journal.index)
-    return LogSummary(
+    return HistorySummary(
         int(replica_set.view().set_id, 16),
         index,
         journal.oplog.epoch_at(index),
@@ -83,7 +83,7 @@ class SameHistory:
     """
 
     node: Node
-    ask_main: Callable[[int], Deferred[LogSummary]]
+    ask_main: Callable[[int], Deferred[HistorySummary]]
     admit: Callable[[], None]
     end: Callable[[], None]
     clock: IClock
@@ -101,7 +101,7 @@ class SameHistory:
             await deferLater(self.clock, SERVING_SECONDS)
         self._leave()
 
-    async def _compare(self) -> tuple[LogSummary, bool]:
+    async def _compare(self) -> tuple[HistorySummary, bool]:
         """Return the main process's log summary, and whether the two logs have diverged: they
         belong to different replica sets, or have different epochs at the same log index."""
         while True:
@@ -122,7 +122,7 @@ class SameHistory:
         return main, any(_differ(*pair) for pair in pairs)
 
     async def _wait_for_main(self) -> None:
-        goal: LogSummary | None = None
+        goal: HistorySummary | None = None
         has_warned = False
         while True:
             main, is_other = await self._compare()

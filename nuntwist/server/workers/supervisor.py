@@ -19,7 +19,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.protocol.calls.results import WorkerView
-from nuntwist.server.children.sources import Sources, report_changed_sources
+from nuntwist.server.children.code_changes import Sources, report_changed_sources
 from nuntwist.server.children.supervision import (
     MAX_DELAY,
     ChildProcess,
@@ -42,7 +42,7 @@ _logger = Logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class WorkerPlan:
     """The parameters that a worker receives at its start.
 
     :ivar address: the name under which the replica set knows the worker.
@@ -98,7 +98,7 @@ class WorkerProcess(ChildProcess):
     def __init__(
         self,
         number: int,
-        plan: Plan,
+        plan: WorkerPlan,
         sockets: Sequence[int],
         handlers: Mapping[str, Callable[..., Any]],
         reactor: Any,
@@ -209,7 +209,7 @@ class Workers(Service):
     def __init__(
         self,
         count: int,
-        plan: Plan,
+        plan: WorkerPlan,
         sockets: Sequence[int],
         run_operation: Callable[..., Deferred[Any]],
         summarize: Callable[[int], object],
@@ -227,7 +227,9 @@ class Workers(Service):
         for number in range(1, count + 1):
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))
             address = worker_address(plan.address, number)
-            own = Plan(replace(plan.config, dbs_dir=directory), address, plan.key, plan.sources)
+            own = WorkerPlan(
+                replace(plan.config, dbs_dir=directory), address, plan.key, plan.sources
+            )
             self._processes.append(
                 WorkerProcess(
                     number=number,

@@ -21,7 +21,7 @@ from nuntwist.errors import StartError, outcome_unknown
 from nuntwist.server.children.supervision import adopt_socket
 from nuntwist.server.children.watchdog import Watchdog
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
-from nuntwist.server.process import CHANNEL, exit_without_waiting_for_threads
+from nuntwist.server.process_setup import CHANNEL, exit_without_waiting_for_threads
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.server.replicas import World
 from nuntwist.server.service import NodeService, exit_with_failure
@@ -30,7 +30,7 @@ from nuntwist.server.workers.cleaning import clean_worker
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import relay_operations
 from nuntwist.server.workers.same_history import SameHistory
-from nuntwist.server.workers.supervisor import Plan
+from nuntwist.server.workers.supervisor import WorkerPlan
 
 SILENT_SECONDS: Final = 3.0
 """If no health check arrives for this many seconds, the worker treats the main process as paused or
@@ -45,7 +45,7 @@ class WorkerService(NodeService):
     _owns_process = True
     _is_worker = True
 
-    def __init__(self, plan: Plan, reactor: Any) -> None:
+    def __init__(self, plan: WorkerPlan, reactor: Any) -> None:
         super().__init__(plan.config, reactor)
         self._plan = plan
         self._inherited = count(CHANNEL + 1)
@@ -129,7 +129,7 @@ class WorkerService(NodeService):
         channel.call("ready").addErrback(lambda _: None)
 
 
-def run_worker(plan: Plan, reactor: Any) -> None:
+def run_worker(plan: WorkerPlan, reactor: Any) -> None:
     """Run a worker until SIGTERM.
 
     :raise SystemExit: if it cannot start; the reason is logged.

@@ -9,7 +9,7 @@ Read the modules in this order:
 - ``format``: the archive format (docs/reference/formats.md). The partition files of snapshots use
   it too.
 - ``backup``: reads all databases as of one log index, while writes continue.
-- ``entries``: validates the contents of an archive.
+- ``validation``: validates the contents of an archive.
 - ``restore``: writes the entries into hidden databases, and then names them all in one log record.
   Either all databases appear, or none.
 - ``credentials``: keeps the token, users, permissions and signing keys of an existing database.
@@ -18,6 +18,6 @@ Read the modules in this order:
 - ``references``: finds the files of an archive, and puts their records first, for the CLI.
 - ``transfers``: the running backups and restores of a node, and their timeouts.
 - ``point_in_time``: rebuilds an earlier state from a backup and the log, for the CLI.
-- ``sources``: converts JSON lines and the files of a NunDB server into entries, for the CLI.
+- ``import_sources``: converts JSON lines and the files of a NunDB server into entries, for the CLI.
 - ``firebase``: does the same for an export of Firebase's Realtime Database.
 """

@@ -19,7 +19,7 @@ from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS, StoredDatabase
 from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.database.view import View
-from nuntwist.storage.backups.format import DatabaseHead, Head, Source, archive_of
+from nuntwist.storage.backups.format import ArchiveHead, BackupOrigin, DatabaseHead, archive_of
 
 PIECE = 256 << 10
 """The approximate size of a piece in bytes. Producing one takes a few milliseconds."""
@@ -44,14 +44,14 @@ class Archive:
         *,
         index: int,
         made: float,
-        source: Source | None,
+        source: BackupOrigin | None,
         for_member: bool = False,
     ) -> None:
         self.index = index
         self._for_member = for_member
         self._views = [(database, View(database, self.index)) for database in databases]
         # Build the header now, because names and strategies may change while the backup is read.
-        self.head = Head(
+        self.head = ArchiveHead(
             datetime.fromtimestamp(made, UTC).isoformat(timespec="seconds"),
             self.index,
             f"nuntwist {__version__}",
@@ -106,7 +106,7 @@ class Backup(Archive):
         databases: Sequence[StoredDatabase],
         for_member: bool = False,
     ) -> None:
-        source = Source(
+        source = BackupOrigin(
             epoch=journal.oplog.epoch_at(journal.index) or NO_EPOCH,
             stamp=journal.stamps.last,
             ids=tuple(database.number for database in databases),

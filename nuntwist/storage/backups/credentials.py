@@ -23,7 +23,7 @@ from nuntwist.database.database import (
 from nuntwist.database.ranges import range_of, union
 from nuntwist.database.versions import version_of
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.storage.backups.entries import printable
+from nuntwist.storage.backups.validation import printable
 
 MAX_LISTED: Final = 100
 """The maximum number of credentials that the report of a restore lists by name. The others are only

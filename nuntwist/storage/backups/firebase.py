@@ -5,7 +5,7 @@ that path becomes the value. If templates of different lengths match along one p
 take their subtrees, and the key of the shorter one gets the rest.
 
 Only the levels that the templates reach are decoded. Values are copied as JSON text, so numbers
-keep their digits. Whatever cannot become a key is recorded in :class:`LeftOut`.
+keep their digits. Whatever cannot become a key is recorded in :class:`SkippedPaths`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.json_values import parsed, to_text, writable_key_of
 from nuntwist.errors import CommandError, NuntwistError
-from nuntwist.storage.backups.entries import WrongEntry, entry, printable
+from nuntwist.storage.backups.validation import WrongEntry, entry, printable
 
 MAX_EXPORT: Final = 4 << 30
 """The maximum size of an export after decompression, in bytes. It is held in memory."""
@@ -147,7 +147,7 @@ def _is_collection(level: Sequence[tuple[str, Raw]]) -> bool:
 
 
 @dataclass
-class LeftOut:
+class SkippedPaths:
     """The paths that did not become keys, grouped by their cause and their place in the tree.
 
     :ivar count: the number of all such paths.
@@ -191,7 +191,7 @@ class Conversion:
     templates: Sequence[Template]
     rules: Rules | None
     max_value: int
-    left_out: LeftOut = field(default_factory=LeftOut)
+    left_out: SkippedPaths = field(default_factory=SkippedPaths)
     keys: int = 0
     priorities: int = 0
     renamed: int = 0

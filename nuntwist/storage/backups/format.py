@@ -5,8 +5,8 @@ databases. Each database follows as one start block and any number of blocks of 
 block holds the number of entries, so that a truncated archive is detected. A partition file of a
 snapshot is an archive with some of the entries of one database.
 
-:class:`Writer` returns bytes, and :class:`Reader` accepts bytes in pieces of any size. Neither does
-any I/O.
+:class:`ArchiveWriter` returns bytes, and :class:`ArchiveReader` accepts bytes in pieces of any
+size. Neither does any I/O.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class DatabaseHead:
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class BackupOrigin:
     """What a backup records so that the log can be replayed onto it.
 
     :ivar epoch: the epoch of the last log entry in the backup; ``NO_EPOCH`` if it is unknown.
@@ -82,7 +82,7 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class ArchiveHead:
     """The head of an archive.
 
     :ivar made: when it was created, as ISO 8601 with time zone; empty in a snapshot.
@@ -97,10 +97,10 @@ class Head:
     index: int
     release: str
     databases: tuple[DatabaseHead, ...]
-    source: Source | None = None
+    source: BackupOrigin | None = None
 
 
-Piece = Head | DatabaseHead | list[LogEntry]
+Piece = ArchiveHead | DatabaseHead | list[LogEntry]
 """What a reader yields: the archive's header, the start of a database, or a list of SET entries."""
 
 
@@ -110,14 +110,16 @@ def _head(kind: int, body: bytes) -> bytes:
     return start + crc32(body, crc32(start)).to_bytes(4, "little")
 
 
-def _source(fields: Any, databases: int) -> Source:
+def _source(fields: Any, databases: int) -> BackupOrigin:
     ids = tuple(map(int, fields["ids"]))
     if not len(set(ids)) == len(ids) == databases:
         raise ValueError("each database needs an id of its own")
-    return Source(epoch=Epoch(*map(int, fields["epoch"])), stamp=int(fields["stamp"]), ids=ids)
+    return BackupOrigin(
+        epoch=Epoch(*map(int, fields["epoch"])), stamp=int(fields["stamp"]), ids=ids
+    )
 
 
-class Writer:
+class ArchiveWriter:
     """Encodes one archive. Call ``begin``, then ``database`` and ``entries`` for each database, and
     finally ``end``. Each method returns the next bytes of the archive.
 
@@ -129,7 +131,7 @@ class Writer:
         self._count = 0
         self.checksum = 0
 
-    def begin(self, head: Head) -> bytes:
+    def begin(self, head: ArchiveHead) -> bytes:
         """Encode the magic and the header of the archive."""
         fields = {
             "format": FORMAT,
@@ -173,12 +175,12 @@ class Writer:
         return head + body
 
 
-def archive_of(head: Head, contents: Iterable[Iterable[LogEntry]]) -> Iterator[bytes]:
+def archive_of(head: ArchiveHead, contents: Iterable[Iterable[LogEntry]]) -> Iterator[bytes]:
     """Write a whole archive, in blocks of a moderate size.
 
     :param contents: the entries of each database of the head.
     """
-    writer = Writer()
+    writer = ArchiveWriter()
     yield writer.begin(head)
     for database, entries in zip(head.databases, contents, strict=True):
         yield writer.database(database)
@@ -196,7 +198,7 @@ def archive_of(head: Head, contents: Iterable[Iterable[LogEntry]]) -> Iterator[b
     yield writer.end()
 
 
-class Reader:
+class ArchiveReader:
     """Reads one archive.
 
     :param name: the name of the archive, for error messages.
@@ -214,7 +216,7 @@ class Reader:
         self._offset = 0
         self._count = 0
         self.checksum = 0
-        self._head: Head | None = None
+        self._head: ArchiveHead | None = None
         self._begun = 0
         self.ended = False
 
@@ -245,7 +247,8 @@ class Reader:
     def finish(self, checksum: int | None = None) -> None:
         """Check that the archive is complete.
 
-        :param checksum: the checksum that its :class:`Writer` computed, if a manifest has it.
+        :param checksum: the checksum that its :class:`ArchiveWriter` computed, if a manifest has
+            it.
         :raise CorruptData: if the archive is truncated, or has another checksum.
         """
         if not self.ended or self._unread:
@@ -289,7 +292,7 @@ class Reader:
         self._offset += size
         return taken
 
-    def _decode_head(self, body: bytes) -> Head:
+    def _decode_head(self, body: bytes) -> ArchiveHead:
         try:
             fields = json.loads(body)
             if fields["format"] != FORMAT:
@@ -304,7 +307,7 @@ class Reader:
             source = _source(fields["source"], len(databases)) if "source" in fields else None
         except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
             raise self._damaged("its header cannot be read") from None
-        return Head(str(created), index, str(release), databases, source)
+        return ArchiveHead(str(created), index, str(release), databases, source)
 
     def _entries(self, body: bytes) -> list[LogEntry]:
         read = BytesIO(body).read

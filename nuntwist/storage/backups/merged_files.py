@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.log_entry import SET
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FileRecord, named_file, record_key, with_file
+from nuntwist.database.file_records import FileRecord, named_file, record_key, with_file
 from nuntwist.database.versions import version_of
 from nuntwist.pipeline.state_machine import StateMachine
 

@@ -35,9 +35,9 @@ from nuntwist.database.database import TOKEN_KEY, StoredDatabase
 from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.errors import CorruptData, NuntwistError
 from nuntwist.storage.backups.backup import Archive
-from nuntwist.storage.backups.format import DatabaseHead, Head, Piece, Source
+from nuntwist.storage.backups.format import ArchiveHead, BackupOrigin, DatabaseHead, Piece
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.database_ids import ids_by_name
-from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.inspect import Moment, read_batches
 from nuntwist.storage.oplog.segment import CLEANED, read_base, segments_in
 
@@ -88,7 +88,7 @@ class PointInTime:
         ids: dict[bytes, int] = {}
         loaded: list[tuple[DatabaseHead, list[LogEntry]]] = []
         for piece in pieces:
-            if isinstance(piece, Head):
+            if isinstance(piece, ArchiveHead):
                 self._begin_at(piece, is_trusted)
                 ids = self._ids_of(piece)
             elif isinstance(piece, DatabaseHead):
@@ -100,7 +100,7 @@ class PointInTime:
         for head, entries in loaded:
             self._database_for(head, ids.get(head.name), entries).load(entries)
 
-    def _begin_at(self, head: Head, is_trusted: bool) -> None:
+    def _begin_at(self, head: ArchiveHead, is_trusted: bool) -> None:
         self.index = head.index
         self.committed = head.index
         if head.source is None:
@@ -169,7 +169,7 @@ class PointInTime:
                 if logged[STAMP] != newest[STAMP]:
                     raise Unreachable(f"{_OTHER_HISTORY}: they differ at entry {index}")
 
-    def _ids_of(self, head: Head) -> dict[bytes, int]:
+    def _ids_of(self, head: ArchiveHead) -> dict[bytes, int]:
         names = [database.name for database in head.databases]
         if head.source is not None:
             return dict(zip(names, head.source.ids, strict=True))
@@ -291,5 +291,7 @@ class PointInTime:
             databases,
             index=self.index,
             made=stamp_milliseconds(self.stamp) / 1000.0,
-            source=None if self._guessed else Source(epoch=self._epoch, stamp=self.stamp, ids=ids),
+            source=None
+            if self._guessed
+            else BackupOrigin(epoch=self._epoch, stamp=self.stamp, ids=ids),
         )

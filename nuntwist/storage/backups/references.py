@@ -12,7 +12,7 @@ from typing import IO, NamedTuple
 from msgspec import MsgspecError, json, structs
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
-from nuntwist.database.files import (
+from nuntwist.database.file_records import (
     FILE_ID,
     FILE_PREFIX,
     FileRecord,
@@ -20,8 +20,8 @@ from nuntwist.database.files import (
     record_key,
     with_file,
 )
-from nuntwist.storage.backups import entries
-from nuntwist.storage.backups.format import DatabaseHead, Head, Piece, archive_of
+from nuntwist.storage.backups import validation
+from nuntwist.storage.backups.format import ArchiveHead, DatabaseHead, Piece, archive_of
 from nuntwist.storage.backups.selection import ArchivePass
 
 
@@ -51,7 +51,7 @@ class References:
     :ivar records: all records of used receipts, including those that no key refers to any more.
     """
 
-    head: Head
+    head: ArchiveHead
 
     def __init__(self) -> None:
         self.records: list[Reference] = []
@@ -71,7 +71,7 @@ class References:
 
     def add(self, piece: Piece) -> None:
         """Process the next piece of the archive."""
-        if isinstance(piece, Head):
+        if isinstance(piece, ArchiveHead):
             self.head = piece
         elif isinstance(piece, DatabaseHead):
             self._database = piece.name
@@ -95,7 +95,10 @@ class References:
 
 
 def with_records_first(
-    head: Head, archive: IO[bytes], files: Sequence[Reference], missing: Collection[Reference]
+    head: ArchiveHead,
+    archive: IO[bytes],
+    files: Sequence[Reference],
+    missing: Collection[Reference],
 ) -> Iterator[bytes]:
     """Rewrite an archive so that even an interrupted merge stores no key without its record.
 
@@ -108,7 +111,7 @@ def with_records_first(
         lost = {file.record.key.encode(): file.file_id for file in missing if file.database == name}
         for file in files:
             if file.database == name and file.record.key.encode() not in lost:
-                yield entries.entry(record_key(file.file_id), file.record.encode(), 0)
+                yield validation.entry(record_key(file.file_id), file.record.encode(), 0)
         for entry in reading.entries(name):
             value = entry[VALUE] or b""
             if entry[KEY] in lost and named_file(value) == lost[entry[KEY]]:

@@ -67,14 +67,17 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     StoredDatabase,
 )
-from nuntwist.database.files import FILE_PREFIX
-from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.file_records import FILE_PREFIX
+from nuntwist.database.lifetimes import StoredLifetime
 from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS
 from nuntwist.storage.backups.credentials import LeftOut, copy_credentials, is_credential
-from nuntwist.storage.backups.entries import (
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
+from nuntwist.storage.backups.merged_files import MergedFiles
+from nuntwist.storage.backups.references import portable_record
+from nuntwist.storage.backups.validation import (
     check_entry,
     conflict_in,
     is_listing,
@@ -82,9 +85,6 @@ from nuntwist.storage.backups.entries import (
     is_name,
     printable,
 )
-from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
-from nuntwist.storage.backups.merged_files import MergedFiles
-from nuntwist.storage.backups.references import portable_record
 
 NEW = b"new"
 FORCE = b"force"
@@ -196,10 +196,10 @@ class Restore:
         self.objects: dict[tuple[bytes, str], int] = {}
         # For the mode "missing": the archived TTLs and owners of the keys of the current database,
         # and whether an ordinary key was read yet. The TTLs and owners must come first.
-        self._archived_lifetimes: dict[bytes, Lifetime | None] = {}
+        self._archived_lifetimes: dict[bytes, StoredLifetime | None] = {}
         self._has_read_keys = False
         self._names = frozenset(names)
-        self._reader = Reader("the backup")
+        self._reader = ArchiveReader("the backup")
         self._staged: dict[bytes, StoredDatabase] = {}
         self._in_resolution: list[tuple[StoredDatabase, bytes]] = []
         self._lifetimes: list[tuple[StoredDatabase, LogEntry]] = []
@@ -234,7 +234,7 @@ class Restore:
             # Take snapshots as the log grows, or a large restore would exceed the log's size limit.
             await self._take_if_due()
             for piece in self._reader.feed(data):
-                if isinstance(piece, Head):
+                if isinstance(piece, ArchiveHead):
                     self._check_head(piece)
                 elif isinstance(piece, DatabaseHead):
                     self._target = self._target_for(piece)
@@ -262,7 +262,7 @@ class Restore:
     def _is_wanted(self, name: bytes) -> bool:
         return not self._names or name in self._names
 
-    def _check_head(self, head: Head) -> None:
+    def _check_head(self, head: ArchiveHead) -> None:
         names = [database.name for database in head.databases]
         if len(set(names)) != len(names):
             raise CommandError(b"the backup names a database twice")
@@ -438,7 +438,7 @@ class Restore:
             if self._has_read_keys:
                 raise CommandError(b"the mode missing needs the lifetimes before the keys")
             about = key.removeprefix(LIFETIME_PREFIX)
-            self._archived_lifetimes[about] = Lifetime.decode(entry[VALUE])
+            self._archived_lifetimes[about] = StoredLifetime.decode(entry[VALUE])
         elif key.startswith(FILE_PREFIX):
             self._set_file(database, entry)
         if key.startswith((b"$$", CONFLICT_PREFIX)) or key == CONNECTIONS_KEY:
@@ -463,7 +463,7 @@ class Restore:
             self._state.set_lifetime(database, changed, expires=expires, owner=b"")
             self._count += 1
 
-    def _has_expired(self, lifetime: Lifetime) -> bool:
+    def _has_expired(self, lifetime: StoredLifetime) -> bool:
         return 0 < lifetime.expires <= stamp_milliseconds(self._journal.stamps.wall())
 
     def _set_conflict(self, database: StoredDatabase, entry: LogEntry, merging: bool) -> None:
@@ -563,7 +563,7 @@ class Restore:
 
     def _set_lifetime(self, database: StoredDatabase, key: bytes, stored: bytes | None) -> None:
         """Give a restored key the lifetime (expiry time and owner) that it has in the archive."""
-        lifetime = Lifetime.decode(stored)
+        lifetime = StoredLifetime.decode(stored)
         entry = database.find(key)
         if lifetime is None or entry is None:
             return

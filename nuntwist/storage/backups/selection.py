@@ -12,15 +12,21 @@ from typing import IO
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.database import HAD_RULES_KEY, LIFETIME_PREFIX, RULES_KEY, TOKEN_KEY
-from nuntwist.database.files import FILE_PREFIX
+from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.database.ranges import Ranges
-from nuntwist.storage.backups import entries
+from nuntwist.storage.backups import validation
 from nuntwist.storage.backups.credentials import is_credential
-from nuntwist.storage.backups.format import BLOCK_BYTES, DatabaseHead, Head, Reader, archive_of
+from nuntwist.storage.backups.format import (
+    BLOCK_BYTES,
+    ArchiveHead,
+    ArchiveReader,
+    DatabaseHead,
+    archive_of,
+)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Selection:
+class RestoreSelection:
     """The part of an archive that is restored.
 
     :ivar names: the wanted databases.
@@ -33,7 +39,7 @@ class Selection:
     ranges: Ranges | None
     new_name: bytes | None
 
-    def archive(self, head: Head, file: IO[bytes]) -> Iterator[bytes]:
+    def archive(self, head: ArchiveHead, file: IO[bytes]) -> Iterator[bytes]:
         """Return the pieces of the new archive. In each database the TTLs and owners of keys come
         first, as the restore mode ``missing`` requires.
 
@@ -45,11 +51,11 @@ class Selection:
         first_pass = ArchivePass(file)
         second_pass = ArchivePass(file)
         return archive_of(
-            Head(made=head.made, index=0, release=head.release, databases=tuple(renamed)),
+            ArchiveHead(made=head.made, index=0, release=head.release, databases=tuple(renamed)),
             [self._entries(database.name, first_pass, second_pass) for database in wanted],
         )
 
-    def is_empty(self, head: Head, file: IO[bytes]) -> bool:
+    def is_empty(self, head: ArchiveHead, file: IO[bytes]) -> bool:
         """Whether no key is selected. The arguments and errors are those of :meth:`archive`."""
         reading = ArchivePass(file)
         names = [database.name for database in head.databases if database.name in self.names]
@@ -66,11 +72,11 @@ class Selection:
             # Give the copy a stored token that is not a valid hash, so that nobody can log in with
             # it. The value must still be random: if the admin adds access rules to the copy, it is
             # used to sign the tokens of anonymous users.
-            yield entries.entry(TOKEN_KEY, token_hex(32).encode(), 0)
+            yield validation.entry(TOKEN_KEY, token_hex(32).encode(), 0)
         for entry in second_pass.entries(name):
             key = entry[KEY]
             if self.new_name is not None and key in (RULES_KEY, HAD_RULES_KEY):
-                yield entries.entry(HAD_RULES_KEY, b"true", 0)
+                yield validation.entry(HAD_RULES_KEY, b"true", 0)
             elif key.startswith(FILE_PREFIX):
                 # A later step drops the records of the files that no selected key has.
                 yield entry
@@ -105,8 +111,8 @@ class ArchivePass:
                 yield from piece
 
     @staticmethod
-    def _read(file: IO[bytes], label: str) -> Iterator[Head | DatabaseHead | list[LogEntry]]:
-        reader = Reader(label)
+    def _read(file: IO[bytes], label: str) -> Iterator[ArchiveHead | DatabaseHead | list[LogEntry]]:
+        reader = ArchiveReader(label)
         offset = file.seek(0)
         while data := file.read(BLOCK_BYTES):
             offset += len(data)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from operator import itemgetter
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch, LogEntry, Position
-from nuntwist.storage.files import Files, pieces_of
+from nuntwist.storage.data_directory import Files, pieces_of
 from nuntwist.storage.oplog.segment import Segment
 
 

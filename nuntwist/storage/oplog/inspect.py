@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, LogEntry, stamp_milliseconds
 from nuntwist.errors import CorruptData
-from nuntwist.storage.files import Files
-from nuntwist.storage.oplog.record import HEAD_SIZE, Head, decode
+from nuntwist.storage.data_directory import Files
+from nuntwist.storage.oplog.record import HEAD_SIZE, RecordHeader, decode
 from nuntwist.storage.oplog.segment import BASE, Segment, read_base, segments_in
 
 
@@ -55,7 +55,7 @@ class Logged(NamedTuple):
 class Batch(NamedTuple):
     """A decoded record."""
 
-    head: Head
+    head: RecordHeader
     entries: list[LogEntry]
 
     @property

@@ -39,7 +39,7 @@ from zope.interface import implementer
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, LogEntry, Position
 from nuntwist.errors import LogFailed, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.files import Files, InThread, WriteBack, write_all
+from nuntwist.storage.data_directory import Files, InThread, WriteBack, write_all
 from nuntwist.storage.oplog.contents import LogContents
 from nuntwist.storage.oplog.record import check_consecutive, encode
 from nuntwist.storage.oplog.segment import (

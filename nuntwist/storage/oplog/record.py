@@ -50,7 +50,7 @@ class Newer(CorruptData):
     """The data is intact, but it has the format of a newer release, which this one cannot read."""
 
 
-class Head(NamedTuple):
+class RecordHeader(NamedTuple):
     """The header of a record. The fields are in the order in which they are stored.
 
     :ivar checksum: the checksum of the rest of the header.
@@ -83,7 +83,7 @@ class Head(NamedTuple):
         return self.first + self.entry_count - 1
 
 
-Record = tuple[Head, bytes, int]
+Record = tuple[RecordHeader, bytes, int]
 """A record as read from a file: its header, its body, and its offset in the file."""
 
 
@@ -152,7 +152,7 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
             raise CorruptData(name, offset, "a record does not match its checksum")
         # Bypass the constructor Head(...), which is three times slower. That matters because the
         # log of a lightly loaded node has many tiny records.
-        yield _new(Head, fields), body, offset
+        yield _new(RecordHeader, fields), body, offset
         offset += HEAD_SIZE + length
 
 
@@ -194,7 +194,7 @@ def check_consecutive(records: Sequence[Received], last: Position) -> None:
         before = record.entries[-1][INDEX]
 
 
-def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:
+def decode(head: RecordHeader, body: bytes, name: str, offset: int) -> list[LogEntry]:
     """Decode the log entries of a body whose checksum was checked.
 
     :raise CorruptData: if this release cannot read them.

@@ -26,7 +26,7 @@ from dataclasses import dataclass
 
 from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.files import Files, pieces_of, write_durably
+from nuntwist.storage.data_directory import Files, pieces_of, write_durably
 from nuntwist.storage.oplog.inspect import SegmentReport, damage_of_base, segment_reports
 from nuntwist.storage.oplog.segment import BASE, CLEANED, SEGMENT_HEAD, segment_name, write_base
 
@@ -64,7 +64,7 @@ class Cut:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RepairPlan:
     """The steps of a repair, and the log entries that it loses.
 
     :ivar cuts: the steps, in order; empty for a valid log.
@@ -87,7 +87,7 @@ class Plan:
         return not self.cuts and self.begin_after is None
 
 
-def plan(files: Files, held: Held = NOTHING) -> Plan:
+def plan(files: Files, held: Held = NOTHING) -> RepairPlan:
     """Plan the repair; nothing is changed.
 
     :param held: the range of the log that the snapshots contain.
@@ -107,7 +107,7 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
         for report in reports[: -len(end)]:
             reason = report.damage or CorruptData(report.name, 0, "a later segment is damaged")
             cuts.append(Cut(report.name, reason))
-        return Plan(tuple(cuts), end[0].first, end[-1].last)
+        return RepairPlan(tuple(cuts), end[0].first, end[-1].last)
     retained: list[SegmentReport] = []
     for report in reports:
         if retained and (gap := report.gap_after(retained[-1])):
@@ -118,11 +118,11 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
         retained.append(report)
     first, last = (retained[0].first, retained[-1].last) if retained else (1, 0)
     if held.last <= last:
-        return Plan(tuple(cuts), first, last, _lost(reports, last))
+        return RepairPlan(tuple(cuts), first, last, _lost(reports, last))
     if first == 1 and last > held.covered:
-        return Plan((*cuts, *map(Cut, held.names)), first, last, _lost(reports, last))
+        return RepairPlan((*cuts, *map(Cut, held.names)), first, last, _lost(reports, last))
     cuts += [Cut(report.name) for report in retained]
-    return Plan(tuple(cuts), held.last + 1, held.last, (held.covered + 1, None), held.last)
+    return RepairPlan(tuple(cuts), held.last + 1, held.last, (held.covered + 1, None), held.last)
 
 
 def _undamaged_end(reports: list[SegmentReport]) -> list[SegmentReport]:
@@ -137,7 +137,7 @@ def _undamaged_end(reports: list[SegmentReport]) -> list[SegmentReport]:
 
 def _lost(reports: list[SegmentReport], last: int) -> tuple[int, int | None] | None:
     """Return the range of log indexes that is lost if the log ends at ``last``; see
-    ``Plan.lost``."""
+    ``RepairPlan.lost``."""
     if reports and _is_cut_short(reports[-1]):
         return last + 1, None
     end = max((report.last for report in reports), default=0)
@@ -148,7 +148,7 @@ def _is_cut_short(report: SegmentReport) -> bool:
     return report.damage is not None and report.size < report.file_size
 
 
-def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
+def carry_out(files: Files, todo: RepairPlan, dry_run: bool = False) -> Iterator[str]:
     """Execute a plan, and yield a description of each step once it is durable.
 
     :param files: the data directory, which the caller must have locked.

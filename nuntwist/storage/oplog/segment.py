@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.files import Files, Handle, pieces_of, write_all, write_durably
+from nuntwist.storage.data_directory import Files, Handle, pieces_of, write_all, write_durably
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
 
 SEGMENT_HEAD = b"NUNLOG\r\n\x01\x00\x00\x00\x00\x00\x00\x00"

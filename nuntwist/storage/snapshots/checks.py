@@ -29,10 +29,10 @@ from nuntwist.base.lifecycle import Timer
 from nuntwist.base.metrics import Counters
 from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.files import Files, pieces_of, replace_durably
+from nuntwist.storage.data_directory import Files, pieces_of, replace_durably
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import damage_of_manifest, damage_of_part
-from nuntwist.storage.snapshots.stores.manifest import Part
+from nuntwist.storage.snapshots.stores.manifest import PartitionFile
 
 if TYPE_CHECKING:
     from nuntwist.storage.snapshots.stores.s3 import Prefix
@@ -140,7 +140,7 @@ class SnapshotChecks(Timer):
         """Verify the checksums of the objects in a bucket, or of the files if it is None."""
         storage = self._storage
 
-        def verify_part(part: Part) -> CorruptData | None:
+        def verify_part(part: PartitionFile) -> CorruptData | None:
             pieces: Iterable[bytes] | None
             if bucket is None:
                 _evict(storage.files, part.name)

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch, Position
-from nuntwist.cluster.peers.table import SetOptions
+from nuntwist.cluster.peers.table import ReplicaSetOptions
 from nuntwist.interfaces import IElection, IElectionKind
 from nuntwist.testing import HeapClock
 
@@ -29,7 +29,7 @@ def address_of(node: int) -> str:
     return f"node-{node}:3014"
 
 
-class Node:
+class SimulatedVoter:
     """A simulated node. It provides the attributes of ``Voter`` and of ``Voter.peers`` that
     elections use."""
 
@@ -41,7 +41,7 @@ class Node:
         self.rng = room.rng
         self.started = int(1000 * room.clock.seconds()) + me
         others = tuple(address_of(other) for other in room.ids if other != me)
-        self.options = SetOptions(address_of(me), others, fixed=address_of(room.named))
+        self.options = ReplicaSetOptions(address_of(me), others, fixed=address_of(room.named))
         self.members = set(room.ids)
         self.learners: set[int] = set()
         self.incomplete: set[int] = set()
@@ -102,7 +102,7 @@ class Room:
         self.clock = HeapClock()
         self.rng = random.Random(seed)
         self.ids = list(range(1, size + 1))
-        self.nodes: dict[int, Node] = {}
+        self.nodes: dict[int, SimulatedVoter] = {}
         self.saved: dict[int, Epoch] = dict.fromkeys(self.ids, NO_EPOCH)
         self.ends: dict[int, Position] = dict.fromkeys(self.ids, at(5))
         self.cut: set[tuple[int, int]] = set()
@@ -112,7 +112,7 @@ class Room:
 
     def start(self, me: int) -> None:
         """Start a node with the epoch that it has stored."""
-        self.nodes[me] = Node(self, me)
+        self.nodes[me] = SimulatedVoter(self, me)
         self.nodes[me].election.start()
         self.update()
 

@@ -13,7 +13,7 @@ import pytest
 
 from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.client import connect
-from nuntwist.storage.backups.sources import read_lines
+from nuntwist.storage.backups.import_sources import read_lines
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark

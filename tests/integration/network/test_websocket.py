@@ -15,7 +15,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import Session
 from tests.support.inputs.compression import OFFER, upgrade
 from tests.support.processes.fixtures import Start
@@ -283,7 +283,7 @@ def test_a_slow_reader_is_disconnected_and_counted_only_once() -> None:
     delivery = Delivery(Limits(output_limit=100), counters, lambda client: None)
     connection = Connection()
     connection.write = lambda data: None  # type: ignore[attr-defined]
-    client = Session(connection, LINES, Identity("peer"))  # type: ignore[arg-type]
+    client = Session(connection, LINES, SessionIdentity("peer"))  # type: ignore[arg-type]
     client.output.set_paused(True)
     for _ in range(3):
         delivery.send(client, b"x" * 101)

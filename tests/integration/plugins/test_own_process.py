@@ -57,7 +57,7 @@ def catch_always(context):
             pass
 
 def in_the_node(context):
-    from nuntwist.base.settings import one_of
+    from nuntwist.settings import one_of
     # A function of nuntwist in which the time passes, and which must run to its end.
     wait = eval("lambda sleep, done: (sleep(0.6), done())", one_of.__globals__)
     while True: wait(time.sleep, lambda: open("returned", "w").close())  # in_the_node

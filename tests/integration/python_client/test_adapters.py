@@ -110,13 +110,13 @@ async def test_a_slow_handshake_causes_a_health_check(
 ) -> None:
     is_alive = threading.Event()
     monkeypatch.setattr(client_connection, "SLOW_OPEN_SECONDS", 0.0)
-    monkeypatch.setattr(client_connection.Connection, "opened", lambda _: None)
+    monkeypatch.setattr(client_connection.ReconnectingSession, "opened", lambda _: None)
 
-    def note_alive(core: client_connection.Connection, _: int) -> None:
+    def note_alive(core: client_connection.ReconnectingSession, _: int) -> None:
         is_alive.set()
         core.close()
 
-    monkeypatch.setattr(client_connection.Connection, "_note_alive", note_alive)
+    monkeypatch.setattr(client_connection.ReconnectingSession, "_note_alive", note_alive)
 
     async def scenario() -> None:
         with pytest.raises(client.Closed):
@@ -391,7 +391,7 @@ async def test_the_client_connects_through_the_proxy_of_the_environment(
         with pytest.raises(client.Unavailable, match="its certificate is not trusted"):
             await use(f"https://node.invalid:{port}", ca_file=trusted)
         # The certificate is for 127.0.0.1, so send even that address through the proxy.
-        monkeypatch.setattr("nuntwist.client.network.proxy._is_local", lambda _: False)
+        monkeypatch.setattr("nuntwist.client.proxy._is_local", lambda _: False)
         await use(f"https://127.0.0.1:{port}", ca_file=trusted)
         assert proxy.targets[-1] == f"127.0.0.1:{port}"
         for value, reason in ((proxy.port, "status 407"), (1, "the connection was refused")):
@@ -424,7 +424,7 @@ def test_the_command_line_uses_a_proxy(
     assert main([*far, *words]) == 0
     assert main([*tls, f"https://node.invalid:{port}", *words]) == 1
     assert "certificate" in capfd.readouterr().err
-    monkeypatch.setattr("nuntwist.client.network.proxy._is_local", lambda _: False)
+    monkeypatch.setattr("nuntwist.client.proxy._is_local", lambda _: False)
     assert main([*tls, f"https://127.0.0.1:{port}", *words]) == 0
     assert len(proxy.targets) == 3
     monkeypatch.setenv("http_proxy", f"127.0.0.1:{proxy.port}")
@@ -459,8 +459,8 @@ async def test_files_use_tls_and_one_tunnel_of_the_proxy(
     url = f"https://127.0.0.1:{port}"
     admin = client.Admin(url, USER, PASSWORD, ca_file=trusted)
     admin.set_rules("board", '[keys.video]\nread = "anyone"\nfile = { max_bytes = "3MiB" }')
-    monkeypatch.setattr("nuntwist.client.network.proxy._is_local", lambda _: False)
-    monkeypatch.setattr("nuntwist.client.network.chunks.IDLE_SECONDS", 600)
+    monkeypatch.setattr("nuntwist.client.proxy._is_local", lambda _: False)
+    monkeypatch.setattr("nuntwist.client.files.chunks.IDLE_SECONDS", 600)
     content = os.urandom(2_500_000)
 
     async def scenario() -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.base.log_entry import STAMP
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import read_entries
 from tests.support.processes.harness import no_trace_of_trouble
 from tests.support.processes.replica_set import Nodes

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from tests.simulation.acknowledged_writes import values_in_tails
 from tests.support.cases import CAMPAIGN
 from tests.support.processes.harness import OK, Lines, no_trace_of_trouble, wait_until

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.base.log_entry import KEY
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 from tests.support.processes.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
 from tests.support.processes.replica_set import Nodes

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.backups.entries import entry
 from nuntwist.storage.backups.format import DatabaseHead
+from nuntwist.storage.backups.validation import entry
 from tests.support.cases import CAMPAIGN
 from tests.support.inputs.archives import archive_of
 from tests.support.processes.command_line import CREDENTIALS, NUN_DB, Ended, is_refused, nun_db, url

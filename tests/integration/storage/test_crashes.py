@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.record import records
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segments_in
 from tests.support.cases import CAMPAIGN

@@ -16,10 +16,10 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.base.log_entry import Epoch
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.storage.files import DiskFiles, replace_durably, write_all
+from nuntwist.storage.data_directory import DiskFiles, replace_durably, write_all
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -141,7 +141,7 @@ def test_the_birth_time_of_a_file_changes_with_a_copy_but_not_with_a_move(tmp_pa
 
 HOLD = """
 import sys
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 DiskFiles(sys.argv[1]).lock()
 print("locked", flush=True)
 sys.stdin.read()
@@ -179,9 +179,9 @@ def test_a_lock_file_that_cannot_be_created_is_reported_in_one_sentence(tmp_path
 
 
 def test_the_node_id_and_the_epoch_survive_a_restart(tmp_path: Path) -> None:
-    one = Identity(DiskFiles(str(tmp_path)), random.Random(1))
+    one = NodeIdentity(DiskFiles(str(tmp_path)), random.Random(1))
     one.raise_epoch(Epoch(5, one.node_id))
-    again = Identity(DiskFiles(str(tmp_path)), random.Random(2))
+    again = NodeIdentity(DiskFiles(str(tmp_path)), random.Random(2))
     assert (again.node_id, again.epoch) == (one.node_id, Epoch(5, one.node_id))
 
 
@@ -194,7 +194,7 @@ _LIMITED = f"""
 import resource, signal, sys
 from twisted.internet.defer import maybeDeferred
 from nuntwist.errors import LogFailed, StorageUnavailable
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from tests.support.conformance.oplog import EPOCH, run
@@ -265,7 +265,7 @@ writer.abort()
 def test_the_log_of_a_killed_process_holds_every_append_that_returned(tmp_path: Path) -> None:
     program = """
 import sys
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from tests.support.conformance.oplog import EPOCH, run
 log = FileOplog(DiskFiles(sys.argv[1]), 1)

@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import Connection, Settings
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HealthCheck, Timer
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.files.chunks import ChunkConnection
+from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
 from nuntwist.testing import UPGRADE, client_frame, split_frames
 from nuntwist.testing.clock import Process
@@ -52,19 +52,19 @@ class PlainHost:
         number: int,
         process: Process,
         rng: random.Random,
-        settings: Settings,
+        settings: ConnectionSettings,
         received: Callable[[bytes], None] = lambda message: None,
     ) -> None:
         self._network, self._number, self._rng = network, number, rng
         self.process, self.received = process, received
         self.place = _place_of(settings.urls[0])
         self.socket: _WebSocket | None = None
-        self.core = Connection(settings, self, rng)
+        self.core = ReconnectingSession(settings, self, rng)
 
     def seconds(self) -> float:
         return self.process.seconds()
 
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         return self.process.callLater(seconds / self.speed, function)
 
     def open(self, url: str) -> None:
@@ -89,7 +89,7 @@ class PlainHost:
             socket.transport.write(client_frame(code.to_bytes(2), CLOSE))
         socket.transport.loseConnection()
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         raise AssertionError("this client transfers no files")
 
     def check_health(self, url: str, check: HealthCheck) -> None:
@@ -135,7 +135,7 @@ class Host(PlainHost):
     ) -> None:
         # Each node is listed twice, so that a session may reconnect to the node that it has left.
         places = rng.sample([*nodes.places] * 2, 2 * len(nodes.places))
-        settings = Settings([url_of(place) for place in places], DATABASE, token, user)
+        settings = ConnectionSettings([url_of(place) for place in places], DATABASE, token, user)
         network = nodes.network
         super().__init__(network, number, Process(network.clock), rng, settings, received)
 

@@ -26,7 +26,7 @@ from nuntwist.client.errors import (
     Unavailable,
     WriteTimeout,
 )
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import Body, encode, matches, parse
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import TOKEN
@@ -219,7 +219,7 @@ class Page:
         if "value" in params:
             params["value"] = encode(params["value"])
         core.wait(
-            lambda reply: core.submit(Request(method, params, Kind.WRITE, reply)),
+            lambda reply: core.submit(PendingRequest(method, params, RequestKind.WRITE, reply)),
             timeout,
             partial(self._finished, session.last, "ephemeral" in params),
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nuntwist.client import watches
 from nuntwist.client.state import Watch
-from nuntwist.client.values import Entry
+from nuntwist.client.values import KeyValue
 from tests.simulation.clients.windows import Query, Response, response_of
 from tests.simulation.states import Picture
 
@@ -26,13 +26,13 @@ class View(Watch):
         self._latest: dict[str, str] = {}
         self._problem: str | None = None
 
-    def begin(self, reset: bool, sent: dict[str, Entry]) -> None:
+    def begin(self, reset: bool, sent: dict[str, KeyValue]) -> None:
         super().begin(reset, sent)
         self.resumed += not reset
         if reset:
             self._latest.clear()
 
-    def put(self, entry: Entry) -> None:
+    def put(self, entry: KeyValue) -> None:
         super().put(entry)
         if entry.value and entry.version is not None:
             before = self._latest.get(entry.key, entry.version)

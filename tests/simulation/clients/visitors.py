@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from nuntwist.client.errors import Forbidden, NuntwistError
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import Body, encode, parse
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
 from tests.simulation.clients.host import Host
@@ -43,7 +43,7 @@ class RulesAdmin:
         core, params = self._host.core, {"text": rules_counting(COUNTED[self.changes % 2])}
         self._timer = self._host.process.callLater(self._rng.uniform(1.0, 4.0), self._change)
         core.wait(
-            lambda reply: core.submit(Request("set_rules", params, Kind.READ, reply)),
+            lambda reply: core.submit(PendingRequest("set_rules", params, RequestKind.READ, reply)),
             5.0,
             self._on_response,
         )

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from twisted.internet.protocol import Protocol
 
-from nuntwist.client.connection import Settings
+from nuntwist.client.connection import ConnectionSettings
 from nuntwist.client.errors import NuntwistError, OutcomeUnknown
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.pipeline.idempotency import UNKNOWN
 from nuntwist.testing import PASSWORD, USER, client_frame
 from nuntwist.testing.clock import Process
@@ -74,7 +74,7 @@ class Client(PlainHost):
         network: Network,
         number: int,
         rng: random.Random,
-        settings: Settings,
+        settings: ConnectionSettings,
         user: str,
         wall: Callable[[], float],
         trace: Callable[[str], None],
@@ -102,9 +102,11 @@ class Client(PlainHost):
         self.writes.append(write)
         arguments = {"key": write.key}
         if self._rng.random() < 0.3:
-            request = Request("increment", arguments, Kind.WRITE, write.finish)
+            request = PendingRequest("increment", arguments, RequestKind.WRITE, write.finish)
         else:
-            request = Request("call", {"name": "buy", "args": arguments}, Kind.WRITE, write.finish)
+            request = PendingRequest(
+                "call", {"name": "buy", "args": arguments}, RequestKind.WRITE, write.finish
+            )
         self.core.submit(request)
 
     def release(self) -> None:

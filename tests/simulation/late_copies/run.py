@@ -16,8 +16,8 @@ import pytest
 from nuntwist.access.rules.definitions import Rate
 from nuntwist.app import App, Context, Refused
 from nuntwist.base.log_entry import KEY
-from nuntwist.client.connection import Settings
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.connection import ConnectionSettings
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.database import expired_sessions
 from nuntwist.pipeline import idempotency, response_expiry, session_eviction
 from nuntwist.testing import PASSWORD, USER
@@ -180,12 +180,14 @@ class Run:
             self._connect(user)
 
     def _set_rules(self) -> None:
-        settings = Settings(url_of(self._primary().place), DATABASE, PASSWORD, USER)
+        settings = ConnectionSettings(url_of(self._primary().place), DATABASE, PASSWORD, USER)
         core = PlainHost(self.cluster.network, 0, self._clock, self._rng, settings).core
         rules = RULES % {"rate": self.scenario.rate}
         results: list[object] = []
         core.start()
-        core.submit(Request("set_rules", {"text": rules}, Kind.UNNUMBERED, results.append))
+        core.submit(
+            PendingRequest("set_rules", {"text": rules}, RequestKind.UNNUMBERED, results.append)
+        )
         self._until(lambda: results, "the rules")
         assert not isinstance(results[0], Exception), results
         core.close()
@@ -223,7 +225,9 @@ class Run:
 
         number = 100 + len(self.clients)
         places = self._rng.sample(self.cluster.places, self.scenario.nodes)
-        settings = Settings(list(map(url_of, places)), DATABASE, get_token=get_token, logs=False)
+        settings = ConnectionSettings(
+            list(map(url_of, places)), DATABASE, get_token=get_token, logs=False
+        )
         rng = self.cluster.rng(f"client {number}")
         client = Client(self.cluster.network, number, rng, settings, user, self._wall, self._trace)
         self.clients.append(client)

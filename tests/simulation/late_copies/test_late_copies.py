@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from nuntwist.client.requests import Request, Requests
+from nuntwist.client.requests import PendingRequest, Requests
 from nuntwist.database.expired_sessions import ExpiredSessions
 from nuntwist.pipeline import idempotency
 from nuntwist.pipeline.idempotency import IdempotencyTable
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from tests.simulation.late_copies.run import SCENARIOS, Run
 from tests.support.cases import CAMPAIGN, MORE, find_seed
 
@@ -47,7 +47,7 @@ def log_no_refusal(patch: Patch) -> None:
 
 def trust_first_attempts(patch: Patch) -> None:
     """Planted bug: a write that is not marked as a retry is taken not to have run."""
-    patch.setattr(Identity, "note_login", lambda *_: None)
+    patch.setattr(SessionIdentity, "note_login", lambda *_: None)
 
 
 def overlook_restores(patch: Patch) -> None:
@@ -64,7 +64,7 @@ def retry_with_the_latest_token(patch: Patch) -> None:
     """Planted bug: a retry names the present login, and not that of its first attempt."""
     send_write = Requests._send_write
 
-    def with_latest_token(self: Requests, request: Request, once: int) -> None:
+    def with_latest_token(self: Requests, request: PendingRequest, once: int) -> None:
         request.retry_token = self.retry_token
         send_write(self, request, once)
 

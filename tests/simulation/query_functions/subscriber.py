@@ -10,7 +10,7 @@ from typing import Any
 
 from nuntwist.protocol.jsonrpc.query_functions import window_name
 from nuntwist.testing import MemoryNode, PageConnection
-from nuntwist.watches.reruns import MAX_WAIT
+from nuntwist.watches.query_reruns import MAX_WAIT
 from tests.simulation.query_functions.model import History, Position
 from tests.support.memory_nodes.signed_tokens import NOW, signed
 

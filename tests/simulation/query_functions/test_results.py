@@ -12,11 +12,11 @@ import pytest
 
 from nuntwist.app.queries.context import QueryContext
 from nuntwist.protocol.calls.requests import Concern
-from nuntwist.sessions.changes import query_results
-from nuntwist.sessions.changes.query_results import QueryResult
+from nuntwist.sessions import query_results
+from nuntwist.sessions.query_results import QueryResult
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from nuntwist.watches import reruns
+from nuntwist.watches import query_reruns
 from tests.simulation.query_functions.model import APP, History, Position, rules
 from tests.simulation.query_functions.subscriber import Subscriber, WrongResult
 from tests.support.memory_nodes.backups import backup, restore
@@ -56,20 +56,20 @@ class Simulation:
 
     def _instrument(self, monkeypatch: pytest.MonkeyPatch) -> None:
         append = FileOplog.append
-        rerun = reruns.Reruns._rerun
+        rerun = query_reruns.Reruns._rerun
 
         def recording(oplog: FileOplog, epoch: Any, entries: Any, committed: int = 0) -> None:
             self.history.record(end_of(oplog), epoch.number, entries)
             append(oplog, epoch, entries, committed)
 
-        def slow(queue: reruns.Reruns, result: QueryResult) -> None:
+        def slow(queue: query_reruns.Reruns, result: QueryResult) -> None:
             rerun(queue, result)
             # Runs take no simulated time. Charge some, so that writes overtake queued results.
             now = self.nodes.clock.seconds()
             queue._paid_at = max(queue._paid_at, now) + self.rng.choice((0, 0.004))
 
         monkeypatch.setattr(FileOplog, "append", recording)
-        monkeypatch.setattr(reruns.Reruns, "_rerun", slow)
+        monkeypatch.setattr(query_reruns.Reruns, "_rerun", slow)
         monkeypatch.setattr(query_results, "MAX_GROUPS", self.rng.choice((1, 2, 256)))
         items = self.rng.choice((3, 8_000))
         monkeypatch.setattr("nuntwist.watches.index_cache.ARRAY_ITEMS_PER_TURN", items)
@@ -223,7 +223,7 @@ PLANTED: dict[str, Any] = {
     "lookups of require are not recorded": (QueryContext, "_record_lookup", lambda *_: None),
     "ranges are not recorded": (QueryResult, "follow", _only_key_index),
     "the read set is never replaced": (QueryResult, "follow", _only_first_reads),
-    "a response does not wait": (reruns.Reruns, "must_wait", lambda *_: False),
+    "a response does not wait": (query_reruns.Reruns, "must_wait", lambda *_: False),
 }
 
 

@@ -15,7 +15,7 @@ from itertools import count, permutations
 from typing import Final
 from unittest.mock import patch
 
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
 from nuntwist.links import exchange, sync
 from tests.simulation.acknowledged_writes import Violation
@@ -85,7 +85,9 @@ class BadLine:
     def _write(self, key: str) -> None:
         text = f"{next(self._versions)}".ljust(LONG if key == self._long else SHORT, "x")
         params = {"key": key, "value": encode(text)}
-        self._host.core.submit(Request("set", params, Kind.UNNUMBERED, lambda outcome: None))
+        self._host.core.submit(
+            PendingRequest("set", params, RequestKind.UNNUMBERED, lambda outcome: None)
+        )
 
     def _write_backlog(self) -> None:
         self._host.core.start()

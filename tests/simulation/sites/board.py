@@ -16,10 +16,10 @@ from typing import Any, Final
 
 from nuntwist.access.rules.parser import stored_form, text_of
 from nuntwist.base.log_entry import Epoch
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
 from nuntwist.database.database import RULES_KEY, StoredDatabase
-from nuntwist.links.entries import Entry
+from nuntwist.links.crdt import CrdtEntry
 from nuntwist.links.site import record_of
 from nuntwist.protocol.calls import requests
 from tests.simulation.acknowledged_writes import Violation
@@ -94,7 +94,9 @@ class Board:
             elif not is_card and rng.random() < 0.15:
                 params["ephemeral"] = True
         if host.core.status == "online":
-            host.core.submit(Request(method, params, Kind.UNNUMBERED, lambda outcome: None))
+            host.core.submit(
+                PendingRequest(method, params, RequestKind.UNNUMBERED, lambda outcome: None)
+            )
 
     def _observe(self, node: SimulatedNode) -> None:
         writer: Any = node.node.writer
@@ -141,7 +143,7 @@ class Board:
                 raise Violation(f"a count is wrong: {where}, and {card} is {value!r}")
 
 
-def _entries(database: StoredDatabase, key: str) -> list[Entry]:
+def _entries(database: StoredDatabase, key: str) -> list[CrdtEntry]:
     return [] if is_ephemeral(database, key) else list(record_of(database, key.encode()).entries)
 
 

@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from nuntwist.base.log_entry import EXPIRED, VALUE, Epoch
 from nuntwist.database.database import StoredDatabase
-from nuntwist.links.entries import ranked
+from nuntwist.links.crdt import ranked
 from nuntwist.links.site import record_of
 from nuntwist.protocol.calls import requests
 from nuntwist.protocol.calls.results import Written

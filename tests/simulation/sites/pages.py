@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
@@ -108,7 +108,9 @@ class Page:
             method, params = self._workload.next(self.site.number)
             # Send the write without a sequence number, so that it is never retried. A site that has
             # lost its log would not recognize a retry, and would run it as a second write.
-            self._core.submit(Request(method, params, Kind.UNNUMBERED, lambda outcome: None))
+            self._core.submit(
+                PendingRequest(method, params, RequestKind.UNNUMBERED, lambda outcome: None)
+            )
 
     def _received(self, message: bytes) -> None:
         view = self._view

@@ -19,15 +19,14 @@ from nuntwist.database.link_state import (
     VersionVector,
 )
 from nuntwist.database.ranges import END
-from nuntwist.links import counts
-from nuntwist.links import entries as crdt
-from nuntwist.links.entries import Entries, Entry, Kind
+from nuntwist.links import counts, crdt
+from nuntwist.links.crdt import CrdtEntry, CrdtKind, Entries
 from nuntwist.links.exchange import Exchange
 from nuntwist.links.interrupted_chunks import InterruptedChunks
-from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, Position
+from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, SitePosition
 from nuntwist.links.passes import Passes
-from nuntwist.links.registry import Sites
 from nuntwist.links.site import Site
+from nuntwist.links.site_registry import Sites
 from nuntwist.links.sync import Sync
 
 Patch = pytest.MonkeyPatch
@@ -74,9 +73,9 @@ def epoch_position(patch: Patch) -> None:
     """Planted bug: a log position contains the epoch instead of the replica id. That is ambiguous,
     because a restored data directory reuses epochs."""
 
-    def position(self: Exchange, index: int) -> Position:
+    def position(self: Exchange, index: int) -> SitePosition:
         epoch = self._journal.oplog.epoch_at(index)
-        return Position() if epoch is None else Position(f"{epoch.number:x}", index)
+        return SitePosition() if epoch is None else SitePosition(f"{epoch.number:x}", index)
 
     patch.setattr(Exchange, "_position", position)
 
@@ -187,10 +186,10 @@ def no_fresh_run(patch: Patch) -> None:
     """Planted bug: after a ``set`` or a removal has cancelled all increments of a replica, its next
     increment adds to the old total instead of starting a new one."""
 
-    def after_increment(held: Entries, write: Entry, by: int) -> Entries:
+    def after_increment(held: Entries, write: CrdtEntry, by: int) -> Entries:
         *others, last = original(held, write, by)
         for own in held:
-            if own.kind is Kind.TOTAL and own.replica_id == write.replica_id:
+            if own.kind is CrdtKind.TOTAL and own.replica_id == write.replica_id:
                 last = structs.replace(last, run=own.run, total=own.total + by)
         return [*others, last]
 
@@ -255,7 +254,7 @@ def resume_with_later_vector(patch: Patch) -> None:
     """Planted bug: a resumed sync ends with the source's version vector from the time of resuming,
     instead of the one from the sync's start."""
 
-    async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
+    async def resume(self: Sync, bookmark: Bookmark) -> SitePosition | None:
         return await original(self, structs.replace(bookmark, vector=self._site.vector()))
 
     original = Sync.resume
@@ -272,7 +271,7 @@ def resume_in_another_log(patch: Patch) -> None:
     """Planted bug: a sync resumes although the source's log was rolled back and rewritten in the
     meantime."""
 
-    async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
+    async def resume(self: Sync, bookmark: Bookmark) -> SitePosition | None:
         cursors = [
             structs.replace(cursor, until=self._callbacks.position(cursor.until.index))
             for cursor in bookmark.cursors
@@ -316,7 +315,7 @@ def no_tombstones(patch: Patch) -> None:
     """Planted bug: the removal of a key that access rules look up leaves no tombstone."""
 
     def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> LogEntry:
-        remaining = [entry for entry in entries if entry.kind is not Kind.REMOVAL or entry.cuts]
+        remaining = [entry for entry in entries if entry.kind is not CrdtKind.REMOVAL or entry.cuts]
         return original(self, key, remaining, *others)
 
     original = Site._store_record
@@ -333,7 +332,7 @@ def no_renewal(patch: Patch) -> None:
     """Planted bug: the TTL of an increment applies only to that replica's share of the counter,
     instead of the whole value."""
 
-    def after_increment(held: Entries, write: Entry, by: int) -> Entries:
+    def after_increment(held: Entries, write: CrdtEntry, by: int) -> Entries:
         return [structs.replace(entry, renews=()) for entry in original(held, write, by)]
 
     original = crdt.after_increment
@@ -344,7 +343,7 @@ def expiry_drops_cuts(patch: Patch) -> None:
     """Planted bug: an expiry forgets which increments the expired values had overwritten, so those
     increments come back."""
 
-    def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
+    def after_expiry(held: Entries, removal: CrdtEntry, now: int) -> Entries:
         return original([structs.replace(entry, cuts=()) for entry in held], removal, now)
 
     original = crdt.after_expiry

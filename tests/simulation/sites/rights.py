@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from nuntwist.access.rules.parser import stored_form, text_of
 from nuntwist.base.log_entry import Epoch
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
 from nuntwist.database.database import RULES_KEY, StoredDatabase
 from nuntwist.protocol.calls import requests
@@ -100,7 +100,9 @@ class Rights:
             self.keys.append(f"{kind}{len(self.keys)}")
             writes.append(("set", {"key": self.keys[-1], "value": encode(1)}))
         for method, params in writes:
-            host.core.submit(Request(method, params, Kind.UNNUMBERED, lambda outcome: None))
+            host.core.submit(
+                PendingRequest(method, params, RequestKind.UNNUMBERED, lambda outcome: None)
+            )
 
     def _observe(self, site: Site, node: SimulatedNode) -> None:
         writer: Any = node.node.writer

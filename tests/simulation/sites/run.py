@@ -27,7 +27,7 @@ from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.links import dialer, exchange, sync
-from nuntwist.links.entries import next_deadline
+from nuntwist.links.crdt import next_deadline
 from nuntwist.links.site import record_of
 from nuntwist.testing import PASSWORD, USER, HeapClock
 from nuntwist.watches.resume import MAX_READ

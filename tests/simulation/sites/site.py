@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from nuntwist.client.connection import Connection, Settings
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.testing.clock import Process
@@ -47,7 +47,7 @@ class Site:
             if node.running:
                 self.on_step(node)
 
-        def dial(settings: Settings) -> Connection:
+        def dial(settings: ConnectionSettings) -> ReconnectingSession:
             return PlainHost(self.network, place, node.process, rng, settings).core
 
         rng = random.Random(self._rng.random())

@@ -8,7 +8,7 @@ from typing import ClassVar, Final
 import pytest
 from msgspec import structs
 
-from nuntwist.links import entries as real
+from nuntwist.links import crdt as real
 from tests.simulation.sites.model import (
     Entries,
     Entry,
@@ -39,18 +39,22 @@ def real_vector(vector: VersionVector) -> dict[str, int]:
     return {replica_id_of(replica_id): n for replica_id, n in vector.items()}
 
 
-def real_entry(entry: Entry) -> real.Entry:
+def real_entry(entry: Entry) -> real.CrdtEntry:
     replica_id = replica_id_of(entry.replica_id)
     if entry.run:
         total = entry.total % PRIME
         renews = tuple(sorted((replica_id_of(other), n) for other, n in entry.renews))
-        counter = real.Entry(replica_id, entry.n, entry.stamp, None, entry.expires, real.Kind.TOTAL)
+        counter = real.CrdtEntry(
+            replica_id, entry.n, entry.stamp, None, entry.expires, real.CrdtKind.TOTAL
+        )
         return structs.replace(counter, run=entry.run[1], total=total, renews=renews)
     cuts = tuple((replica_id_of(run[0]), run[1], n, total % PRIME) for run, n, total in entry.cuts)
     if entry.value is None:
-        return real.Entry(replica_id, entry.n, entry.stamp, None, 0, real.Kind.REMOVAL, cuts)
+        return real.CrdtEntry(
+            replica_id, entry.n, entry.stamp, None, 0, real.CrdtKind.REMOVAL, cuts
+        )
     value = b"%d" % (entry.value % PRIME)
-    return real.Entry(replica_id, entry.n, entry.stamp, value, entry.expires, cuts=cuts)
+    return real.CrdtEntry(replica_id, entry.n, entry.stamp, value, entry.expires, cuts=cuts)
 
 
 class ComparedSite(Site):
@@ -58,10 +62,10 @@ class ComparedSite(Site):
 
     steps: ClassVar = Counter[str]()
 
-    def _held(self, key: str) -> list[real.Entry]:
+    def _held(self, key: str) -> list[real.CrdtEntry]:
         return [real_entry(entry) for entry in sorted(self.entries(key), key=lambda one: one[:2])]
 
-    def _next(self, value: int | None, expires: int = 0) -> real.Entry:
+    def _next(self, value: int | None, expires: int = 0) -> real.CrdtEntry:
         index, now = len(self.log) + 1, self.around.now + self.skew
         return real_entry(Entry(self.replica_id, index, now, value, expires=expires))
 

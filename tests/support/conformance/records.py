@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.base.log_entry import NO_EPOCH, Epoch, Position
 from nuntwist.errors import StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.record import encode, split
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from tests.support.conformance.oplog import EPOCH, LATER, OplogConformance, all_of, run

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.storage.backups.format import DatabaseHead, Head
+from nuntwist.storage.backups.format import ArchiveHead, DatabaseHead
 from nuntwist.storage.backups.format import archive_of as write
 
 
@@ -13,5 +13,5 @@ def archive_of(
     databases: Sequence[tuple[DatabaseHead, Iterable[LogEntry]]], made: str, release: str
 ) -> Iterator[bytes]:
     """Return the chunks of an archive that contains the given databases and their entries."""
-    head = Head(made, 0, release, tuple(database for database, _ in databases))
+    head = ArchiveHead(made, 0, release, tuple(database for database, _ in databases))
     return write(head, [entries for _, entries in databases])

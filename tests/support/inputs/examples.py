@@ -16,7 +16,7 @@ from typing import Any, Final
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.classic import parser as classic
-from nuntwist.protocol.classic.commands import Command, Kind
+from nuntwist.protocol.classic.commands import ArgumentKind, ClassicCommand
 from nuntwist.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.protocol.jsonrpc.methods import Method
 
@@ -139,9 +139,11 @@ def examples_of(registry: Registry) -> list[Example]:
     return found
 
 
-def _line(command: Command) -> str:
+def _line(command: ClassicCommand) -> str:
     words = [
-        "1" if argument.kind in (Kind.NUMBER, Kind.VERSION) else _WORDS.get(argument.name, KEY)
+        "1"
+        if argument.kind in (ArgumentKind.NUMBER, ArgumentKind.VERSION)
+        else _WORDS.get(argument.name, KEY)
         for argument in command.arguments
         if argument.default is None or argument.name == "VALUE"
     ]

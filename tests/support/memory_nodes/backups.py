@@ -6,7 +6,7 @@ import base64
 from collections.abc import Sequence
 
 from nuntwist.base.log_entry import SET, LogEntry
-from nuntwist.storage.backups.format import DatabaseHead, Head, Writer
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveWriter, DatabaseHead
 from nuntwist.testing import LineConnection, MemoryNode
 
 
@@ -61,9 +61,9 @@ def archive_of(name: str, entries: Sequence[tuple[str, str, int]], strategy: str
 
     To include bytes that are invalid UTF-8, pass them as surrogate escapes.
     """
-    member, writer = DatabaseHead(name.encode(), strategy.encode()), Writer()
+    member, writer = DatabaseHead(name.encode(), strategy.encode()), ArchiveWriter()
     ops: list[LogEntry] = [
         (raw(value), version, 0, 0, SET, 0, raw(key)) for key, value, version in entries
     ]
-    head = Head("2026-01-01T00:00:00+00:00", 0, "test", (member,))
+    head = ArchiveHead("2026-01-01T00:00:00+00:00", 0, "test", (member,))
     return writer.begin(head) + writer.database(member) + writer.entries(ops) + writer.end()

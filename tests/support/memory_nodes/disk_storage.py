@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing.conformance.storage import (

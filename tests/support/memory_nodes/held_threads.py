@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, execute
 
 from nuntwist.base.limits import Limits
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import LineConnection, MemoryNode
 

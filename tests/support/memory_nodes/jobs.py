@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.app import App, Context
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import PASSWORD, USER, MemoryNode

@@ -9,9 +9,9 @@ from typing import Any
 from nuntwist import testing
 from nuntwist.client import Admin, Database, admin, database
 from nuntwist.client.blocking import run_blocking
-from nuntwist.client.connection import Connection, Settings, Start
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HealthCheck
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession, Start
+from nuntwist.client.files.chunks import ChunkConnection
+from nuntwist.client.health import HealthCheck
 from nuntwist.client.requests import Reply
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, FrameConnection, MemoryNode, client_frame
 
@@ -26,13 +26,13 @@ class MemoryDriver:
     :ivar sent: all messages that the client has sent.
     """
 
-    def __init__(self, node: MemoryNode, settings: Settings) -> None:
+    def __init__(self, node: MemoryNode, settings: ConnectionSettings) -> None:
         self.node, self.is_cut = node, False
         self.sent: list[bytes] = []
         self._socket: FrameConnection | None = None
-        self._http: dict[HttpConnection, testing.Connection] = {}
+        self._http: dict[ChunkConnection, testing.Connection] = {}
         self._actions: list[Callable[[], object]] = []
-        self.connection = Connection(settings, self, _rng)
+        self.connection = ReconnectingSession(settings, self, _rng)
         self.backend = self.connection
 
     def run(self, seconds: float = 0.0) -> None:
@@ -121,7 +121,7 @@ class MemoryDriver:
                 self.soon(lambda: socket.deliver(client_frame((1000).to_bytes(2), 8)))
             self.soon(socket.close)
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         socket = testing.Connection(self.node, self.node.site)
         self._http[http] = socket
         self.soon(lambda: http.opened(socket.deliver))
@@ -142,7 +142,9 @@ class MemoryDatabase(Database):
 
     def __init__(self, node: MemoryNode, name: str = "board", **settings: Any) -> None:
         urls = settings.pop("url", URL)
-        self.driver = MemoryDriver(node, Settings(urls, name, **{"token": "tok", **settings}))
+        self.driver = MemoryDriver(
+            node, ConnectionSettings(urls, name, **{"token": "tok", **settings})
+        )
         super().__init__(run_blocking(database.Database.start(self.driver, wait=True)))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nuntwist.base.log_entry import SET
 from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.lifetimes import StoredLifetime
 from nuntwist.testing import HeapClock, MemoryNode
 
 OTHER_NODE = b"other:3014"
@@ -34,7 +34,7 @@ class RemoteOwners:
         """Write the ephemeral key ``online/NUMBER``, owned by a session on the node at
         ``address``."""
         key = b"online/%d" % number
-        lifetime = Lifetime(version=1, expires=0, owner=b"%032x@%b" % (number, address))
+        lifetime = StoredLifetime(version=1, expires=0, owner=b"%032x@%b" % (number, address))
         change = self.node.node.state.change
         change(self.database, SET, key, b"1", version=1)
         change(self.database, SET, LIFETIME_PREFIX + key, lifetime.encode())

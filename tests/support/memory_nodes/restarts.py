@@ -12,7 +12,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import VALUE, VERSION
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.server.node import Node
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nuntwist.base.checksum import Checksum
-from nuntwist.files.signatures import receipt_of
+from nuntwist.files.checksum import Checksum
+from nuntwist.files.signing import receipt_of
 from nuntwist.testing import MemoryNode, PageConnection
 
 RULES = """

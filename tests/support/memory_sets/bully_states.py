@@ -14,12 +14,8 @@ from nuntwist.cluster.bully.election.messages import (
     Victory,
     Vote,
 )
-from nuntwist.cluster.bully.election.states import (
-    Effect,
-    Send,
-    State,
-)
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.bully.election.states import Effect, ElectionState, Send
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Timing
 
 TIMING = Timing()
@@ -46,11 +42,11 @@ def rank(of: int, at: Position = START, started: int = 2_000) -> Rank:
     return Rank(at, -started, of)
 
 
-def sent(effects: Iterable[Effect]) -> list[tuple[int, Message]]:
+def sent(effects: Iterable[Effect]) -> list[tuple[int, PeerMessage]]:
     return [(effect.to, effect.message) for effect in effects if isinstance(effect, Send)]
 
 
-def response(bully: Bully, sender: int, message: Message, now: float) -> list[Message]:
+def response(bully: Bully, sender: int, message: PeerMessage, now: float) -> list[PeerMessage]:
     """Deliver a message to the node, and return the messages that it sends back."""
     bully.effects()
     bully.receive(sender, message, now)
@@ -60,7 +56,11 @@ def response(bully: Bully, sender: int, message: Message, now: float) -> list[Me
 def following(bully: Bully, primary: int = 2, number: int = 5, now: float = 1.0) -> Bully:
     bully.receive(primary, Victory(number, 0.0), now)
     bully.effects()
-    assert (bully.state, bully.primary, bully.epoch_number) == (State.FOLLOWING, primary, number)
+    assert (bully.state, bully.primary, bully.epoch_number) == (
+        ElectionState.FOLLOWING,
+        primary,
+        number,
+    )
     return bully
 
 
@@ -68,7 +68,7 @@ def standing(bully: Bully, now: float = TIMEOUT) -> Bully:
     bully.tick(now)
     bully.receive(2, PreVoteReply(bully.promised + 1, True), now)
     bully.effects()
-    assert bully.state is State.CANDIDATE
+    assert bully.state is ElectionState.CANDIDATE
     return bully
 
 
@@ -85,6 +85,6 @@ def serving(bully: Bully, now: float = TIMEOUT) -> Bully:
     elected(bully, now)
     for other in (2, 3):
         bully.receive(other, HeartbeatReply(bully.epoch_number, now, START), now)
-    assert bully.state is State.PRIMARY
+    assert bully.state is ElectionState.PRIMARY
     bully.effects()
     return bully

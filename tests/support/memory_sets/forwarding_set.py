@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache
 
-from nuntwist.cluster.forwarding.executor import Executor
+from nuntwist.cluster.forwarding.executor import ForwardedCallExecutor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, encode_call
 from nuntwist.pipeline.registry import Registry
@@ -54,11 +54,11 @@ def forwarder(nodes: MemorySet, me: int) -> Forwarder:
     return nodes.members[me].services.forwarding.forwarder
 
 
-def executor_of(node: MemoryNode) -> Executor:
-    """Return an ``Executor``, which runs forwarded writes, for a node that is not in a replica
-    set."""
+def executor_of(node: MemoryNode) -> ForwardedCallExecutor:
+    """Return an ``ForwardedCallExecutor``, which runs forwarded writes, for a node that is not in a
+    replica set."""
     pipeline = node.node.pipeline
-    return Executor(
+    return ForwardedCallExecutor(
         pipeline.dispatcher,
         pipeline.idempotency,
         node.node.catalogue,
@@ -84,7 +84,9 @@ def encoded(text: bytes) -> bytes:
 
 
 def run(
-    executor: Executor, items: Sequence[tuple[ClientIdentity, bytes]], heard: list[WriteResult]
+    executor: ForwardedCallExecutor,
+    items: Sequence[tuple[ClientIdentity, bytes]],
+    heard: list[WriteResult],
 ) -> None:
     """Execute forwarded writes in a new forwarding session, and add their results to ``heard``."""
     opened: list[int] = []

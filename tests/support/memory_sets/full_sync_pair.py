@@ -29,10 +29,10 @@ from nuntwist.cluster.full_sync.sender import FLOW_LIMIT, SyncSender
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.cluster.log import SetLog
-from nuntwist.cluster.peers.frames import FrameReader, Message, encode
+from nuntwist.cluster.peers.frames import FrameReader, PeerMessage, encode
 from nuntwist.interfaces import IOplog
 from nuntwist.server.replicas import installer_of, replica_of
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -125,7 +125,7 @@ class FullSyncPair:
         self.connected = False
         self.messages = 0
         self.cut_at: int | None = None
-        self.seen: list[Message] = []
+        self.seen: list[PeerMessage] = []
         self.placed = 0
         self.on_placed: Callable[[], object] = lambda: None
         self.commits = True
@@ -240,7 +240,7 @@ class FullSyncPair:
                 return
             self._take(message)
 
-    def _take(self, message: Message) -> None:
+    def _take(self, message: PeerMessage) -> None:
         outgoing, incoming = self.outgoing, self.incoming
         assert outgoing is not None
         assert incoming is not None

@@ -12,7 +12,7 @@ from nuntwist.base.log_entry import START, Epoch
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.membership.peers import BullyPeers
-from nuntwist.cluster.peers.table import SetOptions
+from nuntwist.cluster.peers.table import ReplicaSetOptions
 from nuntwist.testing import HeapClock, MemoryOplog
 from tests.support.conformance.oplog import run
 
@@ -48,7 +48,9 @@ class LoneVoter(Voter):
     def __init__(self, **options: Any) -> None:
         self.clock = HeapClock()
         membership = Membership(7, {node: f"node-{node}:3014" for node in (1, 2, 3)})
-        peers = BullyPeers(1, SetOptions("node-1:3014", **options), self.clock, membership, Mock())
+        peers = BullyPeers(
+            1, ReplicaSetOptions("node-1:3014", **options), self.clock, membership, Mock()
+        )
         peers.number = EPOCH.number
         peers.hellos = {2: hello(), 3: hello()}
         peers.connections = MagicMock(get=lambda node: None)

@@ -14,16 +14,16 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.openid import Fetch, no_network
 from nuntwist.base.limits import Limits
-from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.bully.member import Member
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.cluster.peers.table import CHECK_SECONDS, Timing
 from nuntwist.config import NodeConfig
 from nuntwist.interfaces import IOplog
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
@@ -162,7 +162,7 @@ class MemorySet:
             plugins=self.plugins(me),
             fetch=lambda url: self.fetch(url),
         )
-        identity = Identity(files, self.rng)
+        identity = NodeIdentity(files, self.rng)
         identity.node_id = node.node.info.node_id = me
         self.nodes[me] = node
         node.node.info.process_id = int(1_000 * self.clock.seconds()) + me
@@ -236,7 +236,7 @@ class MemorySet:
             me
             for me in self.ids
             if me not in self.readers
-            and self.members[me].voter.election.machine.state is State.FOLLOWING
+            and self.members[me].voter.election.machine.state is ElectionState.FOLLOWING
         ]
 
     def isolate(self, node: int) -> None:

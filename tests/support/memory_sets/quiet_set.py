@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.config import NodeConfig
 from nuntwist.testing import PASSWORD, USER, HeapClock
 from nuntwist.testing.clock import Process
@@ -83,7 +83,7 @@ class QuietSet:
         return [
             n.place
             for n in self.running()
-            if n.member.voter.election.machine.state is State.PRIMARY
+            if n.member.voter.election.machine.state is ElectionState.PRIMARY
         ]
 
     def is_formed(self) -> bool:

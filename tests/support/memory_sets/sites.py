@@ -13,11 +13,11 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import Connection, Settings
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HealthCheck, Timer
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.files.chunks import ChunkConnection
+from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import (
@@ -173,10 +173,10 @@ class Line:
     """A simulated WebSocket connection from one site to another. It replaces the sockets and timers
     of the client that the connecting site uses for its link."""
 
-    def __init__(self, world: World, caller: MemorySite, settings: Settings) -> None:
+    def __init__(self, world: World, caller: MemorySite, settings: ConnectionSettings) -> None:
         self._world, self._clock, self.caller = world, world.clock, caller
         self.called: MemorySite | None = None
-        self.core = Connection(settings, self, world.rng)
+        self.core = ReconnectingSession(settings, self, world.rng)
         self._protocol: Any = None
         self._buffer, self._is_open = b"", False
         self._free_at: dict[Callable[[bytes], None], float] = {}
@@ -184,7 +184,7 @@ class Line:
     def seconds(self) -> float:
         return self._clock.seconds()
 
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         return self._clock.callLater(seconds, function)
 
     def open(self, url: str) -> None:
@@ -209,7 +209,7 @@ class Line:
         self._is_open = False
         self._clock.callLater(DELAY, self.break_off)
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         raise AssertionError("this client transfers no files")
 
     def check_health(self, url: str, check: HealthCheck) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.storage.backups.format import DatabaseHead, Reader
+from nuntwist.storage.backups.format import ArchiveReader, DatabaseHead
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.backups import backup, restore
 
@@ -28,7 +28,7 @@ Model = dict[str, dict[str, tuple[Any, int]]]
 def entries_of(archive: bytes) -> dict[str, dict[bytes, Any]]:
     """Return all entries of an archive, by database and key."""
     found: dict[str, dict[bytes, Any]] = {}
-    reader = Reader("the archive")
+    reader = ArchiveReader("the archive")
     for piece in reader.feed(archive):
         if isinstance(piece, DatabaseHead):
             entries = found.setdefault(piece.name.decode(), {})

@@ -15,8 +15,8 @@ from twisted.internet.defer import execute
 from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, Epoch, LogEntry
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.backups.format import Reader
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode
 from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy, Prefix, connect
@@ -169,7 +169,7 @@ def entries_of(found: dict[str, bytes], snapshot: Snapshot) -> set[tuple[str, st
     """Return the keys and values of a snapshot, and verify its checksums."""
     held: dict[bytes, LogEntry] = {}
     for part in filter(None, snapshot.parts):
-        reader = Reader(part.name)
+        reader = ArchiveReader(part.name)
         for ops in reader.feed(found[part.name]):
             if isinstance(ops, list):
                 held |= {op[KEY]: op for op in ops}

@@ -30,7 +30,7 @@ VALID = {"ACCOUNTS_ORIGIN": "https://a.test/", "ACCOUNTS_DATA": "data", "ACCOUNT
     ],
 )
 def test_a_bad_variable_is_named(name: str, value: str) -> None:
-    with pytest.raises(config.StartError, match=name) as caught:
+    with pytest.raises(config.AccountsStartError, match=name) as caught:
         config.read(VALID | {name: value})
     assert "hidden" not in str(caught.value)
 
@@ -49,10 +49,10 @@ def test_only_loopback_without_tls_is_development() -> None:
 
 def test_the_secret_is_kept_and_an_unusable_directory_is_explained(tmp_path: Path) -> None:
     assert config.open_data(tmp_path) == config.open_data(tmp_path)
-    with pytest.raises(config.StartError, match="as ACCOUNTS_DATA"):
+    with pytest.raises(config.AccountsStartError, match="as ACCOUNTS_DATA"):
         config.open_data(tmp_path / "secret/below")
     (tmp_path / "secret").write_text("")
-    with pytest.raises(config.StartError, match="is empty"):
+    with pytest.raises(config.AccountsStartError, match="is empty"):
         config.open_data(tmp_path)
 
 

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
-from nuntwist.base.limits import UNLIMITED, Limits, Quota, Usage
+from nuntwist.base.limits import UNLIMITED, DatabaseUsage, Limits, Quota
 from nuntwist.base.log_entry import INDEX, KEY, VALUE
 from nuntwist.base.log_throttle import LOG_SECONDS
 from nuntwist.database.database import StoredDatabase
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode
@@ -41,7 +41,7 @@ def database(node: MemoryNode, name: bytes = b"d") -> StoredDatabase:
     return node.node.catalogue.by_name[name]
 
 
-def usage(node: MemoryNode) -> Usage:
+def usage(node: MemoryNode) -> DatabaseUsage:
     found = database(node).usage
     assert found is not None
     return found

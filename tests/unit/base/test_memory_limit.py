@@ -14,7 +14,7 @@ from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS
 from nuntwist.server.memory_budget import memory_budget
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.backups import sources
+from nuntwist.storage.backups import import_sources
 from nuntwist.testing import MemoryNode
 from tests.support.inputs.nundb_files import files
 from tests.support.memory_nodes.fake_node import FakeNunDB, Network, Run, behind, is_refused, run
@@ -133,10 +133,10 @@ def directory(run: Run) -> Path:
 
     def put(name: str, strategy: int | None, *entries: tuple[bytes, bytes, int]) -> None:
         keys, values = files(*entries)
-        (path / (name + sources.KEYS)).write_bytes(keys)
-        (path / (name + sources.VALUES)).write_bytes(values)
+        (path / (name + import_sources.KEYS)).write_bytes(keys)
+        (path / (name + import_sources.VALUES)).write_bytes(values)
         if strategy is not None:
-            (path / (name + sources.META)).write_bytes(struct.pack("<Qi", 3, strategy))
+            (path / (name + import_sources.META)).write_bytes(struct.pack("<Qi", 3, strategy))
 
     put("shop", 2, (b"$$token", b"tok", 0), (b"$$user_ann", b"s3cret", 0), (b"k", b"a;b", 5))
     put("other", None, (b"$$token", b"o", 0), (b"gone", b"x", -1), (b"$connections", b"2", 1))
@@ -177,8 +177,8 @@ def test_user_keys_in_the_admin_database_are_imported_too(
     run: Run, fresh: MemoryNode, directory: Path
 ) -> None:
     keys, values = files((b"shop", b"{}", 0), (b"own", b"v", 2))
-    (directory / ("$admin" + sources.KEYS)).write_bytes(keys)
-    (directory / ("$admin" + sources.VALUES)).write_bytes(values)
+    (directory / ("$admin" + import_sources.KEYS)).write_bytes(keys)
+    (directory / ("$admin" + import_sources.VALUES)).write_bytes(values)
     assert run(*HERE, "import", "--nundb-dir", "nundb").status == 0
     assert fresh.post("use-db $admin nun-pwd; get-safe own") == "empty;value-version 2 v\n"
 
@@ -195,14 +195,14 @@ def test_an_unreadable_or_damaged_directory_is_refused_with_the_reason(
     assert "nundb has no database x of a NunDB" in said("nundb", "--db", "x")
     Path("empty").mkdir()
     assert "empty has no databases of a NunDB" in said("empty")
-    values = directory / ("shop" + sources.VALUES)
+    values = directory / ("shop" + import_sources.VALUES)
     whole = values.read_bytes()
     values.write_bytes(whole[:-1])
     assert "shop-nun.data.values is damaged at byte 33: it ends within an entry" in said("nundb")
     values.unlink()
     assert "shop-nun.data.values cannot be read: No such file" in said("nundb")
     values.write_bytes(whole)
-    (directory / ("shop" + sources.META)).write_bytes(b"x")
+    (directory / ("shop" + import_sources.META)).write_bytes(b"x")
     assert "shop-nun.madadata is damaged at byte 0: it has 1 bytes" in said("nundb")
     (directory / "old-nun.data").write_bytes(b"x")
     assert "a database of an early NunDB, old:" in said("nundb")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups.sources import (
+from nuntwist.storage.backups.import_sources import (
     OLD,
     databases_in,
     entries_in,

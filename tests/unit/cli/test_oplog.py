@@ -26,8 +26,8 @@ from nuntwist.base.log_entry import (
 )
 from nuntwist.cli import main
 from nuntwist.cli.oplog.dump import json_line, text_line
-from nuntwist.cluster.hard_state import Identity
-from nuntwist.storage.files import DiskFiles
+from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import Logged
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
@@ -323,16 +323,16 @@ def test_a_member_loses_its_vote_if_the_repair_loses_entries(
     run: Run, directory: Path, loses: bool
 ) -> None:
     """The member may have acknowledged the lost entries, so it must not vote."""
-    Identity(DiskFiles(str(directory)), random.Random(1)).save(formed=7)
+    NodeIdentity(DiskFiles(str(directory)), random.Random(1)).save(formed=7)
     if loses:
         flip(directory / THREE, -1)
     else:
         with (directory / ONE).open("ab") as file:
             file.write(b"xyz")
     run("repair")
-    assert not Identity(DiskFiles(str(directory)), random.Random(1)).hard_state.incomplete
+    assert not NodeIdentity(DiskFiles(str(directory)), random.Random(1)).hard_state.incomplete
     assert ("it has no vote" in run("repair", "--yes").out) is loses
-    assert Identity(DiskFiles(str(directory)), random.Random(1)).hard_state.incomplete is loses
+    assert NodeIdentity(DiskFiles(str(directory)), random.Random(1)).hard_state.incomplete is loses
 
 
 def test_a_log_without_its_beginning_needs_a_backup(run: Run, directory: Path) -> None:

@@ -13,8 +13,8 @@ import pytest
 from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import SET, Epoch
-from nuntwist.storage.backups.format import Reader, archive_of
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.backups.format import ArchiveReader, archive_of
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
@@ -73,7 +73,7 @@ def recovered(run: Run, until: object, start: bytes | None = None, *options: str
 
 def older(archive: bytes) -> bytes:
     """Return a backup as release 1.1.0 writes it."""
-    head = replace(next(Reader("").feed(archive)), source=None)
+    head = replace(next(ArchiveReader("").feed(archive)), source=None)
     return b"".join(archive_of(head, [keys.values() for keys in entries_of(archive).values()]))
 
 

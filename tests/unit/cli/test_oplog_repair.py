@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from nuntwist.cli import main
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import StartError
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.repair import Held, carry_out, plan
 from nuntwist.storage.oplog.segment import BASE, segment_name
 from tests.support.memory_nodes.restarts import LOG, killed, recover, snapshot, start, state, using
@@ -237,7 +237,7 @@ def test_a_repaired_member_resyncs_fully_before_it_votes_again(tmp_path: Path) -
     written(tmp_path, disk)
     assert repair(tmp_path, "--yes") == 0
     three.disks[3] = three.files[3] = read(tmp_path)
-    assert Identity(three.files[3], random.Random(1)).hard_state.incomplete
+    assert NodeIdentity(three.files[3], random.Random(1)).hard_state.incomplete
     assert BASE in three.disks[3].contents
     three.restart(3)
     assert three.members[3].voter.identity.hard_state.incomplete
@@ -324,7 +324,7 @@ def test_a_database_is_not_given_up_while_the_log_has_all_of_it(
 def test_set_aside_is_refused_on_a_member_of_a_replica_set(
     trimmed: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    Identity(trimmed, random.Random(1)).save(formed=7)
+    NodeIdentity(trimmed, random.Random(1)).save(formed=7)
     del trimmed.contents["database-1.manifest"]
     written(tmp_path, trimmed)
     assert repair(tmp_path, "--set-aside", "d", "--yes") == 1

@@ -9,7 +9,7 @@ import pytest
 from msgspec import Raw
 
 from nuntwist import client
-from nuntwist.client.requests import Kind, Request
+from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import Body
 from tests.support.memory_nodes.memory_client import MemoryDatabase
 from tests.support.memory_nodes.rules import Site, token_of
@@ -45,7 +45,9 @@ class Visitor(MemoryDatabase):
         self.driver.cut()
 
     def begin(self, method: str, key: str, **params: Any) -> None:
-        request = Request(method, {"key": key, **params}, Kind.WRITE, self.outcomes.append)
+        request = PendingRequest(
+            method, {"key": key, **params}, RequestKind.WRITE, self.outcomes.append
+        )
         self.driver.connection.submit(request)
 
     def go_online(self, seconds: float) -> None:

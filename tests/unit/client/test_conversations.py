@@ -24,11 +24,11 @@ import yaml
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from nuntwist.client.connection import Connection, Settings, Start
+from nuntwist.client.connection import ConnectionSettings, ReconnectingSession, Start
 from nuntwist.client.database import Database
 from nuntwist.client.errors import NuntwistError
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HealthCheck, Timer
+from nuntwist.client.files.chunks import ChunkConnection
+from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
 
 HERE = Path(__file__).parent
@@ -218,7 +218,7 @@ class FakeHost:
     def seconds(self) -> float:
         return 1_800_000_000 + self.clock.seconds() + self.slept
 
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         return self.clock.callLater(seconds, function)
 
     def open(self, url: str) -> None:
@@ -234,7 +234,7 @@ class FakeHost:
             self._report("wire", "hangs up", 1000 if is_final else None)
         self.has_socket = self.is_open = False
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         raise AssertionError("this client transfers no files")
 
     def check_health(self, url: str, check: HealthCheck) -> None:
@@ -249,7 +249,7 @@ class FakeHost:
 class FakeDriver:
     """Runs the coroutines of a ``Database`` on the fake clock of a ``FakeHost``."""
 
-    def __init__(self, connection: Connection, host: FakeHost) -> None:
+    def __init__(self, connection: ReconnectingSession, host: FakeHost) -> None:
         self.backend = connection
         self.connection, self._host = connection, host
 
@@ -304,7 +304,7 @@ class PythonClient:
         return Deferred.fromCoroutine(run())
 
     def connect(self, urls: list[str], tokens: list[str] | None) -> None:
-        settings = Settings(
+        settings = ConnectionSettings(
             urls,
             "board",
             token=None if tokens else "T1",
@@ -312,7 +312,7 @@ class PythonClient:
             timeout=None,
             on_status=lambda status: self._report("status", "is", status),
         )
-        self._connection = Connection(settings, self._host, MidpointRandom())
+        self._connection = ReconnectingSession(settings, self._host, MidpointRandom())
         self._db = Database(FakeDriver(self._connection, self._host))
         self._connection.start()
 

@@ -282,10 +282,10 @@ def test_a_write_sent_before_a_refused_login_has_an_unknown_outcome(node: Memory
     db = MemoryDatabase(node, user="ann", token="own")
     connection = db.driver.connection
     outcomes: list[Any] = []
-    write = ("increment", {"key": "n"}, requests.Kind.WRITE, outcomes.append)
-    connection.submit(requests.Request(*write))
+    write = ("increment", {"key": "n"}, requests.RequestKind.WRITE, outcomes.append)
+    connection.submit(requests.PendingRequest(*write))
     db.driver.cut()
-    connection.submit(requests.Request(*write))
+    connection.submit(requests.PendingRequest(*write))
     db.driver.run()
     node.admin("use-db board tok", "drop-user ann")
     db.driver.is_cut = False

@@ -19,8 +19,8 @@ from werkzeug.datastructures import FileStorage
 from nuntwist import client
 from nuntwist.cli import main
 from nuntwist.client import blocking
-from nuntwist.client.network.chunks import HttpConnection
-from nuntwist.client.network.health import HealthCheck
+from nuntwist.client.files.chunks import ChunkConnection
+from nuntwist.client.health import HealthCheck
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, MemoryDriver, memory_admin
@@ -60,7 +60,7 @@ def intercept(db: MemoryDatabase, *responses: bytes) -> None:
     open_http = driver.open_http
     remaining = list(responses)
 
-    def open_intercepted(url: str, http: HttpConnection) -> Any:
+    def open_intercepted(url: str, http: ChunkConnection) -> Any:
         if not remaining:
             return open_http(url, http)
         if data := remaining.pop(0):

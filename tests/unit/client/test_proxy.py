@@ -7,7 +7,7 @@ import os
 import pytest
 
 from nuntwist.client import Invalid
-from nuntwist.client.network.proxy import MAX_RESPONSE, Proxy, proxy_for
+from nuntwist.client.proxy import MAX_RESPONSE, Proxy, proxy_for
 
 
 @pytest.fixture(autouse=True)

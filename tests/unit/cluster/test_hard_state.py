@@ -11,9 +11,9 @@ from zlib import crc32
 import pytest
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import StartError
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from tests.support.cases import bits
 
 
@@ -22,8 +22,8 @@ def files() -> MemoryFiles:
     return MemoryFiles()
 
 
-def identity(files: MemoryFiles, seed: int = 1) -> Identity:
-    return Identity(files, random.Random(seed))
+def identity(files: MemoryFiles, seed: int = 1) -> NodeIdentity:
+    return NodeIdentity(files, random.Random(seed))
 
 
 def test_the_node_id_is_generated_once_and_survives_a_restart(files: MemoryFiles) -> None:
@@ -40,7 +40,7 @@ def test_an_id_is_never_zero(files: MemoryFiles) -> None:
         def getrandbits(self, count: int) -> int:
             return 0
 
-    assert Identity(files, Zero()).node_id == 1
+    assert NodeIdentity(files, Zero()).node_id == 1
 
 
 def test_a_higher_epoch_is_persisted_and_a_lower_one_is_ignored(files: MemoryFiles) -> None:
@@ -199,7 +199,7 @@ def test_the_next_epoch_is_higher_than_one_seen_from_another_node(files: MemoryF
     assert won == [Epoch(42, one.node_id)]
 
 
-def next_epoch(identity: Identity) -> Epoch:
+def next_epoch(identity: NodeIdentity) -> Epoch:
     identity.raise_epoch(Epoch(identity.epoch.number + 1, identity.node_id))
     return identity.epoch
 
@@ -218,6 +218,6 @@ def test_after_a_crash_the_log_is_complete_only_if_flushed_or_without_a_reboot(
 ) -> None:
     files = MemoryFiles()
     for boot in boots:
-        identity = Identity(files, random.Random(1))
+        identity = NodeIdentity(files, random.Random(1))
         identity.record_start(boot, flushed, is_alone=False)
     assert identity.hard_state.incomplete == incomplete

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.commit.fair_queue import FairQueue
-from nuntwist.sessions.cpu_usage import HALF_LIFE, CpuAccount, CpuAccounts, Usage
+from nuntwist.sessions.cpu_usage import HALF_LIFE, CpuAccount, CpuAccounts, RecentCpuTime
 
 
 def used(accounts: CpuAccounts, address: str, user: str, seconds: float) -> CpuAccount:
@@ -23,7 +23,7 @@ def drain(queue: FairQueue, paused: CpuAccount | None = None) -> list[object]:
 
 
 def test_used_time_counts_half_after_a_half_life() -> None:
-    early, late = Usage(), Usage()
+    early, late = RecentCpuTime(), RecentCpuTime()
     early.add(1.5, 0.0)
     early.add(0.5, 0.0)
     late.add(1.0, HALF_LIFE)

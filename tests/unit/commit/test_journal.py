@@ -16,7 +16,7 @@ from nuntwist.links.site import Site
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.forwarding_set import at, responses

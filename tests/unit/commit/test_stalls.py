@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
-from nuntwist.protocol.calls.call import Operation
+from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.testing import PASSWORD, USER, Connection, LineConnection, MemoryNode, PageConnection
@@ -305,7 +305,7 @@ def test_an_operation_that_declares_nothing_waits_for_all_earlier_writes(
     nodes = formed()
     node = nodes.nodes[1]
     result: Deferred[None] = Deferred()
-    node.node.registry.operations["ping"] = Operation(
+    node.node.registry.operations["ping"] = DeclaredOperation(
         lambda session: result if is_late else None, waits=is_late, **declared
     )
     reader = user(node)

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.limits import Limits
 from nuntwist.net import websocket
-from nuntwist.net.http import classic_commands, routes
+from nuntwist.net.http import classic_commands, router
 from nuntwist.sessions import subscriptions
 from nuntwist.testing import Connection, MemoryNode, client_frame
 
@@ -194,7 +194,7 @@ def test_a_long_message_of_tiny_commands_is_parsed_in_turns(busy: Busy, command:
 
 
 def test_pipelined_requests_for_the_console_are_split_into_turns(busy: Busy) -> None:
-    busy.takes(MS, routes, "console_response")
+    busy.takes(MS, router, "console_response")
     client = requests(busy)
     assert busy.longest(lambda: client.protocol.dataReceived(GET * 100)) <= LONGEST
     assert client.taken().count(b"HTTP/1.1 200 OK") == busy.count == 100

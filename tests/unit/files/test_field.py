@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nuntwist.app import App, Context
-from nuntwist.files.signatures import receipt_of
+from nuntwist.files.signing import receipt_of
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_nodes.stored_files import RULES, attach, content, upload

@@ -12,13 +12,13 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
-from nuntwist.database.files import FileRecord, record_key
-from nuntwist.files.signatures import url_signature
+from nuntwist.database.file_records import FileRecord, record_key
+from nuntwist.files.signing import url_signature
 from nuntwist.files.stores import FolderStore
 from nuntwist.files.threads import THREADS_PER_ADDRESS, FairThreads
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.http.files.uploaded import CATCH_UP_SECONDS
-from nuntwist.operations.files import CHUNK_BYTES, TICKET_SECONDS, URL_SECONDS
+from nuntwist.net.http.uploads import CATCH_UP_SECONDS
+from nuntwist.operations.uploads import CHUNK_BYTES, TICKET_SECONDS, URL_SECONDS
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import nothing_fails
 from tests.support.memory_nodes.rules import Site
@@ -154,7 +154,7 @@ def test_the_checksum_of_a_receipt_is_signed_and_computed_once(site: Site, tmp_p
 def test_a_ticket_of_an_older_primary_gets_a_receipt_without_a_checksum(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nuntwist.operations.files.CHECKSUM_PENDING", "")
+    monkeypatch.setattr("nuntwist.operations.uploads.CHECKSUM_PENDING", "")
     receipt = put(site, ticket(site, 1), 0, b"a")["receipt"]
     assert receipt.count(".") == 1
     assert send(site, attach(site, receipt)).body == b"a"

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from nuntwist.files.signatures import receipt_of
+from nuntwist.files.signing import receipt_of
 from nuntwist.testing import PASSWORD, USER, Connection, MemoryNode
 from tests.support.cases import seeds
 from tests.support.memory_nodes.fake_node import Network, Run, run

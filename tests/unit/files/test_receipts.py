@@ -12,8 +12,8 @@ from nuntwist.access.rules.parser import parse, stored_form
 from nuntwist.app import App, Context
 from nuntwist.base.limits import Limits
 from nuntwist.errors import CommandError
-from nuntwist.files.signatures import receipt_of, ticket_of
-from nuntwist.operations.files import TICKET_SECONDS
+from nuntwist.files.signing import receipt_of, ticket_of
+from nuntwist.operations.uploads import TICKET_SECONDS
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_sets.sites import World

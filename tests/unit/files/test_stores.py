@@ -12,14 +12,14 @@ import pytest
 from twisted.internet.defer import Deferred, execute
 
 from nuntwist.access.rules.parser import stored_form
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import RULES_KEY
 from nuntwist.errors import CommandError, ConfigError, StartError
 from nuntwist.files.stores import FileStore, open_store
 from nuntwist.files.threads import FILE_THREADS, THREADS_PER_ADDRESS, FairThreads
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.conformance.file_stores import ID, FileStoreTests
 from tests.support.memory_nodes.rules import Site
@@ -76,7 +76,7 @@ def test_addresses_take_turns_until_the_stop() -> None:
 def reconfigure(node: MemoryNode, **settings: Any) -> BullyReplicas:
     rng = random.Random(1)
     world = World(rng, lambda address: None, "", bytes, execute)
-    identity = Identity(MemoryFiles(), rng)
+    identity = NodeIdentity(MemoryFiles(), rng)
     config = NodeConfig(**settings)
     return BullyReplicas(config, node.node, identity, MemoryFiles(), node.clock, world)
 

@@ -9,12 +9,12 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.files import sweep
 from nuntwist.files.stores import FolderStore, MemoryStore
 from nuntwist.files.sweep import DAY_SECONDS, HOLD_SECONDS, SWEEP_SECONDS
-from nuntwist.operations.files import TICKET_SECONDS
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.operations.uploads import TICKET_SECONDS
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.rules import Site
@@ -171,16 +171,16 @@ def test_a_starting_node_reports_a_store_without_its_files(
 def test_a_copied_directory_is_remembered_across_restarts() -> None:
     original = MemoryFiles()
     original.made = 1
-    identity = Identity(original, random.Random(1))
+    identity = NodeIdentity(original, random.Random(1))
     assert identity.record_copy(3) == 3
     identity.raise_epoch(identity.epoch._replace(number=1))
-    assert Identity(original, random.Random(1)).record_copy(5) == 3
+    assert NodeIdentity(original, random.Random(1)).record_copy(5) == 3
     # A copy differs only in the creation time of its files.
     original.made = 2
     # An off    # An offline tool may rewrite the file before the node starts.
-    Identity(original, random.Random(1)).write()
-    assert Identity(original, random.Random(1)).record_copy(7) == 7
-    assert Identity(original, random.Random(1)).record_copy(9) == 7
+    NodeIdentity(original, random.Random(1)).write()
+    assert NodeIdentity(original, random.Random(1)).record_copy(7) == 7
+    assert NodeIdentity(original, random.Random(1)).record_copy(9) == 7
 
 
 def test_a_primary_that_is_cut_off_deletes_nothing_and_its_successor_does() -> None:

@@ -11,10 +11,10 @@ import pytest
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.limits import Limits
-from nuntwist.database.files import StoredFiles
+from nuntwist.database.file_records import StoredFiles
 from nuntwist.files.stores import FolderStore
 from nuntwist.files.unfinished import IDLE_SECONDS, POLL_SECONDS
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_nodes.stored_files import RULES, content
@@ -122,7 +122,7 @@ def test_an_ipv6_network_reserves_two_quotas(monkeypatch: pytest.MonkeyPatch) ->
     page = site_with().visitor("ann")
 
     def is_admitted(host: str) -> bool:
-        monkeypatch.setattr(Identity, "charged_address", address_of(f"[{host}]:1"))
+        monkeypatch.setattr(SessionIdentity, "charged_address", address_of(f"[{host}]:1"))
         return "url" in ask(page, 1024 * MIB)
 
     hosts = "2001:db8::1", "2001:db8:0:1::1", "2001:db8:0:ff00::1", "2001:db8:1::1"

@@ -10,14 +10,14 @@ from msgspec import msgpack
 from nuntwist.base.limits import Limits
 from nuntwist.errors import CommandError
 from nuntwist.links import exchange, sync
-from nuntwist.links.entries import Entry, Kind
+from nuntwist.links.crdt import CrdtEntry, CrdtKind
 from nuntwist.links.messages import (
     Chunk,
     Finish,
-    Hello,
     LinkEnded,
-    Position,
     Row,
+    SiteHello,
+    SitePosition,
     Start,
     decode,
     frame,
@@ -185,8 +185,10 @@ class Stranger:
     def __init__(self, site: MemorySite) -> None:
         self._world = site.world
         self.page: PageConnection = site.node.page("shop", "secret", user="peer")
-        self.send(frame("hello", msgpack.encode(Hello(OTHER, OTHER, True, 1 << 20))))
-        self.send(frame("start", msgpack.encode(Start(site.database.links.lineage_id, Position()))))
+        self.send(frame("hello", msgpack.encode(SiteHello(OTHER, OTHER, True, 1 << 20))))
+        self.send(
+            frame("start", msgpack.encode(Start(site.database.links.lineage_id, SitePosition())))
+        )
 
     def send(self, text: str) -> Any:
         response = self.page.call("link", text=text)
@@ -201,12 +203,12 @@ class Stranger:
 
 
 def chunk_of(*rows: Row, **more: Any) -> list[str]:
-    good = Row(b"good", [Entry(OTHER, 1, 1, b"v")])
+    good = Row(b"good", [CrdtEntry(OTHER, 1, 1, b"v")])
     return [frame("end", msgpack.encode(Chunk({OTHER: 5}, [good, *rows], **more)))]
 
 
 def with_entry(*arguments: Any, **more: Any) -> list[str]:
-    return chunk_of(Row(b"k", [Entry(*arguments, **more)]))
+    return chunk_of(Row(b"k", [CrdtEntry(*arguments, **more)]))
 
 
 def test_a_valid_chunk_from_a_fake_site_is_merged() -> None:
@@ -228,18 +230,18 @@ def test_a_valid_chunk_from_a_fake_site_is_merged() -> None:
         [frame("piece", bytes(exchange.PIECE_BYTES + 1))],
         [frame("piece", bytes(exchange.PIECE_BYTES))] * 4,
         chunk_of(Row(b"good")),
-        chunk_of(Row(b"$$token", [Entry(OTHER, 2, 1, b"v")])),
+        chunk_of(Row(b"$$token", [CrdtEntry(OTHER, 2, 1, b"v")])),
         chunk_of(Row(b"a b")),
         chunk_of(Row(b"")),
         chunk_of(Row(b"\xff")),
         chunk_of(Row(b"k", context_number=1)),
-        chunk_of(Row(b"k", [Entry(OTHER, 2, 1, b"v")] * 2)),
-        chunk_of(finish=Finish(Position(), {"not an origin_/ ": 1})),
+        chunk_of(Row(b"k", [CrdtEntry(OTHER, 2, 1, b"v")] * 2)),
+        chunk_of(finish=Finish(SitePosition(), {"not an origin_/ ": 1})),
         with_entry(OTHER, 6, 1, b"v"),
         with_entry(OTHER, 0, 1, b"v"),
         with_entry(OTHER, 2, 1, b"two\nlines"),
         with_entry(OTHER, 2, 1),
-        with_entry(OTHER, 2, 1, b"v", kind=Kind.TOTAL),
+        with_entry(OTHER, 2, 1, b"v", kind=CrdtKind.TOTAL),
     ],
 )
 def test_a_malformed_message_ends_only_that_link_and_logs_no_entry(
@@ -271,7 +273,7 @@ def test_a_site_that_never_acknowledges_gets_limited_data_and_is_disconnected() 
 
 
 def test_a_value_may_be_longer_than_those_of_an_archive() -> None:
-    chunk = Chunk({OTHER: 1}, [Row(b"k", [Entry(OTHER, 1, 1, b"v" * (9 << 20))])])
+    chunk = Chunk({OTHER: 1}, [Row(b"k", [CrdtEntry(OTHER, 1, 1, b"v" * (9 << 20))])])
     assert decode(msgpack.encode(chunk), Chunk) == chunk
 
 
@@ -289,7 +291,7 @@ def test_a_chunk_ends_before_it_has_too_many_contexts() -> None:
     vector = {f"{number:016}": 1 for number in range(1_000)}
     keys = [b"k%d" % number for number in range(110)]
     for index, key in enumerate(keys, 1):
-        site.merge(Chunk(vector | {OTHER: index}), [Row(key, [Entry(OTHER, index, 1, b"v")])])
+        site.merge(Chunk(vector | {OTHER: index}), [Row(key, [CrdtEntry(OTHER, index, 1, b"v")])])
     chunk = site.chunk(keys, {}, sync.CHUNK_BYTES)
     assert decode(msgpack.encode(chunk), Chunk) == chunk
 
@@ -299,7 +301,7 @@ def test_the_siblings_of_a_key_cannot_grow_without_bound(monkeypatch: pytest.Mon
     _, main, _ = filled(0)
     stranger = Stranger(main)
     for digit in "123":
-        row = Row(b"k", [Entry(digit * 16, 1, 1, digit.encode() * 1_000)])
+        row = Row(b"k", [CrdtEntry(digit * 16, 1, 1, digit.encode() * 1_000)])
         stranger.send(frame("end", msgpack.encode(Chunk({digit * 16: 1}, [row]))))
     assert (len(main.conflicts()["k"]), "the values of k" in main.problem) == (2, True)
 
@@ -331,7 +333,7 @@ def test_sites_that_only_say_hello_count_against_the_limit(monkeypatch: pytest.M
     links = main.node.node.links
 
     def come_and_go(number: int) -> None:
-        hello = Hello(f"{number:016}", OTHER, True, 1 << 20)
+        hello = SiteHello(f"{number:016}", OTHER, True, 1 << 20)
         links.receive(session, main.database, frame("hello", msgpack.encode(hello)))
         links.receive(session, main.database, frame("refused"))
 
@@ -348,7 +350,7 @@ def test_a_remote_site_cannot_forge_future_writes_of_the_local_site() -> None:
     world, main, ship = filled(1)
     ship.link(main)
     (replica_id,) = main.database.links.own.values()
-    forged = Chunk({replica_id: 10**6}, [Row(b"k", [Entry(replica_id, 10**6, 1, b"v")])])
+    forged = Chunk({replica_id: 10**6}, [Row(b"k", [CrdtEntry(replica_id, 10**6, 1, b"v")])])
     Stranger(main).send(frame("end", msgpack.encode(forged)))
     main.do("set after 1")
     world.run()

@@ -11,7 +11,7 @@ from nuntwist.base.limits import Limits, Quota
 from nuntwist.links import sync
 from nuntwist.links.tombstones import HORIZON_SECONDS
 from nuntwist.server.node import Node
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.plugins import Validator
 from tests.support.memory_nodes.restarts import killed

@@ -18,7 +18,7 @@ from nuntwist.net.connection_limits import (
     ConnectionPolicy,
     PolicySettings,
 )
-from nuntwist.net.connection_slots import SPARE, ConnectionLimit, Rank, Slot
+from nuntwist.net.connection_slots import SPARE, ConnectionLimit, Slot, SlotPriority
 from nuntwist.net.listeners import PortFactory
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
@@ -36,7 +36,11 @@ def limit(most: int = 3, most_of_one: int = 0) -> ConnectionLimit:
 
 
 def connect(
-    gate: ConnectionLimit, host: str, rank: Rank = Rank.NO_LOGIN, *, spare: bool = False
+    gate: ConnectionLimit,
+    host: str,
+    rank: SlotPriority = SlotPriority.NO_LOGIN,
+    *,
+    spare: bool = False,
 ) -> Slot | None:
     slot = gate.add(host, may_stay_spare=spare)
     if slot is not None:
@@ -53,11 +57,17 @@ def evicted(slots: list[Slot | None]) -> list[int]:
 def test_unauthenticated_clients_are_evicted_first_and_back_ends_never() -> None:
     _, counters, policy = made(5)
     gate = policy.connections
-    ranks = [Rank.PROTECTED, Rank.VISITOR, Rank.NO_LOGIN, Rank.VISITOR, Rank.NO_LOGIN]
+    ranks = [
+        SlotPriority.PROTECTED,
+        SlotPriority.VISITOR,
+        SlotPriority.NO_LOGIN,
+        SlotPriority.VISITOR,
+        SlotPriority.NO_LOGIN,
+    ]
     slots = [connect(gate, "a", rank) for rank in ranks]
     assert connect(gate, "a") is None
     for host, gone in (("b", [2]), ("c", [2, 4]), ("d", [1, 2, 4])):
-        assert connect(gate, host, Rank.VISITOR)
+        assert connect(gate, host, SlotPriority.VISITOR)
         assert evicted(slots) == gone
     assert connect(gate, "e") is None
     assert (counters.evicted, counters.refused_connections) == (3, 2)
@@ -72,7 +82,7 @@ def test_an_ipv6_network_is_one_address(most: int, most_of_one: int) -> None:
 
 def test_one_address_cannot_keep_the_spare_slots() -> None:
     gate = limit(1)
-    connect(gate, "back end", Rank.PROTECTED)
+    connect(gate, "back end", SlotPriority.PROTECTED)
     slots = [connect(gate, "a", spare=True) for _ in range(SPARE)]
     assert connect(gate, "node", spare=True)
     assert evicted(slots) == [0]
@@ -81,13 +91,17 @@ def test_one_address_cannot_keep_the_spare_slots() -> None:
 def test_silent_connections_of_a_proxy_evict_only_each_other() -> None:
     settings = PolicySettings(connections=2, proxies=("10.0.0.1",))
     gate = ConnectionPolicy(Counters(), Clock(), settings).connections
-    visitors = [connect(gate, "a", Rank.VISITOR) for _ in range(2)]
+    visitors = [connect(gate, "a", SlotPriority.VISITOR) for _ in range(2)]
     silent = [connect(gate, "10.0.0.1") for _ in range(SPARE + 2)]
     assert (evicted(visitors), evicted(silent)) == ([], [0, 1])
 
 
-@given(st.lists(st.tuples(st.sampled_from("abcd"), st.sampled_from([*Rank, None])), min_size=30))
-def test_eviction_matches_a_brute_force_model(steps: list[tuple[str, Rank | None]]) -> None:
+@given(
+    st.lists(
+        st.tuples(st.sampled_from("abcd"), st.sampled_from([*SlotPriority, None])), min_size=30
+    )
+)
+def test_eviction_matches_a_brute_force_model(steps: list[tuple[str, SlotPriority | None]]) -> None:
     gate = limit(6, 4)
     there: list[Slot] = []
     for host, rank in steps:
@@ -97,12 +111,14 @@ def test_eviction_matches_a_brute_force_model(steps: list[tuple[str, Rank | None
                 there.remove(own[0])
                 gate.remove(own[0])
             continue
-        evictable = [slot for slot in there if slot.rank is not Rank.PROTECTED]
+        evictable = [slot for slot in there if slot.rank is not SlotPriority.PROTECTED]
         held = Counter(slot.address for slot in evictable)
         allowed = [
             slot
             for slot in evictable
-            if max(held.values()) == held[slot.address] > held[host] + (slot.rank is Rank.VISITOR)
+            if max(held.values())
+            == held[slot.address]
+            > held[host] + (slot.rank is SlotPriority.VISITOR)
         ]
         new = connect(gate, host, rank)
         assert bool(new) == (len(own) < 4 and (len(there) < 6 or bool(allowed)))
@@ -126,7 +142,7 @@ def test_refused_connections_are_logged_once_a_minute_with_a_count() -> None:
     globalLogPublisher.addObserver(events.append)
     try:
         for _ in range(11):
-            connect(gate, "a", Rank.VISITOR)
+            connect(gate, "a", SlotPriority.VISITOR)
         assert [event["count"] for event in events] == [1]
         clock.advance(LOG_SECONDS)
         gate.add("b")

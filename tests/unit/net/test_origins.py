@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogPublisher
 
-from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.origins import Origins
 from nuntwist.net.websocket import WebSocketFactory

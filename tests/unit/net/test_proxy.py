@@ -18,7 +18,7 @@ from nuntwist.config import make_config
 from nuntwist.errors import ConfigError
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.connection_slots import ConnectionLimit
-from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import PortFactory
 from nuntwist.net.proxy import (

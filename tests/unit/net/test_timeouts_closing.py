@@ -14,8 +14,8 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, Timeout
-from nuntwist.protocol.calls.call import Operation
+from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, ConnectionTimeout
+from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.sessions.input import Reason
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame
 
@@ -27,7 +27,7 @@ def test_each_timeout_fires_on_time_and_at_most_a_tenth_late(
     steps: list[tuple[int, bool, int]],
 ) -> None:
     clock, ended, began = HeapClock(), dict[int, float](), dict[int, float]()
-    timeout = Timeout(10.0, clock, lambda one: ended.setdefault(one, clock.seconds()))
+    timeout = ConnectionTimeout(10.0, clock, lambda one: ended.setdefault(one, clock.seconds()))
     for number, begins, hundredths in steps:
         if begins and number not in ended:
             timeout.start(number)
@@ -44,7 +44,7 @@ def test_each_timeout_fires_on_time_and_at_most_a_tenth_late(
 
 def test_restarted_timeouts_share_a_single_timer() -> None:
     clock = Clock()
-    timeout = Timeout(60.0, clock, lambda one: timeout.start(one))
+    timeout = ConnectionTimeout(60.0, clock, lambda one: timeout.start(one))
     for number in range(20):
         timeout.start(number)
         clock.advance(3)
@@ -64,7 +64,7 @@ def test_simultaneous_timeouts_are_handled_in_batches() -> None:
     held: Any = SimpleNamespace(
         seconds=clock.seconds, callLater=lambda _, check: checks.append(check) or 1
     )
-    timeout = Timeout(10.0, held, ended.append)
+    timeout = ConnectionTimeout(10.0, held, ended.append)
     for number in range(3 * EXPIRED_AT_ONCE):
         timeout.start(number)
     clock.advance(10.0)
@@ -118,7 +118,7 @@ def test_stopping_the_policy_cancels_all_timeouts() -> None:
 
 def test_an_internal_error_over_http_does_not_leak_a_connection_count() -> None:
     node = MemoryNode()
-    node.node.registry.operations["ping"] = Operation(lambda client: 1 / 0)
+    node.node.registry.operations["ping"] = DeclaredOperation(lambda client: 1 / 0)
     assert b" 500 " in node.request(b"POST", "ping")[0]
     assert node.node.counters.connections == 0
 

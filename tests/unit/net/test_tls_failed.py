@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_throttle import LOG_SECONDS
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.tls import ReloadableContext, error_text

@@ -6,7 +6,7 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.database.queries.field_index import sort_key
-from nuntwist.database.queries.query import Query
+from nuntwist.database.queries.query import IndexQuery
 from nuntwist.protocol.jsonrpc.queries import cursor_of
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.rules import QA
@@ -31,7 +31,7 @@ def test_a_bound_longer_than_a_key_is_refused(deployment: Deployment, bound: str
 def test_bounds_and_cursors_with_order_by_are_limited_in_length_too(deployment: Deployment) -> None:
     deployment.set_rules(QA)
     page, query = deployment.page(""), {"pattern": "questions/*", "order_by": "votes"}
-    cursor = cursor_of(Query(b"", b"", field=("votes",)), sort_key(1) + b"a" * 2 * LONGEST)
+    cursor = cursor_of(IndexQuery(b"", b"", field=("votes",)), sort_key(1) + b"a" * 2 * LONGEST)
     assert kind(deployment.call(page, "get", **query, after=cursor)) == "too_large"
     assert kind(deployment.call(page, "get", **query, equal="a" * 255_000)) == "too_large"
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from nuntwist.base.limits import Limits
 from nuntwist.database.queries.field_index import sort_key
-from nuntwist.sessions.changes.topics import WindowTopic
+from nuntwist.sessions.topics import WindowTopic
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.json_node import node as node

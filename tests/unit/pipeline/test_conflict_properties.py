@@ -24,7 +24,7 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import FrameConnection, LineConnection
 from tests.support.memory_nodes.restarts import killed, snapshot, start
 

@@ -20,9 +20,9 @@ import pytest
 from nuntwist.access.rules.parser import stored_form
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import RULES_KEY, SERVER_PREFIXES
-from nuntwist.database.files import FileRecord, record_key
+from nuntwist.database.file_records import FileRecord, record_key
 from nuntwist.errors import INTERNAL, NO_PRIMARY, NOT_CAUGHT_UP
-from nuntwist.protocol.calls.call import Needs, Operation
+from nuntwist.protocol.calls.call import DeclaredOperation, Needs
 from nuntwist.server.node import Node
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.cases import CAMPAIGN
@@ -55,11 +55,11 @@ def in_each_role(usual: str = "majority", without: str = "") -> pytest.MarkDecor
     return pytest.mark.parametrize(("kind", "role"), [case for case in cases if case[1] != without])
 
 
-def declared(example: Example) -> Operation:
+def declared(example: Example) -> DeclaredOperation:
     return REGISTRY.operations[example.operation]
 
 
-def where(holds: Callable[[Operation], object]) -> list[Example]:
+def where(holds: Callable[[DeclaredOperation], object]) -> list[Example]:
     return [one for one in EXAMPLES if holds(declared(one))]
 
 

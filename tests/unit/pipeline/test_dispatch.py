@@ -18,7 +18,7 @@ from nuntwist.protocol.classic.commands import command
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.protocol.framing import TOO_LONG
 from nuntwist.protocol.jsonrpc.methods import Method, PluginParams
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
 
@@ -40,7 +40,9 @@ class One:
         self.dispatcher = Dispatcher(registry, self.journal, mock.Mock(), mock.Mock(), 100)
         self.ran: list[str] = []
         self.response: Any = None
-        self.session = Session(GONE, LINES, Identity("somewhere", principal=Principal(admin=True)))
+        self.session = Session(
+            GONE, LINES, SessionIdentity("somewhere", principal=Principal(admin=True))
+        )
         self.session.identity.database = mock.Mock(permissions={}, number=1)
 
     def _handler(self, name: str) -> Any:

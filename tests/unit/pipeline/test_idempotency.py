@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.operations.writes import expiry
+from nuntwist.operations import key_expiry
 from nuntwist.pipeline import idempotency
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import kind
@@ -67,10 +67,10 @@ def test_a_large_table_saves_only_short_responses(
 @pytest.mark.many_cases
 def test_a_session_keeps_nothing_of_past_requests(node: MemoryNode) -> None:
     page = node.page("board")
-    for _ in range(3 * expiry.SPARE):
+    for _ in range(3 * key_expiry.SPARE):
         page.call("set", key="k", value=1, ttl_ms=10**9)
     assert len(page.protocol.session.encoding.answered) < 100
-    assert len(node.node.expiry._heap) <= 2 * expiry.SPARE
+    assert len(node.node.expiry._heap) <= 2 * key_expiry.SPARE
 
 
 def test_the_retry_of_a_refused_write_gets_the_same_refusal(node: MemoryNode) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
 from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.restarts import LOG, killed, start, state

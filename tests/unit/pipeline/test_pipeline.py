@@ -9,7 +9,7 @@ from twisted.logger import capturedLogs
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY
-from nuntwist.protocol.calls.call import Operation
+from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_nodes.faulty import LateOplog
 
@@ -388,7 +388,7 @@ def test_an_error_in_a_later_turn_ends_that_connection_alone(
     def broken(*arguments: object) -> NoReturn:
         raise ZeroDivisionError
 
-    monkeypatch.setitem(node.node.registry.operations, "ping", Operation(broken))
+    monkeypatch.setitem(node.node.registry.operations, "ping", DeclaredOperation(broken))
     bad, good = connect(node), connect(node)
     bad.transport.producer.pauseProducing()
     bad.protocol.dataReceived(b"get k\nping\nget k\n")

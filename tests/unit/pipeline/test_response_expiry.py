@@ -14,7 +14,7 @@ from nuntwist.database import expired_sessions
 from nuntwist.database.database import SESSION_PREFIX, SHARDS
 from nuntwist.pipeline import response_expiry
 from nuntwist.pipeline.response_expiry import CHECK_SECONDS, KEEP_SECONDS
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.json_node import node as node

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.executor import Execution, NotStarted, ProcessCrashed, Task
 from nuntwist.base.metrics import Counters
-from nuntwist.server.app_process.messages import LENGTH_BYTES, Plan, encode
+from nuntwist.server.app_process.messages import LENGTH_BYTES, AppProcessPlan, encode
 from nuntwist.server.app_process.process import SILENT_SECONDS
 from nuntwist.server.app_process.supervisor import AppSupervisor
 
@@ -47,7 +47,9 @@ class Host:
         self.clock = Clock()
         self.children: list[Child] = []
         self.outcomes: dict[str, object] = {}
-        self.supervisor = AppSupervisor(Plan("", "app", None), Counters(), self, self.clock)
+        self.supervisor = AppSupervisor(
+            AppProcessPlan("", "app", None), Counters(), self, self.clock
+        )
         self.supervisor.start_spawning()
 
     def spawnProcess(self, protocol: Any, *_: object, **__: object) -> None:

@@ -9,10 +9,10 @@ from twisted.internet.defer import maybeDeferred
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.python.components import proxyForInterface
 
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.interfaces import IOplog
 from nuntwist.server.deleted_files import CHECK_SECONDS, DeletedFiles
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -26,7 +26,7 @@ class Running:
     def __init__(self) -> None:
         self.files = MemoryFiles()
         self.files.lock()
-        Identity(self.files, random.Random(1))
+        NodeIdentity(self.files, random.Random(1))
         oplog = FileOplog(self.files, 1, limit=3_000)
         storage = DiskStorage(self.files, maybeDeferred)
         self.node = MemoryNode(oplog, storage)

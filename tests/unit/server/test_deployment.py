@@ -10,7 +10,7 @@ import pytest
 from nuntwist.access.rules import parser
 from nuntwist.errors import StartError
 from nuntwist.server import deployment
-from nuntwist.storage.files import MemoryFiles, replace_durably
+from nuntwist.storage.data_directory import MemoryFiles, replace_durably
 from nuntwist.testing import MemoryNode
 
 FIRST, SECOND, THIRD, EMERGENCY = (f'[keys.{key}]\nread = "anyone"\n' for key in "abcd")

@@ -9,11 +9,11 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.access.rules.definitions import Rate
 from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.base.limits import Limits
-from nuntwist.base.settings import GIB, MIB
 from nuntwist.config import NodeConfig
 from nuntwist.server.configured_limits import node_limits
 from nuntwist.server.memory_budget import MemoryBudget, memory_budget
 from nuntwist.sessions.cpu_usage import REMEMBERED, CpuAccounts
+from nuntwist.settings import GIB, MIB
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT
 

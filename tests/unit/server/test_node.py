@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.database.files import FILE_PREFIX
+from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.files.sweep import Sweeper
 from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.testing import MemoryNode

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import restore
 from tests.support.memory_nodes.restarts import snapshot, start, state, using

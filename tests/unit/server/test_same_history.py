@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
 from nuntwist.errors import CommandError
-from nuntwist.server.workers.same_history import LogSummary, SameHistory, summarize
+from nuntwist.server.workers.same_history import HistorySummary, SameHistory, summarize
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
 from tests.support.memory_sets.engine_set import EngineSet
@@ -31,7 +31,7 @@ def start_worker(nodes: QuietSet, unanswered: int = 0) -> list[str]:
     nodes.start(WORKER)
     main, worker, events = nodes.nodes[MAIN], nodes.nodes[WORKER], list[str]()
 
-    def ask_main(index: int) -> Deferred[LogSummary]:
+    def ask_main(index: int) -> Deferred[HistorySummary]:
         if next(calls) < unanswered:
             return fail(CommandError(b"the main process does not respond"))
         return deferLater(main.process, 0.001, summarize, main.node, index)

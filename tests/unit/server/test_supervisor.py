@@ -16,12 +16,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError
 from nuntwist.server.children.supervision import FIRST_DELAY, START_SECONDS
 from nuntwist.server.workers.channel import NO_RESPONSE, Channel
-from nuntwist.server.workers.supervisor import (
-    SILENT_SECONDS,
-    Plan,
-    WorkerProcess,
-    Workers,
-)
+from nuntwist.server.workers.supervisor import SILENT_SECONDS, WorkerPlan, WorkerProcess, Workers
 
 
 class Child(StringTransport):
@@ -34,7 +29,7 @@ class Child(StringTransport):
         self.clock, self.signals, self.starts = Clock(), list[str](), 0
         self.is_paused = False
         self.obstacle: str | None = None
-        plan = Plan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"")
+        plan = WorkerPlan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"")
         self.workers = Workers(
             1, plan, [], lambda: self.workers.metrics(), str, list, self, self.clock
         )

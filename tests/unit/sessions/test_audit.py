@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.logger import LogEvent, Logger, globalLogPublisher
 
 from nuntwist.base.log_throttle import LOG_SECONDS
-from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Kind
+from nuntwist.protocol.classic.commands import BY_WORD, TABLE, ArgumentKind
 from nuntwist.server.logger import AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode
@@ -218,10 +218,10 @@ def test_the_command_table_marks_exactly_the_secret_arguments(command: Any) -> N
 def test_no_argument_that_is_secret_is_shown() -> None:
     for command in TABLE:
         words = {
-            Kind.WORD: b"hush",
-            Kind.REST: b"hush hush",
-            Kind.VERSION: 1,
-            Kind.NUMBER: 1,
+            ArgumentKind.WORD: b"hush",
+            ArgumentKind.REST: b"hush hush",
+            ArgumentKind.VERSION: 1,
+            ArgumentKind.NUMBER: 1,
         }
         texts = shown(command, [words[argument.kind] for argument in command.arguments])
         for argument, text in zip(command.arguments, texts, strict=True):

@@ -9,14 +9,14 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.input import Input, Reason
 from nuntwist.sessions.session import Session
 
 
 def connected() -> tuple[Session, bytearray]:
     sent = bytearray()
-    return Session(mock.Mock(write=sent.extend), LINES, Identity("somewhere")), sent
+    return Session(mock.Mock(write=sent.extend), LINES, SessionIdentity("somewhere")), sent
 
 
 def test_removing_a_reason_leaves_the_others_in_force() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.protocol.classic.encoding import LINES
-from nuntwist.sessions.identity import Identity
+from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
@@ -46,7 +46,7 @@ class One:
         self.pipeline = self.node.node.pipeline
         self.connections: Connections = self.pipeline.connections
         self.connection = Connection()
-        self.session = Session(self.connection, LINES, Identity("somewhere"))
+        self.session = Session(self.connection, LINES, SessionIdentity("somewhere"))
         self.connections.connect(self.session)
 
     def send(self, *lines: bytes) -> None:

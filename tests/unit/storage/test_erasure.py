@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import CLEANED
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

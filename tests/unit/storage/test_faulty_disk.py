@@ -11,7 +11,7 @@ from twisted.internet.defer import maybeDeferred
 
 from nuntwist.base.limits import Limits
 from nuntwist.errors import LogFailed
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import Connection, MemoryNode, client_frame

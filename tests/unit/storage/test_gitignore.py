@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.data_directory import DiskFiles
 
 
 def test_a_gitignore_is_written_only_into_an_empty_directory(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import SET
 from nuntwist.errors import StartError, StorageUnavailable
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import manifest_name

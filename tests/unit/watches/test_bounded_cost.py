@@ -11,8 +11,7 @@ from msgspec import Raw, json
 from nuntwist.base.log_entry import PUBLISH
 from nuntwist.errors import NOT_PRIMARY
 from nuntwist.protocol.calls.requests import Published
-from nuntwist.sessions import subscriptions
-from nuntwist.sessions.changes import topics
+from nuntwist.sessions import subscriptions, topics
 from nuntwist.testing import PageConnection
 from nuntwist.watches import notifications
 from tests.support.memory_nodes.json_node import kind

@@ -62,13 +62,13 @@ from nuntwist.cluster.bully.election.quorum import Lease, LogPositions, Tally
 from nuntwist.cluster.bully.election.states import (
     TRANSITIONS,
     Effect,
+    ElectionState,
     Event,
     Persist,
     Send,
-    State,
     StateChanged,
 )
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Timing
 
 _NEVER: Final = float("-inf")
@@ -124,7 +124,7 @@ class Bully:
         self.learners: set[int] = set()
         self.incomplete: set[int] = set()
         self._may_be_primary = may_be_primary
-        self.state = State.STARTING
+        self.state = ElectionState.STARTING
         self.epoch_number = 0
         self.primary: int | None = None
         self.promised = promised
@@ -172,7 +172,7 @@ class Bully:
 
     def serves(self, now: float) -> bool:
         """Whether this node is primary, and no other node can be."""
-        return self.state is State.PRIMARY and now < self.lease()
+        return self.state is ElectionState.PRIMARY and now < self.lease()
 
     def confirmed(self) -> float:
         """The send time of the latest message that a majority has acknowledged. No other node was
@@ -182,7 +182,7 @@ class Bully:
 
     def send_heartbeat(self, now: float) -> None:
         """Send a heartbeat at once, if this node is primary."""
-        if self.state is State.PRIMARY:
+        if self.state is ElectionState.PRIMARY:
             self._send_heartbeats(now)
 
     def effects(self) -> list[Effect]:
@@ -197,18 +197,18 @@ class Bully:
         """Act on the timeouts that are due."""
         if now < self.due:
             return
-        if self.state in (State.ELECTED, State.PRIMARY) and self._is_cut_off(now):
+        if self.state in (ElectionState.ELECTED, ElectionState.PRIMARY) and self._is_cut_off(now):
             self._fire(Event.CUT_OFF, now)
-        elif self.state is State.PRIMARY:
+        elif self.state is ElectionState.PRIMARY:
             self._send_heartbeats(now)
         elif self._awaits_primary(now):
             self.due = now + self._timing.beat
-        elif not self._may_win() and self.state is State.STARTING:
+        elif not self._may_win() and self.state is ElectionState.STARTING:
             self.due = now + self._timing.election_timeout
         elif self._survives and self.state in _ALONE and not self._tally.refused:
             self._fire(_ALONE[self.state], now)
         else:
-            self._insists = self._insists or self.state is State.YIELDING
+            self._insists = self._insists or self.state is ElectionState.YIELDING
             self._fire(Event.DUE, now)
 
     def _awaits_primary(self, now: float) -> bool:
@@ -216,7 +216,7 @@ class Bully:
         open the primary may only be busy, so the node waits for the long silence timeout."""
         # A node that was removed from the replica set gets no more heartbeats, so it does not wait
         # for them.
-        if self.state is not State.FOLLOWING or self.me not in self.members:
+        if self.state is not ElectionState.FOLLOWING or self.me not in self.members:
             return False
         return self.primary in self.connected and now < self._heard + self._timing.silence
 
@@ -243,7 +243,7 @@ class Bully:
             # Stop treating the primary's silence as a sign that it is busy: after a reconnect, the
             # other end may be a restarted process that is no longer primary.
             self._heard = _NEVER
-        if self.state is State.ELECTED:
+        if self.state is ElectionState.ELECTED:
             self._compare(now)
 
     def set_incomplete(self, nodes: Collection[int], now: float) -> None:
@@ -259,16 +259,16 @@ class Bully:
 
     def force(self, now: float) -> None:
         """Start an election. A secondary asks its primary to step down."""
-        if self.state is State.PRIMARY:
+        if self.state is ElectionState.PRIMARY:
             self._release(0, now, Event.FORCED)
-        elif self.state is State.FOLLOWING and self.primary is not None:
+        elif self.state is ElectionState.FOLLOWING and self.primary is not None:
             self._send(self.primary, StepDown(self.epoch_number, 0))
         elif now >= self._no_vote_until:
             self._fire(Event.FORCED, now)
 
     def release(self, successor: int, now: float) -> None:
         """Step down as primary, in favour of another member."""
-        if self.state is State.PRIMARY:
+        if self.state is ElectionState.PRIMARY:
             self._release(successor, now, Event.FORCED)
 
     def receive(self, sender: int, message: object, now: float) -> None:
@@ -325,9 +325,9 @@ class Bully:
         valid. That also holds just after a restart, when the node does not remember its primary."""
         if self.me not in self.members:
             return True
-        if self.state is State.PRIMARY:
+        if self.state is ElectionState.PRIMARY:
             return now < self.lease()
-        if self.state is State.ELECTED:
+        if self.state is ElectionState.ELECTED:
             return True
         free = self.epoch_number and released >= self.epoch_number
         return now < self._no_vote_until and not free
@@ -336,7 +336,7 @@ class Bully:
         """Whether this node refuses a pre-vote because the current primary is still connected, and
         may only be busy. Without this rule, one node that has lost its own connection could force
         an election whenever the primary is briefly slow."""
-        if self.state is State.PRIMARY:
+        if self.state is ElectionState.PRIMARY:
             return not self._is_cut_off(now)
         if released >= self.epoch_number:
             return False
@@ -360,15 +360,19 @@ class Bully:
     # -- standing for election ---------------------------------------------------------------
 
     def _on_pre_vote_reply(self, sender: int, pre_vote: PreVoteReply, now: float) -> None:
-        is_pre_candidate = self.state is State.PRE_CANDIDATE and pre_vote.epoch_number == self._next
-        is_candidate = self.state is State.CANDIDATE and pre_vote.epoch_number == self.promised
+        is_pre_candidate = (
+            self.state is ElectionState.PRE_CANDIDATE and pre_vote.epoch_number == self._next
+        )
+        is_candidate = (
+            self.state is ElectionState.CANDIDATE and pre_vote.epoch_number == self.promised
+        )
         if is_pre_candidate and pre_vote.yes:
             self._count_vote(sender, Event.AGREED, now)
         elif is_pre_candidate or is_candidate:
             self._count_refusal(sender, now)
 
     def _on_vote(self, sender: int, vote: Vote, now: float) -> None:
-        if self.state is State.CANDIDATE and vote.epoch_number == self.promised:
+        if self.state is ElectionState.CANDIDATE and vote.epoch_number == self.promised:
             self._count_vote(sender, Event.WON, now)
 
     def _count_vote(self, sender: int, enough: Event, now: float) -> None:
@@ -385,7 +389,7 @@ class Bully:
             self._fire(Event.REFUSED, now)
 
     def _on_alive(self, sender: int, alive: Alive, now: float) -> None:
-        current = self._next if self.state is State.PRE_CANDIDATE else self.promised
+        current = self._next if self.state is ElectionState.PRE_CANDIDATE else self.promised
         if alive.epoch_number == current and not self._insists:
             self._fire(Event.OUTRANKED, now, alive.rank)
 
@@ -393,7 +397,7 @@ class Bully:
         self._known = max(self._known, stale.epoch_number)
         if stale.epoch_number > self.promised:
             self._fire(Event.OVERTAKEN, now)
-        elif self.state is State.CANDIDATE and stale.epoch_number == self.promised:
+        elif self.state is ElectionState.CANDIDATE and stale.epoch_number == self.promised:
             # The sender has voted for another node in the same epoch.
             self._count_refusal(sender, now)
 
@@ -404,7 +408,10 @@ class Bully:
         if epoch_number < self.promised:
             self._send(sender, StaleEpoch(self.promised))
             return
-        if self.state in (State.ELECTED, State.PRIMARY) and epoch_number == self.epoch_number:
+        if (
+            self.state in (ElectionState.ELECTED, ElectionState.PRIMARY)
+            and epoch_number == self.epoch_number
+        ):
             # Two primaries in one epoch are impossible, so ignore the message.
             return
         if epoch_number > self.promised:
@@ -413,7 +420,7 @@ class Bully:
             self.epoch_number = epoch_number
             self.primary = sender
             self._fire(Event.HEARD, now)
-        elif self.state is not State.FOLLOWING:
+        elif self.state is not ElectionState.FOLLOWING:
             self._fire(Event.HEARD, now)
         self._heard = now
         self._restart_election_timer(now)
@@ -426,7 +433,7 @@ class Bully:
     def log_received(self, sender: int, epoch_number: int, now: float) -> None:
         """Treat log records from the primary as a heartbeat, because real heartbeats can be delayed
         behind those records on the same connection."""
-        if self.state is not State.FOLLOWING or (sender, epoch_number) != (
+        if self.state is not ElectionState.FOLLOWING or (sender, epoch_number) != (
             self.primary,
             self.epoch_number,
         ):
@@ -440,24 +447,24 @@ class Bully:
 
     def log_acknowledged(self, sender: int, epoch_number: int, sent: float) -> None:
         """Renew the lease, because a secondary has acknowledged data sent at the time ``sent``."""
-        if self.state is State.PRIMARY and epoch_number == self.epoch_number:
+        if self.state is ElectionState.PRIMARY and epoch_number == self.epoch_number:
             self._lease.renew(sender, sent)
 
     def _on_heartbeat_reply(self, sender: int, reply: HeartbeatReply, now: float) -> None:
         if (
-            self.state not in (State.ELECTED, State.PRIMARY)
+            self.state not in (ElectionState.ELECTED, ElectionState.PRIMARY)
             or reply.epoch_number != self.epoch_number
         ):
             return
         self._lease.renew(sender, reply.sent)
-        if self.state is State.ELECTED:
+        if self.state is ElectionState.ELECTED:
             if self._positions.hear(sender, reply.position, self._position):
                 self._release(sender, now, Event.OUTDONE)
             else:
                 self._compare(now)
 
     def _on_step_down(self, sender: int, release: StepDown, now: float) -> None:
-        if self.state is State.PRIMARY and release.epoch_number == self.epoch_number:
+        if self.state is ElectionState.PRIMARY and release.epoch_number == self.epoch_number:
             # A secondary asks for an election.
             self._release(0, now, Event.FORCED)
         elif sender == self.primary and release.epoch_number == self.epoch_number:
@@ -488,7 +495,7 @@ class Bully:
         timing = self._timing
         deadline = max(self.lease(), self._won) + timing.suspicion
         is_connected = len(self.members & {self.me, *self.connected}) >= self.majority
-        if is_connected and self.state is State.PRIMARY:
+        if is_connected and self.state is ElectionState.PRIMARY:
             deadline += timing.silence - timing.election_timeout
         return now >= deadline
 
@@ -507,13 +514,13 @@ class Bully:
     def _others(self) -> list[int]:
         return sorted(self.members - {self.me})
 
-    def _send(self, to: int, message: Message) -> None:
+    def _send(self, to: int, message: PeerMessage) -> None:
         self._effects.append(Send(to, message))
 
-    def _send_to_members(self, message: Message) -> None:
+    def _send_to_members(self, message: PeerMessage) -> None:
         self._effects += [Send(node, message) for node in self._others()]
 
-    def _send_to_set(self, message: Message) -> None:
+    def _send_to_set(self, message: PeerMessage) -> None:
         """Send to all members and learners."""
         self._send_to_members(message)
         self._effects += [Send(node, message) for node in sorted(self.learners - self.members)]
@@ -529,13 +536,13 @@ class Bully:
         if (after := TRANSITIONS.get((before, event))) is None:
             return
         self.state = after
-        if after in (State.FOLLOWING, State.ELECTED):
+        if after in (ElectionState.FOLLOWING, ElectionState.ELECTED):
             self._insists = False
-        elif after is not State.PRIMARY:
+        elif after is not ElectionState.PRIMARY:
             self.primary = None
         place = len(self._effects)
         follow_on = self._enter(now, event)
-        epoch_number = self.promised if after is State.CANDIDATE else self.epoch_number
+        epoch_number = self.promised if after is ElectionState.CANDIDATE else self.epoch_number
         self._effects.insert(
             place, StateChanged(before, after, event, epoch_number, self.primary, other)
         )
@@ -548,23 +555,23 @@ class Bully:
         :return: the event that follows at once; None if there is none.
         """
         self.due = now + self._timing.election_timeout
-        if self.state is State.STARTING:
+        if self.state is ElectionState.STARTING:
             shortest, longest = _WAITS.get(event, (0.1, 1.0))
             wait = self._timing.election_timeout * self._rng.uniform(shortest, longest)
             # Without other members there is nothing to wait for.
             self.due = now if self.members == {self.me} else now + wait
-        elif self.state is State.PRE_CANDIDATE:
+        elif self.state is ElectionState.PRE_CANDIDATE:
             if not self._may_win():
                 return Event.REFUSED
             self._tally = Tally(self.me)
             self._send_to_members(PreVote(self._next, self.rank, self._insists, self._released))
             return Event.AGREED if self._is_elected() else None
-        elif self.state is State.CANDIDATE:
+        elif self.state is ElectionState.CANDIDATE:
             self._promise(self._next, self.me)
             self._tally = Tally(self.me)
             self._send_to_members(RequestVote(self.promised, self.rank, self._released))
             return Event.WON if self._is_elected() else None
-        elif self.state is State.ELECTED:
+        elif self.state is ElectionState.ELECTED:
             self.epoch_number = self.promised
             self.primary = self.me
             self._positions.begin()
@@ -573,12 +580,12 @@ class Bully:
             self.due = now + self._timing.compare
             self._send_to_set(Victory(self.epoch_number, now))
             return Event.COMPARED if not self.connected & self.members else None
-        elif self.state is State.PRIMARY:
+        elif self.state is ElectionState.PRIMARY:
             self.due = now
         return None
 
 
-_ALONE: Final = {State.PRE_CANDIDATE: Event.AGREED, State.CANDIDATE: Event.WON}
+_ALONE: Final = {ElectionState.PRE_CANDIDATE: Event.AGREED, ElectionState.CANDIDATE: Event.WON}
 """With NUN_ELECTION_QUORUM=none, a candidate that gets no responses wins anyway. This maps the
 candidate's state to the event that its timeout is then treated as."""
 

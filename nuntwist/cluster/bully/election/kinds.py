@@ -19,12 +19,18 @@ from zope.interface import implementer
 from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.bully.election.bully import HANDLERS, Bully
 from nuntwist.cluster.bully.election.messages import Rank
-from nuntwist.cluster.bully.election.states import Effect, Persist, Send, State, StateChanged
+from nuntwist.cluster.bully.election.states import (
+    Effect,
+    ElectionState,
+    Persist,
+    Send,
+    StateChanged,
+)
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.errors import NO_PRIMARY, CommandError
 from nuntwist.interfaces import IElection, IElectionEvents, IElectionKind, find_plugin
 
-_ROLES: Final = frozenset((State.PRIMARY, State.FOLLOWING))
+_ROLES: Final = frozenset((ElectionState.PRIMARY, ElectionState.FOLLOWING))
 
 
 @implementer(IElection, IElectionEvents)
@@ -157,7 +163,7 @@ class BullyElection:
         self._voter.lease = self.machine.lease()
         self._set_timer(self.machine.due)
         if self._confirming:
-            is_primary = self.machine.state is State.PRIMARY
+            is_primary = self.machine.state is ElectionState.PRIMARY
             self._respond(self.machine.confirmed() if is_primary else float("inf"), is_primary)
 
     def _execute(self, effect: Effect) -> bool:

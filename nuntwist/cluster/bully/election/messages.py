@@ -22,7 +22,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from nuntwist.base.log_entry import Position
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 
 
 class Rank(Struct, frozen=True, order=True, array_like=True):
@@ -40,7 +40,7 @@ class Rank(Struct, frozen=True, order=True, array_like=True):
     node: int
 
 
-class PreVote(Message):
+class PreVote(PeerMessage):
     """Asks whether the receiver would vote for the sender. It changes no state.
 
     :ivar epoch_number: the epoch in which the sender would be a candidate.
@@ -56,7 +56,7 @@ class PreVote(Message):
     released: int
 
 
-class PreVoteReply(Message):
+class PreVoteReply(PeerMessage):
     """The response to a ``PreVote``.
 
     :ivar yes: whether the sender would vote for the candidate. It is False if the sender still has
@@ -66,28 +66,28 @@ class PreVoteReply(Message):
     yes: bool
 
 
-class RequestVote(Message):
+class RequestVote(PeerMessage):
     """A candidate asks for votes. The fields are those of :class:`PreVote`."""
 
     rank: Rank
     released: int
 
 
-class Vote(Message):
+class Vote(PeerMessage):
     """Grants the sender's vote for an epoch. The sender has stored the vote on disk."""
 
 
-class Alive(Message):
+class Alive(PeerMessage):
     """Refuses a vote, because the sender has a higher rank and becomes a candidate itself."""
 
     rank: Rank
 
 
-class StaleEpoch(Message):
+class StaleEpoch(PeerMessage):
     """Rejects a message of an old epoch. ``epoch_number`` is the sender's highest epoch."""
 
 
-class Victory(Message):
+class Victory(PeerMessage):
     """The winner of an election announces that it is the new primary.
 
     :ivar sent: the send time, in seconds by the sender's monotonic clock. Replies echo it.
@@ -96,14 +96,14 @@ class Victory(Message):
     sent: float
 
 
-class Heartbeat(Message):
+class Heartbeat(PeerMessage):
     """The primary announces that it is alive. ``sent`` is the send time by its monotonic clock,
     which replies echo."""
 
     sent: float
 
 
-class HeartbeatReply(Message):
+class HeartbeatReply(PeerMessage):
     """:ivar sent: copied from the ``Victory`` or ``Heartbeat`` that this acknowledges.
     :ivar position: where the log of the sender ends.
     """
@@ -112,7 +112,7 @@ class HeartbeatReply(Message):
     position: Position
 
 
-class StepDown(Message):
+class StepDown(PeerMessage):
     """The primary announces that it steps down, or a secondary asks it to.
 
     :ivar successor: the id of the node that should be the next primary; 0 for any.

@@ -7,10 +7,10 @@ from enum import Enum
 from typing import Final
 
 from nuntwist.cluster.bully.election.messages import Rank
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 
 
-class State(Enum):
+class ElectionState(Enum):
     """The state of a node in the election."""
 
     STARTING = "there is no known primary"
@@ -40,10 +40,10 @@ class Event(Enum):
     FORCED = "an operator asks for an election"
 
 
-S = State
+S = ElectionState
 E = Event
 
-TRANSITIONS: Final[dict[tuple[State, Event], State]] = {
+TRANSITIONS: Final[dict[tuple[ElectionState, Event], ElectionState]] = {
     (S.STARTING, E.DUE): S.PRE_CANDIDATE,
     (S.STARTING, E.CALLED): S.PRE_CANDIDATE,
     (S.STARTING, E.FORCED): S.PRE_CANDIDATE,
@@ -88,7 +88,7 @@ class Send:
     """Send a message; it may be lost."""
 
     to: int
-    message: Message
+    message: PeerMessage
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +100,8 @@ class StateChanged:
     :ivar other: the rank of the node whose message caused the change; None if it is not known.
     """
 
-    before: State
-    after: State
+    before: ElectionState
+    after: ElectionState
     event: Event
     epoch_number: int
     primary: int | None

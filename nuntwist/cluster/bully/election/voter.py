@@ -13,7 +13,7 @@ from twisted.logger import Logger, LogLevel
 
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.membership.peers import BullyPeers
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.interfaces import IElection, IElectionEvents, IOplog
 
 TRANSITIONS: Final = 100
@@ -44,7 +44,7 @@ class Voter:
     """
 
     peers: BullyPeers
-    identity: Identity
+    identity: NodeIdentity
     oplog: IOplog
     rng: random.Random
     started: int

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from twisted.logger import Logger
 
 from nuntwist.base.log_entry import Position
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.replica import Replica
 
 
@@ -38,7 +38,7 @@ class LogIntegrity:
 
     _logger = Logger()
 
-    def __init__(self, identity: Identity, replica: Replica, save: Callable[..., None]) -> None:
+    def __init__(self, identity: NodeIdentity, replica: Replica, save: Callable[..., None]) -> None:
         self._identity = identity
         self._replica = replica
         self._save = save

@@ -35,7 +35,7 @@ from typing import Annotated, Final
 from msgspec import Meta, MsgspecError, Struct, json
 
 from nuntwist.base.log_entry import Position
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 
 MAX_MEMBERS: Final = 32
 """The maximum number of members in a replica set."""
@@ -44,7 +44,7 @@ _Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{16}\Z")]
 _Address = Annotated[str, Meta(pattern=r"\A[!-~]{1,255}\Z")]
 
 
-class Hello(Message):
+class Hello(PeerMessage):
     """Announces a node's replica set, role and log position to another node.
 
     :ivar epoch_number: the epoch in which the sender is primary or secondary; 0 for none.
@@ -79,13 +79,13 @@ class Hello(Message):
     rule_settings: tuple[str, ...] = ()
 
 
-class JoinRequest(Message):
+class JoinRequest(PeerMessage):
     """The sender asks to become a member of the replica set with this id."""
 
     set_id: int
 
 
-class MemberList(Message):
+class MemberList(PeerMessage):
     """The response to a ``JoinRequest``: the current members of the replica set.
 
     :ivar members: an encoded :class:`nuntwist.cluster.bully.membership.members.Membership`.
@@ -94,18 +94,18 @@ class MemberList(Message):
     members: bytes
 
 
-class LogRecovered(Message):
+class LogRecovered(PeerMessage):
     """The primary tells a member that had lost log entries that it has all of them again."""
 
 
-class LogShortened(Message):
+class LogShortened(PeerMessage):
     """Tells a member that it has lost log entries: it once acknowledged the log up to ``position``,
     but its log now ends earlier."""
 
     position: Position
 
 
-class Invitation(Message):
+class Invitation(PeerMessage):
     """The primary asks a node to join the replica set with this id, on behalf of an operator."""
 
     set_id: int

@@ -8,7 +8,7 @@ from collections.abc import Callable, Set
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.replication.sender import Progress
-from nuntwist.cluster.peers.table import Peers, SetOptions
+from nuntwist.cluster.peers.table import Peers, ReplicaSetOptions
 
 
 class BullyPeers(Peers):
@@ -24,7 +24,7 @@ class BullyPeers(Peers):
     def __init__(
         self,
         me: int,
-        options: SetOptions,
+        options: ReplicaSetOptions,
         clock: IClock,
         membership: Membership,
         on_in_sync: Callable[[], None],

@@ -15,14 +15,14 @@ from __future__ import annotations
 from typing import Final
 
 from nuntwist.base.log_entry import Epoch, Position
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 
 MAX_EPOCHS: Final = 64
 """The maximum number of epochs in a ``LogSummary``. Each start and each election begins an epoch. A
 secondary whose log diverges from the primary's before these epochs needs a full sync."""
 
 
-class LogSummary(Message):
+class LogSummary(PeerMessage):
     """A secondary describes its log, so that the primary can find where the two logs diverge.
 
     :ivar position: where the secondary's log ends.
@@ -33,7 +33,7 @@ class LogSummary(Message):
     epochs: tuple[tuple[Epoch, int], ...]
 
 
-class Truncate(Message):
+class Truncate(PeerMessage):
     """The primary tells a secondary to remove the log entries that the primary does not have.
 
     :ivar index: the index of the last log entry that the secondary keeps.
@@ -42,7 +42,7 @@ class Truncate(Message):
     index: int
 
 
-class Append(Message):
+class Append(PeerMessage):
     """:ivar before: the position of the entry that precedes the first record.
     :ivar committed: the commit index.
     :ivar data: whole records in the format of the log file; empty if only the commit index is new.
@@ -53,7 +53,7 @@ class Append(Message):
     data: bytes
 
 
-class AppendReply(Message):
+class AppendReply(PeerMessage):
     """:ivar index: the last log index of the secondary's log.
     :ivar durable: the last log index that the secondary knows to be on its disk.
     """

@@ -19,7 +19,7 @@ from nuntwist.cluster.bully.replication.messages import Append, Truncate
 from nuntwist.cluster.bully.replication.receiver import LogReceiver
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.replica import Replica
 from nuntwist.errors import CorruptData, NeedsFullSync, StorageUnavailable
 
@@ -109,7 +109,7 @@ class Secondary:
         self._pause(0.0)
         self._voter.updated()
 
-    def _received(self, node: int, message: Message) -> None:
+    def _received(self, node: int, message: PeerMessage) -> None:
         if (node, message.epoch_number) != (self._peers.primary, self._peers.number):
             return
         if (events := self._voter.events) is not None:

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.log_entry import ADMIN_ID, CHECK_STATE
 from nuntwist.cluster.bully.membership.peers import BullyPeers
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.replica import Replica
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.view import checksum_steps
@@ -25,7 +25,7 @@ from nuntwist.database.view import checksum_steps
 _logger = Logger()
 
 
-class StateChecksum(Message):
+class StateChecksum(PeerMessage):
     """A secondary reports the checksum of its state at a CHECK_STATE entry.
 
     :ivar number: the number of the primary's epoch.

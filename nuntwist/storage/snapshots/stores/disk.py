@@ -26,12 +26,12 @@ from nuntwist import __version__
 from nuntwist.base.log_entry import ADMIN_ID, LogEntry
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
-from nuntwist.storage.backups.format import DatabaseHead, Head, Reader, Writer
-from nuntwist.storage.files import Files, Handle, InThread, WriteBack, pieces_of, write_all
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
+from nuntwist.storage.data_directory import Files, Handle, InThread, WriteBack, pieces_of, write_all
 from nuntwist.storage.snapshots.stores.manifest import (
     MANIFEST,
     WRITTEN,
-    Part,
+    PartitionFile,
     Parts,
     Snapshot,
     decode,
@@ -113,7 +113,7 @@ class DiskStorage:
             for number, snapshot in sorted(self.snapshots.items()):
                 database(snapshot.header)
                 for part in filter(None, snapshot.parts):
-                    self._load(part, Reader(part.name, number, stamps), entries)
+                    self._load(part, ArchiveReader(part.name, number, stamps), entries)
         except CorruptData:
             return fail()
         except OSError as error:
@@ -121,7 +121,10 @@ class DiskStorage:
         return succeed(None)
 
     def _load(
-        self, part: Part, reader: Reader, entries: Callable[[Sequence[LogEntry]], None]
+        self,
+        part: PartitionFile,
+        reader: ArchiveReader,
+        entries: Callable[[Sequence[LogEntry]], None],
     ) -> None:
         try:
             for data in pieces_of(self.files, part.name, 0):
@@ -255,7 +258,7 @@ class _DiskWriter:
         self._name = name
         self._new = new
         self._before = storage.snapshots.get(new.header.database_id)
-        self._written: dict[int, tuple[Handle, Writer, WriteBack]] = {}
+        self._written: dict[int, tuple[Handle, ArchiveWriter, WriteBack]] = {}
         self._failed: StorageUnavailable | None = None
 
     def write(self, partition: int, entries: Sequence[LogEntry]) -> None:
@@ -275,11 +278,11 @@ class _DiskWriter:
 
     def _create(self, partition: int) -> None:
         file = self._storage.files.create(self._file_name(partition))
-        writer = Writer()
+        writer = ArchiveWriter()
         self._written[partition] = file, writer, WriteBack(self._storage.in_thread)
         header = self._new.header
         database = DatabaseHead(header.name, header.strategy)
-        head = Head("", header.index, f"nuntwist {__version__}", (database,))
+        head = ArchiveHead("", header.index, f"nuntwist {__version__}", (database,))
         write_all(file, writer.begin(head) + writer.database(database))
 
     def commit(self) -> Deferred[None]:
@@ -301,7 +304,7 @@ class _DiskWriter:
         parts = list(self._new.parts)
         for partition, (file, writer, _) in self._written.items():
             _finish(file, writer.end())
-            parts[partition] = Part(self._file_name(partition), writer.checksum)
+            parts[partition] = PartitionFile(self._file_name(partition), writer.checksum)
         self._new = Snapshot(self._new.header, tuple(parts))
         _finish(files.create(self._name + ".new"), encode([self._new]))
         files.sync_names()

@@ -11,13 +11,13 @@ from typing import Final
 from nuntwist.base.log_entry import ADMIN_ID, DATABASE, DROP_DATABASE, KIND, NAME_DATABASE, VALUE
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups.format import Reader
-from nuntwist.storage.files import Files, pieces_of
+from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.storage.data_directory import Files, pieces_of
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 from nuntwist.storage.oplog.segment import read_base, segments_in
 from nuntwist.storage.snapshots.stores.manifest import (
     MANIFEST,
-    Part,
+    PartitionFile,
     Snapshot,
     decode,
     encode,
@@ -57,14 +57,14 @@ def _reading(path: str) -> Iterator[None]:
         raise CorruptData(path, 0, f"it cannot be read ({error.strerror})") from None
 
 
-def damage_of_part(part: Part, path: str, pieces: Iterable[bytes]) -> CorruptData | None:
+def damage_of_part(part: PartitionFile, path: str, pieces: Iterable[bytes]) -> CorruptData | None:
     """Verify the checksums of a partition, and return its damage, if any.
 
     :param path: the name of the file or object, for the error.
     :param pieces: its content.
     :raise OSError: if it cannot be read for a reason other than damage.
     """
-    reader = Reader(path)
+    reader = ArchiveReader(path)
     try:
         with _reading(path):
             for piece in pieces:

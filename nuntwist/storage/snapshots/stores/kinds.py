@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IStorage, IStorageKind, find_plugin
-from nuntwist.storage.files import Files, InThread
+from nuntwist.storage.data_directory import Files, InThread
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 
 if TYPE_CHECKING:

@@ -44,7 +44,7 @@ def manifest_name(database_id: int) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class PartitionFile:
     """One partition file of a snapshot.
 
     :ivar name: the name of the file.
@@ -55,7 +55,7 @@ class Part:
     checksum: int
 
 
-Parts = tuple[Part | None, ...]
+Parts = tuple[PartitionFile | None, ...]
 """The partitions of a snapshot, in order; None for one without entries."""
 
 
@@ -135,7 +135,7 @@ def decode(data: bytes, name: str) -> list[Snapshot]:
 
 def _snapshot(fields: dict[str, Any]) -> Snapshot:
     parts = tuple(
-        part and Part(part["name"], _number(part["checksum"])) for part in fields["parts"]
+        part and PartitionFile(part["name"], _number(part["checksum"])) for part in fields["parts"]
     )
     listed: list[Any] | None = fields.get("databases")
     header = SnapshotHeader(

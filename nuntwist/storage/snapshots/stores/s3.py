@@ -32,13 +32,13 @@ from twisted.logger import Logger
 
 from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.storage.backups.format import Reader
-from nuntwist.storage.files import Files, replace_durably
+from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.storage.data_directory import Files, replace_durably
 from nuntwist.storage.snapshots.stores.manifest import (
     KNOWN,
     NEWER,
     WRITTEN,
-    Part,
+    PartitionFile,
     Snapshot,
     decode,
     encode,
@@ -365,12 +365,12 @@ class BucketCopy:
             return
         snapshots = _without(decode(found[0], source.uri(MANIFEST)), self.skipped)
 
-        def download(part: Part) -> None:
+        def download(part: PartitionFile) -> None:
             uri = source.uri(part.name)
             fetched = source.get(part.name)
             if fetched is None:
                 raise CorruptData(uri, 0, "the manifest names it, but there is no such object")
-            reader = Reader(uri)
+            reader = ArchiveReader(uri)
             for _ in reader.blocks(fetched[0]):
                 pass
             reader.finish(part.checksum)

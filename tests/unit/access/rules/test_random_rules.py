@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.sessions.guards import Guard
+from nuntwist.sessions.watch_guards import Guard
 from nuntwist.testing import PageConnection
 from tests.support.memory_nodes.rules import Site, token_of
 from tests.support.models.rules import Reference, Table, User

@@ -21,7 +21,7 @@ from nuntwist.errors import DENIED, NO_DATABASE, CommandError
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.parser import parse
 from nuntwist.sessions.audit import Audit
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import (
     EPOCH_2026,

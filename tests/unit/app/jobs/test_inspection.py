@@ -12,7 +12,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.app import App, JobDatabase, Refused
 from nuntwist.app.jobs.inspection import Mismatch, find_mismatches
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start
 from tests.support.memory_nodes.restarts import killed

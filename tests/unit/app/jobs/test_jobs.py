@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from nuntwist import client, testing
 from nuntwist.app import App, Context, JobDatabase, Refused
 from nuntwist.server.node import Node
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes import jobs
 from tests.support.memory_nodes.backups import backup, restore

@@ -13,7 +13,7 @@ from nuntwist.app import App, Context, JobDatabase
 from nuntwist.app.execution.queue import JobQueue, QueuedJob
 from nuntwist.app.jobs.cron import Cron
 from nuntwist.app.jobs.records import storage_key
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states
 from tests.support.memory_nodes.restarts import killed

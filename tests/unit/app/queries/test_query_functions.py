@@ -12,7 +12,7 @@ from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.limits import Limits
 from nuntwist.base.time_limit import Interrupted
 from nuntwist.database.queries.field_index import FieldIndex
-from nuntwist.sessions.changes.query_results import MAX_GROUPS
+from nuntwist.sessions.query_results import MAX_GROUPS
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
 from tests.support.memory_nodes.busy_node import BusyClock, call, send
 from tests.support.memory_nodes.rules import Site

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from tests.simulation.node import SimulatedNode
 from tests.support.memory_sets.quiet_set import QuietSet
 

@@ -6,7 +6,7 @@ import errno
 
 import pytest
 
-from nuntwist.cluster.bully.election.states import State
+from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.bully.membership.members import Invitation
 from nuntwist.cluster.bully.replication.messages import Truncate
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
@@ -139,13 +139,13 @@ def test_a_primary_that_is_cut_off_stops_serving_before_another_serves(three: Me
     assert seen[0] == (1,)
     assert () in seen
     assert seen[-1] in ((2,), (3,))
-    assert three.members[1].voter.election.machine.state is not State.PRIMARY
+    assert three.members[1].voter.election.machine.state is not ElectionState.PRIMARY
     # After reconnecting, the old primary follows the new one. It has no divergent entries.
     three.cut.clear()
     for other in (2, 3):
         three.connect(1, other)
     three.run(2.0)
-    assert three.members[1].voter.election.machine.state is State.FOLLOWING
+    assert three.members[1].voter.election.machine.state is ElectionState.FOLLOWING
     assert three.nodes[1].oplog.last == three.nodes[2].oplog.last
 
 
@@ -180,12 +180,12 @@ def test_a_node_that_cannot_persist_an_epoch_withdraws_from_elections(three: Mem
     assert three.members[2].peers.failed == "Input/output error"
     assert three.nodes[2].node.info.role == "StartingUp"
     # Without node 2, node 3 has no majority until it reaches node 1.
-    assert three.members[3].voter.election.machine.state is not State.PRIMARY
+    assert three.members[3].voter.election.machine.state is not ElectionState.PRIMARY
     three.cut.clear()
     three.connect(1, 3)
     three.run(3.0)
     assert three.primary() in (1, 3)
-    assert three.members[2].voter.election.machine.state is not State.PRIMARY
+    assert three.members[2].voter.election.machine.state is not ElectionState.PRIMARY
 
 
 def test_a_winner_that_cannot_log_its_first_entry_does_not_serve_as_primary(
@@ -240,8 +240,8 @@ def test_a_removed_member_no_longer_counts_in_elections(three: MemorySet) -> Non
     three.kill(1)
     three.run(5.0)
     # One of two members is not a majority, and the removed node has no vote.
-    assert three.members[2].voter.election.machine.state is not State.PRIMARY
-    assert three.members[3].voter.election.machine.state is State.STARTING
+    assert three.members[2].voter.election.machine.state is not ElectionState.PRIMARY
+    assert three.members[3].voter.election.machine.state is ElectionState.STARTING
 
 
 def test_join_succeeds_although_the_first_invitation_is_lost(three: MemorySet) -> None:

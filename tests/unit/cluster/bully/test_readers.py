@@ -11,10 +11,10 @@ import random
 import pytest
 
 from nuntwist.base.log_entry import Epoch
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ConfigError, StartError
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from tests.support.memory_sets.members import members_of
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -110,11 +110,11 @@ def test_a_reader_cannot_be_joined_and_holds_no_election(nodes: MemorySet) -> No
 def test_a_data_directory_cannot_change_between_member_and_reader(first: bool, says: str) -> None:
     files = MemoryFiles()
     for _ in range(2):
-        identity = Identity(files, random.Random(1))
+        identity = NodeIdentity(files, random.Random(1))
         identity.record_role(first)
         identity.raise_epoch(Epoch(1, 1))
     with pytest.raises(StartError, match=says):
-        Identity(files, random.Random(1)).record_role(not first)
+        NodeIdentity(files, random.Random(1)).record_role(not first)
 
 
 def test_the_reader_role_is_refused_without_a_replica_set() -> None:

@@ -10,11 +10,11 @@ import pytest
 from twisted.internet.defer import execute
 from twisted.logger import capturedLogs
 
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode, address_of
@@ -37,7 +37,7 @@ def test_a_node_alone_does_not_start_if_it_cannot_persist_its_epoch() -> None:
     node, files, rng = MemoryNode(in_set=True), MemoryFiles(), random.Random(1)
     world = World(rng, lambda address: None, "", bytes, execute)
     replicas = BullyReplicas(
-        NodeConfig(), node.node, Identity(files, rng), files, node.clock, world
+        NodeConfig(), node.node, NodeIdentity(files, rng), files, node.clock, world
     )
     files.failing["sync"] = errno.EIO
     with pytest.raises(StartError, match=r"^The epoch cannot be stored: Input/output error\.$"):
@@ -60,7 +60,7 @@ def test_writes_that_wait_for_a_flush_are_committed_before_the_node_stops() -> N
 def _give_data(node: SimulatedNode) -> None:
     alone = MemoryNode(FileOplog(node.disk, 1))
     alone.admin("create-db d t", "use-db d t", "set k kept")
-    Identity(node.identity_files, random.Random(1)).raise_epoch(alone.oplog.last.epoch)
+    NodeIdentity(node.identity_files, random.Random(1)).raise_epoch(alone.oplog.last.epoch)
 
 
 def test_a_node_keeps_its_data_if_an_empty_node_is_named_as_the_only_primary() -> None:

@@ -23,8 +23,8 @@ from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.server.logger import AuditFile
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Session
-from nuntwist.storage.backups.format import Reader
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import killed, snapshot, start, state
@@ -291,7 +291,10 @@ def test_a_backup_omits_forwarding_sessions_and_a_restore_keeps_the_current_ones
     while (piece := admin.ask(f"backup-read {number}")).startswith("backup-data"):
         data += binascii.a2b_base64(piece.split()[1])
     assert b"$$session" not in b"".join(
-        op[KEY] for block in Reader("backup").feed(data) if isinstance(block, list) for op in block
+        op[KEY]
+        for block in ArchiveReader("backup").feed(data)
+        if isinstance(block, list)
+        for op in block
     )
     number = admin.ask("restore-begin force $admin|d").split()[1]
     admin.send(f"restore-write {number} {binascii.b2a_base64(data, newline=False).decode()}")

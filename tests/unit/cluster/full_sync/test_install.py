@@ -14,7 +14,7 @@ from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.files import Stopped
+from nuntwist.storage.data_directory import Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.storage.snapshots.schedule import RETRY_SECONDS

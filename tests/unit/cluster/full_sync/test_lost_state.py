@@ -8,10 +8,10 @@ import pytest
 from twisted.internet.defer import execute
 
 from nuntwist.cluster.full_sync.state_file import NAME
-from nuntwist.cluster.hard_state import Identity
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.quiet_set import QuietSet
 
@@ -66,7 +66,7 @@ def test_a_member_that_lost_its_log_creates_no_replica_set_while_the_others_are_
 
 def test_a_member_that_lost_its_log_does_not_serve_if_it_is_started_alone() -> None:
     empty = MemoryNode(in_set=True)
-    identity = Identity(MemoryFiles(), random.Random(1))
+    identity = NodeIdentity(MemoryFiles(), random.Random(1))
     identity.save(formed=7)
     world = World(random.Random(1), lambda address: None, "", bytes, execute)
     BullyReplicas(NodeConfig(), empty.node, identity, MemoryFiles(), empty.clock, world).start()

@@ -15,7 +15,7 @@ from nuntwist.cluster.full_sync.sender import TIMEOUT
 from nuntwist.cluster.full_sync.state_file import NAME, StateLoader
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups.format import DatabaseHead, Head, Writer
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveWriter, DatabaseHead
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.memory_sets.full_sync_pair import (
     NUMBER,
@@ -271,7 +271,9 @@ def test_a_state_with_other_databases_than_announced_is_refused() -> None:
     position = Position(Epoch(1, 1), 5)
     staged = StateLoader(SyncBegin(NUMBER, position, 0, ((0, 1), (3, 4))), Catalogue())
     with pytest.raises(CorruptData, match="databases do not match"):
-        staged.feed(Writer().begin(Head("", 5, "", (DatabaseHead(b"$admin", b"newer"),))))
+        staged.feed(
+            ArchiveWriter().begin(ArchiveHead("", 5, "", (DatabaseHead(b"$admin", b"newer"),)))
+        )
 
 
 # -- full disks and trimmed logs -------------------------------------------------------------------

@@ -25,7 +25,7 @@ from nuntwist.cluster.peers.connection_manager import MAX_HANDSHAKES, Connection
 from nuntwist.cluster.peers.frames import Idle, encode
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
 from nuntwist.cluster.peers.table import ConnectionTable
-from nuntwist.net.connection_slots import Rank
+from nuntwist.net.connection_slots import SlotPriority
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import Connection, MemoryNode
 
@@ -131,9 +131,11 @@ def log_lines(events: list[LogEvent]) -> list[str]:
     return [f"{event['why']}{event['more']}" for event in events if "more" in event]
 
 
-@pytest.mark.parametrize(("key", "rank"), [(KEY, Rank.PROTECTED), (b"x" * 32, Rank.NO_LOGIN)])
+@pytest.mark.parametrize(
+    ("key", "rank"), [(KEY, SlotPriority.PROTECTED), (b"x" * 32, SlotPriority.NO_LOGIN)]
+)
 def test_a_connection_is_protected_from_eviction_only_after_a_valid_handshake(
-    port: Port, key: bytes, rank: Rank
+    port: Port, key: bytes, rank: SlotPriority
 ) -> None:
     caller = port.connect()
     slot = port.node.policy.connections.add("10.0.0.1")

@@ -16,7 +16,7 @@ from nuntwist.cluster.peers.connection import (
     HANDSHAKE_SILENCE_BEATS,
     PeerProtocol,
 )
-from nuntwist.cluster.peers.frames import Message, encode
+from nuntwist.cluster.peers.frames import PeerMessage, encode
 from nuntwist.cluster.peers.handshake import (
     LONGEST,
     Handshake,
@@ -33,7 +33,7 @@ class Seen:
 
     def __init__(self) -> None:
         self.peers: list[Peer | None] = []
-        self.messages: list[Message] = []
+        self.messages: list[PeerMessage] = []
         self.why: list[str | None] = []
         self.gone = 0
 
@@ -43,7 +43,7 @@ class Seen:
     def connected(self, connection: PeerProtocol) -> None:
         self.peers.append(connection.peer)
 
-    def received(self, connection: PeerProtocol, message: Message) -> None:
+    def received(self, connection: PeerProtocol, message: PeerMessage) -> None:
         self.messages.append(message)
 
     def disconnected(self, connection: PeerProtocol) -> None:

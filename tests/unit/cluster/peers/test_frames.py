@@ -17,7 +17,7 @@ from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.messages import Vote
 from nuntwist.cluster.bully.replication.messages import Append
 from nuntwist.cluster.peers import frames
-from nuntwist.cluster.peers.frames import FrameError, FrameReader, Message, encode
+from nuntwist.cluster.peers.frames import FrameError, FrameReader, PeerMessage, encode
 from nuntwist.server import replicas
 
 assert replicas, "it imports all that nodes send each other"
@@ -49,11 +49,11 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     return st.builds(hint, **{name: values_of(its) for name, its in get_type_hints(hint).items()})
 
 
-MESSAGES: st.SearchStrategy[Message] = st.one_of(map(values_of, Message.__subclasses__()))
+MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(map(values_of, PeerMessage.__subclasses__()))
 POSITION = Position(Epoch(1, 1), 1)
 
 
-def fed(data: bytes, size: int, limit: int = frames.LARGEST) -> list[Message]:
+def fed(data: bytes, size: int, limit: int = frames.LARGEST) -> list[PeerMessage]:
     """Feed the data to a reader in chunks of ``size`` bytes, and return the decoded messages."""
     reader = FrameReader(limit)
     return [
@@ -69,7 +69,7 @@ def framed(body: bytes) -> bytes:
 
 @given(st.lists(MESSAGES, max_size=6), st.integers(1, 40))
 def test_messages_survive_a_round_trip_however_the_bytes_are_split(
-    messages: list[Message], size: int
+    messages: list[PeerMessage], size: int
 ) -> None:
     data = b"".join(map(encode, messages))
     assert fed(data, size) == messages
@@ -77,7 +77,9 @@ def test_messages_survive_a_round_trip_however_the_bytes_are_split(
 
 
 @given(MESSAGES, st.data())
-def test_a_damaged_frame_never_decodes_to_a_message(message: Message, data: st.DataObject) -> None:
+def test_a_damaged_frame_never_decodes_to_a_message(
+    message: PeerMessage, data: st.DataObject
+) -> None:
     frame = bytearray(encode(message))
     place = data.draw(st.integers(0, len(frame) - 1))
     frame[place] ^= data.draw(st.integers(1, 255))

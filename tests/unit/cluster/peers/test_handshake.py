@@ -9,13 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.cluster.peers.handshake import (
-    LONGEST,
-    Handshake,
-    Peer,
-    Stage,
-    peer_key,
-)
+from nuntwist.cluster.peers.handshake import LONGEST, Handshake, HandshakeStage, Peer, peer_key
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
 A, B = Peer(0xA, "a:3014"), Peer(0xB, "b:3014")
@@ -37,7 +31,7 @@ def talk(connecting: Handshake, accepting: Handshake) -> list[bytes]:
         assert line.count(b"\n") == 1
         output.append(line)
         to = sides[(len(output) + 1) % 2]
-        if to.stage in (Stage.WELCOME, Stage.REFUSED):
+        if to.stage in (HandshakeStage.WELCOME, HandshakeStage.REFUSED):
             break
         line = to.receive(line[:-1])
     return output
@@ -48,8 +42,8 @@ def test_two_nodes_with_the_same_secret_complete_the_handshake() -> None:
     output = talk(connecting, accepting)
     words = [line.split()[0] for line in output]
     assert words == [b"peer", b"peer", b"prove", b"proof", b"welcome"]
-    assert (connecting.stage, connecting.peer) == (Stage.WELCOME, Peer(0xB, "b:3014"))
-    assert (accepting.stage, accepting.peer) == (Stage.WELCOME, Peer(0xA, "a:3014"))
+    assert (connecting.stage, connecting.peer) == (HandshakeStage.WELCOME, Peer(0xB, "b:3014"))
+    assert (accepting.stage, accepting.peer) == (HandshakeStage.WELCOME, Peer(0xA, "a:3014"))
     assert connecting.refusal is accepting.refusal is None
 
 
@@ -105,7 +99,7 @@ def test_another_protocol_version_is_refused_with_the_supported_version(rest: by
     """The rest of the line does not matter, because another version may use another format."""
     for side in pair():
         assert side.receive(b"peer 1" + rest) == b"refused version 5 is spoken here, not 1\n"
-        assert side.stage is Stage.REFUSED
+        assert side.stage is HandshakeStage.REFUSED
 
 
 @pytest.mark.parametrize("more", [b" ", b" x", b"0", b" %064x" % 0])
@@ -229,13 +223,13 @@ def test_any_change_to_any_line_fails_the_handshake(place: int, data: st.DataObj
         sides[number % 2].receive(one[:-1])
     to = sides[place % 2]
     response = to.receive(bytes(spoiled))
-    if place == 0 and to.stage is Stage.GREETED:
+    if place == 0 and to.stage is HandshakeStage.GREETED:
         # A changed node id or nonce is detected only when the first proof is checked.
         response = accepting.receive(connecting.receive(response[:-1])[:-1])
-    elif place == 1 and to.stage is Stage.GREETED:
+    elif place == 1 and to.stage is HandshakeStage.GREETED:
         response = accepting.receive(response[:-1])
         to = accepting
-    assert to.stage is Stage.REFUSED
+    assert to.stage is HandshakeStage.REFUSED
     assert response == b"" or response.startswith(b"refused ")
     assert to.peer is None
 
@@ -245,7 +239,7 @@ def test_random_bytes_are_refused(line: bytes) -> None:
     connecting, accepting = pair()
     for side in (connecting, accepting):
         response = side.receive(line)
-        assert side.stage is Stage.REFUSED
+        assert side.stage is HandshakeStage.REFUSED
         assert response == b"" or response.endswith(b"\n")
         assert len(response) < LONGEST
 

@@ -13,9 +13,9 @@ import pytest
 from msgspec import Raw
 
 from nuntwist.base.addresses import worker_address
-from nuntwist.client.connection import Settings
-from nuntwist.client.requests import Kind
-from nuntwist.client.requests import Request as Call
+from nuntwist.client.connection import ConnectionSettings
+from nuntwist.client.requests import PendingRequest as Call
+from nuntwist.client.requests import RequestKind
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.commit.journal import Staleness
 from nuntwist.testing import PASSWORD, USER
@@ -258,11 +258,11 @@ def test_a_reader_that_lacks_the_last_write_stays_current_through_a_short_outage
 
 def test_a_client_gets_its_ephemeral_key_back_after_its_reader_was_without_a_primary() -> None:
     nodes = formed(2, 1)
-    settings = Settings(url_of(3), "d", token="t", logs=False)
+    settings = ConnectionSettings(url_of(3), "d", token="t", logs=False)
     page = PlainHost(nodes.network, 100, Process(nodes.clock), random.Random(1), settings).core
     page.start()
     params = {"key": "here", "value": Raw(b"1"), "ephemeral": True}
-    page.submit(Call("set", params, Kind.WRITE, lambda _: None))
+    page.submit(Call("set", params, RequestKind.WRITE, lambda _: None))
 
     def is_present() -> bool:
         return "value 1" in nodes.ask(1, "use-db d t", "get here")[-1]

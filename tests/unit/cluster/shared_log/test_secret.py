@@ -9,7 +9,7 @@ import pytest
 from msgspec import msgpack, structs
 
 from nuntwist.cluster.shared_log import appender, member
-from nuntwist.cluster.shared_log.entries import Entry, decode, encode
+from nuntwist.cluster.shared_log.entries import EngineEntry, decode, encode
 from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import ConfigError
@@ -41,7 +41,7 @@ def start(nodes: EngineSet, place: int, secret: str, previous: str = "") -> list
 
 def assert_refused(nodes: EngineSet, place: int, expelled: list[str]) -> None:
     def epochs() -> set[int | None]:
-        entries = [decode(data, Entry) for data in nodes.entries.entries.values()]
+        entries = [decode(data, EngineEntry) for data in nodes.entries.entries.values()]
         return {entry and entry.epoch for entry in entries}
 
     node = nodes.nodes[place]
@@ -135,7 +135,7 @@ def test_the_secret_is_changed_by_naming_the_previous_one() -> None:
 
 
 def test_a_log_without_verifiers_is_adopted_and_protected_from_then_on() -> None:
-    def without_verifier(entry: Entry) -> bytes:
+    def without_verifier(entry: EngineEntry) -> bytes:
         fields = structs.astuple(entry)[:9]
         return encode(msgpack.decode(msgpack.encode(fields)))
 
@@ -161,7 +161,7 @@ def test_the_verifier_is_derived_with_scrypt_and_salted_with_the_replica_set_id(
 
 
 def test_every_entry_has_the_verifier() -> None:
-    entries = [decode(data, Entry) for data in with_data().entries.entries.values()]
+    entries = [decode(data, EngineEntry) for data in with_data().entries.entries.values()]
     assert {len(entry.verifier) if entry else None for entry in entries} == {8}
 
 

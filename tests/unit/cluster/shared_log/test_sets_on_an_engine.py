@@ -11,7 +11,7 @@ import pytest
 
 from nuntwist.base.log_entry import INDEX
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
-from nuntwist.cluster.shared_log.entries import PIECE, Entry, decode
+from nuntwist.cluster.shared_log.entries import PIECE, EngineEntry, decode
 from nuntwist.errors import StartError
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import PASSWORD, USER
@@ -156,7 +156,7 @@ def test_a_new_primary_does_not_append_again_what_waited_for_its_disk(
     nodes.start(1)
     nodes.until(nodes.is_formed)
     nodes.run(1.0)
-    entries = [decode(data, Entry) for data in nodes.entries.entries.values()]
+    entries = [decode(data, EngineEntry) for data in nodes.entries.entries.values()]
     records = split(b"".join(entry.data for entry in entries if entry), "the engine")
     indexes = [op[INDEX] for record in records for op in record.entries]
     assert indexes == list(range(1, node.oplog.last.index + 1))

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from nuntwist.net.http import accounts_proxy as proxy
-from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import Connection, MemoryNode

@@ -19,7 +19,7 @@ from nuntwist.net.http.monitoring import (
     worker_metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode

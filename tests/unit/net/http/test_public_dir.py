@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.http.files import gzip_cache
+from nuntwist.net.http import gzip_cache
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.fuzz.target import nothing_fails
 

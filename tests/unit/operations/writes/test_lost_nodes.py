@@ -9,8 +9,8 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.database.database import LIFETIME_PREFIX
+from nuntwist.operations.key_expiry import AT_ONCE
 from nuntwist.operations.presence import NODE_SECONDS
-from nuntwist.operations.writes.expiry import AT_ONCE
 from tests.support.memory_nodes.remote_owners import OTHER_NODE, RemoteOwners
 
 GRACE = int(Limits().presence_grace + NODE_SECONDS)

@@ -5,20 +5,26 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.call import INVALID, Needs, Operation
-from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Command, Kind, help_line
+from nuntwist.protocol.calls.call import INVALID, DeclaredOperation, Needs
+from nuntwist.protocol.classic.commands import (
+    BY_WORD,
+    TABLE,
+    ArgumentKind,
+    ClassicCommand,
+    help_line,
+)
 from nuntwist.testing import MemoryNode
 
 each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
 
 
 @pytest.fixture(scope="module")
-def operations() -> dict[str, Operation]:
+def operations() -> dict[str, DeclaredOperation]:
     return MemoryNode().node.registry.operations
 
 
 def test_every_row_has_an_operation_and_every_operation_a_row(
-    operations: dict[str, Operation],
+    operations: dict[str, DeclaredOperation],
 ) -> None:
     of_json = {"login", "query", "watch_json", "remove_matching", "transaction", "publish"}
     of_json |= {"link_frame"}
@@ -37,21 +43,23 @@ def test_no_command_word_or_alias_is_used_twice() -> None:
 
 
 @each_command
-def test_optional_arguments_follow_required_ones_and_rest_comes_last(command: Command) -> None:
+def test_optional_arguments_follow_required_ones_and_rest_comes_last(
+    command: ClassicCommand,
+) -> None:
     optional = [argument.default is not None for argument in command.arguments]
     assert optional == sorted(optional)
-    assert all(argument.kind is not Kind.REST for argument in command.arguments[:-1])
+    assert all(argument.kind is not ArgumentKind.REST for argument in command.arguments[:-1])
 
 
 @each_command
-def test_a_command_with_a_required_argument_has_an_error_text(command: Command) -> None:
+def test_a_command_with_a_required_argument_has_an_error_text(command: ClassicCommand) -> None:
     needs_one = any(argument.default is None for argument in command.arguments)
     assert bool(command.missing) == needs_one
 
 
 @each_command
 def test_a_command_that_needs_a_right_has_a_key_as_its_first_argument(
-    command: Command, operations: dict[str, Operation]
+    command: ClassicCommand, operations: dict[str, DeclaredOperation]
 ) -> None:
     operation = operations[command.operation]
     if operation.right is not None:
@@ -63,7 +71,7 @@ def test_a_command_that_needs_a_right_has_a_key_as_its_first_argument(
 
 
 @each_command
-def test_the_help_of_a_command_is_one_line_with_its_aliases(command: Command) -> None:
+def test_the_help_of_a_command_is_one_line_with_its_aliases(command: ClassicCommand) -> None:
     line, client = help_line(command), MemoryNode().tcp()
     assert line.startswith(command.synopsis + ": ")
     assert "\n" not in line
@@ -88,7 +96,7 @@ def test_list_commands_lists_every_word() -> None:
 
 
 @each_command
-def test_a_command_is_refused_without_the_login_that_it_needs(command: Command) -> None:
+def test_a_command_is_refused_without_the_login_that_it_needs(command: ClassicCommand) -> None:
     """An unauthenticated connection gets the error that matches what the command requires."""
     arguments = ["1"] * len(command.arguments)
     node = MemoryNode()

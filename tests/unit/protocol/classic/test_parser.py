@@ -10,7 +10,7 @@ from nuntwist.database.json_values import whole_number
 from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
 from nuntwist.errors import SHOWN, shorten
 from nuntwist.protocol.calls.call import INVALID
-from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Command, Kind
+from nuntwist.protocol.classic.commands import BY_WORD, TABLE, ArgumentKind, ClassicCommand
 from nuntwist.protocol.classic.parser import parse, split
 
 WORDS = sorted(BY_WORD)
@@ -103,14 +103,15 @@ def test_an_invalid_command_gets_the_expected_error_text(text: str, message: str
 
 
 @pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
-def test_a_missing_argument_gets_the_error_text_from_the_table(command: Command) -> None:
+def test_a_missing_argument_gets_the_error_text_from_the_table(command: ClassicCommand) -> None:
     needed = [argument for argument in command.arguments if argument.default is None]
     if not needed:
         assert parse(command.word.encode()).error is None
         return
     for count in range(len(needed)):
         given_ones = [
-            "x" if argument.kind in (Kind.WORD, Kind.REST) else "1" for argument in needed[:count]
+            "x" if argument.kind in (ArgumentKind.WORD, ArgumentKind.REST) else "1"
+            for argument in needed[:count]
         ]
         assert error_of(" ".join([command.word, *given_ones]).encode()) == command.missing
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from nuntwist.errors import DENIED, NO_DATABASE, NOT_ADMIN, SECURE_KEY, Error, ErrorKind
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import ConflictOpened
-from nuntwist.protocol.classic.encoding import FRAMES, LINES, MARKED, Encoding, ResponseBody
+from nuntwist.protocol.classic.encoding import FRAMES, LINES, MARKED, ClassicEncoding, ResponseBody
 from nuntwist.protocol.framing import frame, frame_head
 
 PLAIN = Call("ping")
@@ -63,7 +63,7 @@ def test_a_frame_header_uses_the_shortest_length_encoding(length: int, head: byt
 
 @given(st.sampled_from([LINES, FRAMES, MARKED]), st.binary(max_size=300))
 def test_head_plus_message_plus_ok_equals_the_whole_response(
-    encoding: Encoding, message: bytes
+    encoding: ClassicEncoding, message: bytes
 ) -> None:
     whole = encoding.response(SHOWN, [message])
     assert encoding.message_head(len(message)) + message + encoding.ok == whole

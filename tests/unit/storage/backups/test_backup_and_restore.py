@@ -9,9 +9,9 @@ from twisted.internet.defer import maybeDeferred
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.database.database import MEMBERS_KEY, RESTORED
-from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
 from nuntwist.storage.backups.transfers import AT_ONCE, IDLE_SECONDS
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
@@ -24,7 +24,7 @@ Contents = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 
 def contents(archive: bytes) -> Contents:
     """Return the value and the version of each key in an archive, by database."""
-    reader = Reader("the archive")
+    reader = ArchiveReader("the archive")
     found: Contents = {}
     current: dict[bytes, tuple[bytes | None, int]] = {}
     for piece in reader.feed(archive):
@@ -35,7 +35,7 @@ def contents(archive: bytes) -> Contents:
             current.update({op[KEY]: (op[VALUE], op[VERSION]) for op in piece})
             current.pop(RESTORED, None)
         else:
-            assert isinstance(piece, Head)
+            assert isinstance(piece, ArchiveHead)
     reader.finish()
     return found
 

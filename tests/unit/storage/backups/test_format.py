@@ -17,9 +17,15 @@ from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import TOKEN_KEY
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups.entries import HIGHEST_VERSION, LARGEST, WrongEntry, entry
-from nuntwist.storage.backups.format import MAGIC, DatabaseHead, Head, Piece, Reader, Writer
-from nuntwist.storage.backups.sources import (
+from nuntwist.storage.backups.format import (
+    MAGIC,
+    ArchiveHead,
+    ArchiveReader,
+    ArchiveWriter,
+    DatabaseHead,
+    Piece,
+)
+from nuntwist.storage.backups.import_sources import (
     NoToken,
     WrongLine,
     line_of,
@@ -27,6 +33,7 @@ from nuntwist.storage.backups.sources import (
     secured,
     with_token,
 )
+from nuntwist.storage.backups.validation import HIGHEST_VERSION, LARGEST, WrongEntry, entry
 from tests.support.cases import bits
 from tests.support.inputs.archives import archive_of
 
@@ -48,8 +55,8 @@ ENTRIES: dict[bytes, list[LogEntry]] = {
 
 
 def archive() -> bytes:
-    writer = Writer()
-    data = writer.begin(Head(MADE, 12, "test", MEMBERS))
+    writer = ArchiveWriter()
+    data = writer.begin(ArchiveHead(MADE, 12, "test", MEMBERS))
     for member in MEMBERS:
         data += writer.database(member)
         for op in ENTRIES[member.name]:
@@ -62,7 +69,7 @@ WHOLE = archive()
 
 def read(data: bytes, size: int = 1 << 30) -> list[Piece]:
     """Feed an archive to a reader in chunks of ``size`` bytes, and return the decoded pieces."""
-    reader = Reader("x.nun")
+    reader = ArchiveReader("x.nun")
     found = [
         piece
         for start in range(0, len(data), size)
@@ -73,7 +80,7 @@ def read(data: bytes, size: int = 1 << 30) -> list[Piece]:
 
 
 def test_an_archive_reads_back_as_it_was_written() -> None:
-    expected: list[Piece] = [Head(MADE, 12, "test", MEMBERS)]
+    expected: list[Piece] = [ArchiveHead(MADE, 12, "test", MEMBERS)]
     for member in MEMBERS:
         expected += [member, *([op] for op in ENTRIES[member.name])]
     assert read(WHOLE) == expected
@@ -134,19 +141,22 @@ COLUMNS = struct.pack("<I2I2I2q2Q2Q", 2, 1, 2, 3, 0, -2, 7, 10, 11, 20, 21) + b"
 
 def test_entries_are_encoded_in_the_documented_columns() -> None:
     ops: list[LogEntry] = [(b"one", -2, 10, 20, 1, 0, b"a"), (b"", 7, 11, 21, 1, 0, b"bc")]
-    assert Writer().entries(ops) == block_of(3, COLUMNS)
-    assert list(Reader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, COLUMNS)])))[2] == ops
+    assert ArchiveWriter().entries(ops) == block_of(3, COLUMNS)
+    assert (
+        list(ArchiveReader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, COLUMNS)])))[2]
+        == ops
+    )
 
 
 @pytest.mark.parametrize("body", [b"", bytes(4), b"\xff" * 99, COLUMNS[:-1], COLUMNS + b"x"])
 def test_a_block_whose_columns_do_not_match_its_length_is_refused(body: bytes) -> None:
     with pytest.raises(CorruptData, match=r"a block .* entries"):
-        list(Reader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, body)])))
+        list(ArchiveReader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, body)])))
 
 
 def test_an_archive_in_a_newer_format_is_reported_as_such() -> None:
     with pytest.raises(CorruptData, match="another release"):
-        list(Reader("x").feed(MAGIC + newer()))
+        list(ArchiveReader("x").feed(MAGIC + newer()))
 
 
 def newer() -> bytes:
@@ -294,7 +304,7 @@ def test_the_error_for_a_hostile_header_is_one_short_ascii_line(form: object) ->
     body = json.dumps({"format": form}).encode()
     data = MAGIC + block_of(1, body)
     with pytest.raises(CorruptData) as caught:
-        list(Reader("x.nun").feed(data))
+        list(ArchiveReader("x.nun").feed(data))
     reason = caught.value.reason
     assert reason.isprintable()
     assert reason.isascii()

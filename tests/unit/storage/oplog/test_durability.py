@@ -17,7 +17,7 @@ from twisted.logger import capturedLogs
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.files import IN_MEMORY_RESERVE, DiskFiles, Stopped
+from nuntwist.storage.data_directory import IN_MEMORY_RESERVE, DiskFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import MemoryNode
@@ -224,7 +224,7 @@ def test_a_log_opened_on_a_full_disk_is_readable_and_refuses_writes() -> None:
 def test_only_the_active_segment_reserves_space_on_a_real_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nuntwist.storage.files.RESERVE", 1 << 16)
+    monkeypatch.setattr("nuntwist.storage.data_directory.RESERVE", 1 << 16)
     log = FileOplog(DiskFiles(str(tmp_path)), 1, limit=1 << 20)
     log.open()
     while log.segments < 3:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nuntwist.base.log_entry import Epoch
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from tests.support.conformance.oplog import run
 

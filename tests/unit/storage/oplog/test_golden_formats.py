@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode

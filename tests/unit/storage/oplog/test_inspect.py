@@ -12,12 +12,12 @@ import pytest
 
 from nuntwist.base.log_entry import LogEntry, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.files import MemoryFiles, Stopped, write_all
+from nuntwist.storage.data_directory import MemoryFiles, Stopped, write_all
 from nuntwist.storage.oplog import inspect
 from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import Newer, encode
-from nuntwist.storage.oplog.repair import Plan, carry_out, plan
+from nuntwist.storage.oplog.repair import RepairPlan, carry_out, plan
 from nuntwist.storage.oplog.segment import (
     BASE,
     SEGMENT_HEAD,
@@ -72,7 +72,7 @@ def damages(files: MemoryFiles) -> list[CorruptData]:
     return [report.damage for report in segment_reports(files) if report.damage is not None]
 
 
-def repaired(files: MemoryFiles) -> Plan:
+def repaired(files: MemoryFiles) -> RepairPlan:
     todo = plan(files)
     list(carry_out(files, todo))
     return todo
@@ -294,7 +294,7 @@ def test_a_repair_saves_removed_bytes_in_files_named_after_segment_and_offset() 
         f"{TWO}.cut-{at}": before[TWO][at:],
         f"{THREE}.cut-0": before[THREE],
     }
-    assert plan(files) == Plan((), 1, 5)
+    assert plan(files) == RepairPlan((), 1, 5)
 
 
 def test_a_second_repair_does_not_overwrite_the_files_of_the_first() -> None:
@@ -332,7 +332,7 @@ def test_the_repair_plan_reports_the_range_of_lost_entries() -> None:
     del files.contents[ONE]
     assert lost(files) == (9, None)
     assert plan(files).first == 5
-    assert plan(MemoryFiles()) == Plan((), 1, 0)
+    assert plan(MemoryFiles()) == RepairPlan((), 1, 0)
 
 
 def test_removing_stray_bytes_between_consecutive_segments_loses_no_entry() -> None:

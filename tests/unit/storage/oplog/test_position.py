@@ -7,7 +7,7 @@ from typing import BinaryIO
 
 import pytest
 
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import INDEX_EVERY, segment_name

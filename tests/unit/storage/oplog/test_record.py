@@ -42,7 +42,7 @@ def batches(draw: st.DrawFn) -> list[LogEntry]:
     return ops
 
 
-def parse(data: bytes) -> tuple[record.Head, list[LogEntry]]:
+def parse(data: bytes) -> tuple[record.RecordHeader, list[LogEntry]]:
     """Verify and decode exactly one record."""
     ((head, body, _),) = record.records(io.BytesIO(data), "f", len(data))
     return head, decode(head, body, "f", 0)

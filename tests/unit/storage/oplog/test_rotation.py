@@ -10,7 +10,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from nuntwist.base.limits import Limits
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode

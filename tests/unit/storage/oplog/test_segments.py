@@ -16,7 +16,7 @@ from zope.interface import provider
 from nuntwist.base.log_entry import START, Position
 from nuntwist.errors import CorruptData, LogFailed, StartError
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
@@ -568,7 +568,7 @@ def test_write_back_is_requested_from_the_kernel_as_the_log_grows(
         asked.append(function.__name__)
         return execute(function, *args)
 
-    monkeypatch.setattr("nuntwist.storage.files.WRITE_BACK_EVERY", 1_000)
+    monkeypatch.setattr("nuntwist.storage.data_directory.WRITE_BACK_EVERY", 1_000)
     monkeypatch.setattr(segment, "INDEX_EVERY", 100)
     log = FileOplog(files, ORIGIN, in_thread)
     log.open()

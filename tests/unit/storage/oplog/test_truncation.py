@@ -10,7 +10,7 @@ import pytest
 
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.errors import LogFailed, StorageUnavailable
-from nuntwist.storage.files import COPIED_AT_ONCE, MemoryFiles, Stopped
+from nuntwist.storage.data_directory import COPIED_AT_ONCE, MemoryFiles, Stopped
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
@@ -169,7 +169,7 @@ def test_a_truncation_on_a_full_disk_fails_and_changes_no_file() -> None:
 def test_the_tail_is_copied_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     assert COPIED_AT_ONCE == 1 << 20
     for size in (1, 7, 51, 52, 100, 1_000):
-        monkeypatch.setattr("nuntwist.storage.files.COPIED_AT_ONCE", size)
+        monkeypatch.setattr("nuntwist.storage.data_directory.COPIED_AT_ONCE", size)
         files = FaultyFiles()
         log = several(files)
         wanted = b"".join(bytes(files.contents[name])[16:] for name in segments(files))

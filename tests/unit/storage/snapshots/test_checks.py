@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred, execute
 
 from nuntwist.base.limits import Limits
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.checks import LIST_SECONDS, VERIFY_SECONDS
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import snapshot_reports

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.server.node import Node
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
 from nuntwist.testing.conformance.storage import done, entries, header, load, save, split

@@ -13,7 +13,7 @@ from nuntwist.base.log_entry import KEY, STAMP, VALUE, VERSION
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.server.node import Node
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import BASE
 from nuntwist.storage.snapshots.stores.manifest import encode, manifest_name

@@ -16,7 +16,7 @@ from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, SnapshotHeader
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots import snapshotter
 from nuntwist.storage.snapshots.snapshotter import COMMITTING

@@ -12,7 +12,7 @@ from twisted.internet.defer import execute
 from nuntwist.base.limits import Limits
 from nuntwist.database.catalogue import STAGED
 from nuntwist.server.node import Node
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix
 from nuntwist.testing import MemoryNode, MemoryOplog

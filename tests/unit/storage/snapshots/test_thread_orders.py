@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.faulty import ShortOplog

@@ -19,11 +19,8 @@ from nuntwist.cluster.bully.election.messages import (
     StepDown,
     Vote,
 )
-from nuntwist.cluster.bully.election.states import (
-    Send,
-    State,
-)
-from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.bully.election.states import ElectionState, Send
+from nuntwist.cluster.peers.frames import PeerMessage
 from tests.support.memory_sets.bully_states import (
     QUIET,
     TIMEOUT,
@@ -42,14 +39,14 @@ from tests.support.memory_sets.bully_states import (
 @pytest.mark.parametrize(
     ("nodes", "delay", "state"),
     [
-        ({2, 3}, 0, State.STARTING),
-        ({2, 3}, -0.01, State.PRIMARY),
-        ({3}, 0, State.PRIMARY),
-        ({9}, 0, State.PRIMARY),
+        ({2, 3}, 0, ElectionState.STARTING),
+        ({2, 3}, -0.01, ElectionState.PRIMARY),
+        ({3}, 0, ElectionState.PRIMARY),
+        ({9}, 0, ElectionState.PRIMARY),
     ],
 )
 def test_a_primary_without_a_lease_steps_down_when_a_member_becomes_incomplete(
-    nodes: set[int], delay: float, state: State
+    nodes: set[int], delay: float, state: ElectionState
 ) -> None:
     bully = serving(node())
     bully.set_incomplete({3}, TIMEOUT)
@@ -61,7 +58,7 @@ def test_a_primary_hears_of_a_later_epoch_from_a_learner_and_stands_above_it() -
     bully = serving(node())
     bully.learners.add(9)
     bully.receive(9, StaleEpoch(7), TIMEOUT)
-    assert (bully.state, bully.primary) == (State.STARTING, None)
+    assert (bully.state, bully.primary) == (ElectionState.STARTING, None)
     bully.tick(bully.due)
     assert sent(bully.effects())[0] == (2, PreVote(8, bully.rank, False, 0))
 
@@ -121,9 +118,9 @@ def test_a_pre_candidate_ignores_replies_to_its_earlier_candidacy() -> None:
         bully.receive(2, reply, TIMEOUT)
         bully.receive(3, reply, TIMEOUT)
     bully.receive(2, PreVoteReply(4, False), TIMEOUT)
-    assert bully.state is State.PRE_CANDIDATE
+    assert bully.state is ElectionState.PRE_CANDIDATE
     bully.receive(3, PreVoteReply(4, False), TIMEOUT)
-    assert bully.state is State.STARTING
+    assert bully.state is ElectionState.STARTING
 
 
 def test_pre_votes_do_not_count_as_votes() -> None:
@@ -136,7 +133,7 @@ def test_pre_votes_do_not_count_as_votes() -> None:
         (5, Vote(1)),
     ):
         bully.receive(sender, reply, TIMEOUT)
-    assert bully.state is State.CANDIDATE
+    assert bully.state is ElectionState.CANDIDATE
 
 
 def test_a_winner_votes_for_no_other_node() -> None:
@@ -153,7 +150,7 @@ def test_a_repeated_heartbeat_is_only_acknowledged() -> None:
 
 
 @pytest.mark.parametrize("kind", [PreVote(1, rank(2), True, 0), RequestVote(1, rank(2), 0)])
-def test_a_node_that_may_not_be_primary_gets_no_vote(kind: Message) -> None:
+def test_a_node_that_may_not_be_primary_gets_no_vote(kind: PeerMessage) -> None:
     bully = Bully(
         1,
         (1, 2, 3),

@@ -12,15 +12,15 @@ import pytest
 
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.membership.log_integrity import LogIntegrity
-from nuntwist.cluster.hard_state import Identity
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.storage.data_directory import MemoryFiles
 
 
 class Node:
     """A node whose log ends at log index 10."""
 
     def __init__(self) -> None:
-        self.identity = Identity(MemoryFiles(), random.Random(1))
+        self.identity = NodeIdentity(MemoryFiles(), random.Random(1))
         self.log = SimpleNamespace(members=b"{}", durable=10, last=Position(Epoch(4, 2), 10))
         self.integrity = LogIntegrity(self.identity, self.log, self.identity.save)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from tests.support.memory_nodes.restarts import state
 from tests.support.memory_sets.members import members_of
 from tests.support.memory_sets.memory_set import MemorySet

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.interfaces import IStorage
-from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode

@@ -18,7 +18,7 @@ from twisted.internet.defer import maybeDeferred
 from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode, encode
 from nuntwist.testing.conformance.storage import entries, entry, header, load, save

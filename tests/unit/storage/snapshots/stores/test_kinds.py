@@ -13,7 +13,7 @@ from twisted.internet.defer import maybeDeferred
 import twisted.plugins
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError, StartError
-from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
 

@@ -25,7 +25,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
 from nuntwist.cli import main
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.storage.files import DiskFiles, MemoryFiles, Stopped
+from nuntwist.storage.data_directory import DiskFiles, MemoryFiles, Stopped
 from nuntwist.storage.snapshots.checks import VERIFIED, VERIFY_SECONDS
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import KNOWN, decode

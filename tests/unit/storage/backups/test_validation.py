@@ -7,7 +7,7 @@ import pytest
 from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, SET, LogEntry
 from nuntwist.database.database import CONNECTIONS_KEY, MEMBERS_KEY, TOKEN_KEY, StoredDatabase
 from nuntwist.errors import CommandError
-from nuntwist.storage.backups.entries import (
+from nuntwist.storage.backups.validation import (
     HIGHEST_VERSION,
     check_entry,
     is_listing,

@@ -14,7 +14,7 @@ from nuntwist.app.loading import load_app
 from nuntwist.cli.app.dev import source_files
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import ConfigError, StartError
-from nuntwist.server.application import app_plugins
+from nuntwist.server.app_folder import app_plugins
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,7 @@ from dataclasses import dataclass, field
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import NO_EPOCH, SET
-from nuntwist.base.log_entry import Position as LogPosition
+from nuntwist.base.log_entry import NO_EPOCH, SET, Position
 from nuntwist.commit.journal import Journal
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import LINEAGE_KEY, OPEN, SITE_KEY, VECTOR_PREFIX, LinkState
@@ -46,7 +45,7 @@ class Sites:
         # were not all taken at the same log index. The version vector may then cover writes that
         # are missing, and a sync would delete those writes at all other sites.
         oplog = self._journal.oplog
-        self._is_torn = oplog.last == LogPosition(NO_EPOCH, oplog.base)
+        self._is_torn = oplog.last == Position(NO_EPOCH, oplog.base)
 
     def of(self, database: StoredDatabase) -> Site | None:
         """Return the Site of a database, or None if the database is not linked.

@@ -1,5 +1,5 @@
 """Runs query functions again when their results are stale
-(:mod:`nuntwist.sessions.changes.query_results`).
+(:mod:`nuntwist.sessions.query_results`).
 
 Reruns take place between batches, so each sees the state at one position. Together they get at most
 ``SHARE`` of the thread. The IP address whose reruns have recently used the least time is first, and
@@ -31,11 +31,11 @@ from nuntwist.commit.pauses import Pauses
 from nuntwist.commit.scheduler import MAX_CHARGE, Scheduler
 from nuntwist.errors import INTERNAL, CommandError, Error
 from nuntwist.protocol.jsonrpc.encoding import error_object
-from nuntwist.sessions.changes.query_results import QueryResult, ResultTopic, Run
-from nuntwist.sessions.changes.topics import LARGE_TOPIC
-from nuntwist.sessions.cpu_usage import CpuAccount, CpuAccounts, Usage
+from nuntwist.sessions.cpu_usage import CpuAccount, CpuAccounts, RecentCpuTime
+from nuntwist.sessions.query_results import QueryResult, QueryRun, ResultTopic
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.topics import LARGE_TOPIC
 from nuntwist.watches.resume import position_of
 
 SHARE: Final = 1 / 3
@@ -61,8 +61,8 @@ class _Queue:
     def __init__(self) -> None:
         self.queued: dict[QueryResult, CpuAccount] = {}
         self._by_account: dict[CpuAccount, OrderedDict[QueryResult, None]] = {}
-        self._addresses: list[tuple[float, int, Usage]] = []
-        self._accounts: dict[Usage, list[tuple[float, int, CpuAccount]]] = {}
+        self._addresses: list[tuple[float, int, RecentCpuTime]] = []
+        self._accounts: dict[RecentCpuTime, list[tuple[float, int, CpuAccount]]] = {}
         self._numbers = count()
 
     def add(self, result: QueryResult, account: CpuAccount) -> None:
@@ -212,7 +212,7 @@ class Reruns:
             self._store(result, run, session)
         return run.index_built
 
-    def _store(self, result: QueryResult, run: Run, session: Session) -> None:
+    def _store(self, result: QueryResult, run: QueryRun, session: Session) -> None:
         result.refused_address = session.identity.address if run.is_temporary else None
         self._dequeue(result)
         result.follow(run.reads, self._subscriptions.groups)
@@ -306,7 +306,7 @@ class Reruns:
             result.invalidate()
         elif result.topics:
             error = failure.value.error if isinstance(failure.value, CommandError) else INTERNAL
-            self._store(result, Run(error, reads={}, is_temporary=True), session)
+            self._store(result, QueryRun(error, reads={}, is_temporary=True), session)
         self._scheduler.open_turn()
 
     # -- a session's own writes --------------------------------------------------------------

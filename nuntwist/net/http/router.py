@@ -22,17 +22,17 @@ from nuntwist.net.http.accounts_proxy import ACCOUNTS_ROOT, MAX_BODY, AccountsPr
 from nuntwist.net.http.app_routes import find_endpoints, report_misdirected, serve_route
 from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
 from nuntwist.net.http.console import CONSOLE, console_paths, console_response
-from nuntwist.net.http.files.public_dir import PublicFiles
-from nuntwist.net.http.files.uploaded import FILES_ROOT, FileRequest
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
+from nuntwist.net.http.public_dir import PublicFiles
 from nuntwist.net.http.responses import cors_headers, send_file, send_response
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.http.server import HttpRequest, count_client
+from nuntwist.net.http.uploads import FILES_ROOT, FileRequest
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
-from nuntwist.operations.files import CHUNK_BYTES
+from nuntwist.operations.uploads import CHUNK_BYTES
 from nuntwist.pipeline.pipeline import Pipeline
 
 REST_HEADERS: Final = (

@@ -27,8 +27,8 @@ from twisted.web.server import Request
 from nuntwist.base.addresses import peer_name
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.files.downloads import Download, begin_download, respond_empty
-from nuntwist.net.http.files.gzip_cache import MAX_FILE_BYTES, GzipCache
+from nuntwist.net.http.downloads import Download, begin_download, respond_empty
+from nuntwist.net.http.gzip_cache import MAX_FILE_BYTES, GzipCache
 from nuntwist.net.http.responses import wants_gzip
 
 INDEX: Final = "index.html"

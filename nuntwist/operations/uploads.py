@@ -21,7 +21,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import (
+from nuntwist.database.file_records import (
     CHECKSUM_PENDING,
     MIN_CHARGE,
     FileRecord,
@@ -31,7 +31,7 @@ from nuntwist.database.files import (
 )
 from nuntwist.database.json_values import merge, to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
-from nuntwist.files.signatures import ticket_of, url_signature
+from nuntwist.files.signing import ticket_of, url_signature
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.operations.common import selected

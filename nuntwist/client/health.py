@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 HEALTH_SECONDS: Final = 35.0
 """The timeout of a health check."""
 WATCHDOG_SECONDS: Final = 2.0
-"""The time between two ticks of a ``Watchdog``."""
+"""The time between two ticks of a ``ResponseWatchdog``."""
 SUSPECT_TICKS: Final = 2
 """After this many ticks without a message, the client checks whether its node is alive."""
 MOVE_TICKS: Final = 4
@@ -54,7 +54,7 @@ class HealthCheck:
         return len(self._response) >= len(healthy)
 
 
-class Timer(Protocol):
+class CancellableCall(Protocol):
     """A call that is due later."""
 
     def cancel(self) -> object:
@@ -62,9 +62,9 @@ class Timer(Protocol):
 
 
 class HealthHost(Protocol):
-    """The I/O and the timers that a :class:`Watchdog` needs from asyncio or Twisted."""
+    """The I/O and the timers that a :class:`ResponseWatchdog` needs from asyncio or Twisted."""
 
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         """Call a function after some time."""
 
     def check_health(self, url: str, check: HealthCheck) -> None:
@@ -72,7 +72,7 @@ class HealthHost(Protocol):
         when the WebSocket is closed."""
 
 
-class Watchdog:
+class ResponseWatchdog:
     """Finds another node when the requests on one WebSocket get no response.
 
     Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
@@ -93,7 +93,7 @@ class Watchdog:
         self._move = move
         self._in_flight = 0  # This includes the requests that the program has abandoned.
         self._silent_ticks = 0  # This is negative during a cooldown.
-        self._timer: Timer | None = None
+        self._timer: CancellableCall | None = None
 
     def sent(self) -> None:
         """Record that a request was sent."""

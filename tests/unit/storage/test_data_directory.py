@@ -9,7 +9,13 @@ import os
 import pytest
 
 from nuntwist.errors import StartError
-from nuntwist.storage.files import MemoryFiles, Stopped, flush_to_disk, replace_durably, write_all
+from nuntwist.storage.data_directory import (
+    MemoryFiles,
+    Stopped,
+    flush_to_disk,
+    replace_durably,
+    write_all,
+)
 
 
 @pytest.fixture

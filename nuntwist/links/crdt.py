@@ -30,7 +30,7 @@ Dot: TypeAlias = tuple[HexId, Count]
 there."""
 
 
-class Kind(IntEnum):
+class CrdtKind(IntEnum):
     """The kinds of entry in the CRDT state of a key."""
 
     VALUE = 0
@@ -41,7 +41,7 @@ class Kind(IntEnum):
     existence an access rule tests with ``exists`` or ``not exists``."""
 
 
-class Entry(Struct, frozen=True, array_like=True, gc=False):
+class CrdtEntry(Struct, frozen=True, array_like=True, gc=False):
     """The state that one write has left in a key.
 
     :ivar replica_id: together with ``index``, the unique id (*dot*) of the write.
@@ -63,14 +63,14 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     stamp: Count
     value: bytes | None = None
     expires: Count = 0
-    kind: Kind = Kind.VALUE
+    kind: CrdtKind = CrdtKind.VALUE
     cuts: tuple[Cut, ...] = ()
     run: Count = 0
     total: Total = 0
     renews: tuple[Dot, ...] | None = None
 
 
-Entries: TypeAlias = Sequence[Entry]
+Entries: TypeAlias = Sequence[CrdtEntry]
 
 
 class Shown(NamedTuple):
@@ -97,19 +97,19 @@ def beyond(vector: Mapping[str, int], other: Mapping[str, int]) -> VersionVector
     }
 
 
-def covers(vector: Mapping[str, int], entry: Entry) -> bool:
+def covers(vector: Mapping[str, int], entry: CrdtEntry) -> bool:
     """Whether a version vector includes the write that created an entry. If so, the site with that
     vector has seen the write: it either holds the entry or has replaced it."""
     return vector.get(entry.replica_id, 0) >= entry.index
 
 
-def ranked(entries: Entries) -> list[Entry]:
+def ranked(entries: Entries) -> list[CrdtEntry]:
     """Return the entry of the winning value, followed by its siblings: the concurrent values that
     lost. Duplicate values are omitted."""
     values = sorted(
-        (entry for entry in entries if entry.kind is Kind.VALUE), key=_rank, reverse=True
+        (entry for entry in entries if entry.kind is CrdtKind.VALUE), key=_rank, reverse=True
     )
-    distinct: dict[bytes | None, Entry] = {}
+    distinct: dict[bytes | None, CrdtEntry] = {}
     for entry in values:
         distinct.setdefault(entry.value, entry)
     return list(distinct.values())
@@ -121,7 +121,7 @@ def shown(entries: Entries) -> Shown | None:
     The result is the winning value plus all increments that no set or removal has cancelled. If the
     winning value is not a number, the increments are ignored.
     """
-    if len(entries) == 1 and entries[0].kind is Kind.VALUE:
+    if len(entries) == 1 and entries[0].kind is CrdtKind.VALUE:
         return Shown(entries[0].value or b"", entries[0].expires)
     value, parts = _visible(entries)
     if not parts:
@@ -138,7 +138,7 @@ def next_deadline(entries: Entries) -> int:
     return min(filter(None, _deadlines(entries).values()), default=0)
 
 
-def after_write(held: Entries, write: Entry) -> Entries:
+def after_write(held: Entries, write: CrdtEntry) -> Entries:
     """Return the CRDT entries of a key after a local set or removal, which replaces all of the
     key's values.
 
@@ -146,19 +146,22 @@ def after_write(held: Entries, write: Entry) -> Entries:
     cancelled (``cuts``). Other sites keep adding to their totals, so without that record the
     cancelled increments would be counted again.
     """
-    totals = [entry for entry in held if entry.kind is Kind.TOTAL]
+    totals = [entry for entry in held if entry.kind is CrdtKind.TOTAL]
     if not totals:
-        return [write] if write.kind is Kind.VALUE else []
+        return [write] if write.kind is CrdtKind.VALUE else []
     cuts = tuple(
         sorted((entry.replica_id, entry.run, entry.index, entry.total) for entry in totals)
     )
     replica_id = write.replica_id
     index = write.index
     stamp = write.stamp
-    return [*totals, Entry(replica_id, index, stamp, write.value, write.expires, write.kind, cuts)]
+    return [
+        *totals,
+        CrdtEntry(replica_id, index, stamp, write.value, write.expires, write.kind, cuts),
+    ]
 
 
-def after_increment(held: Entries, write: Entry, by: int) -> Entries:
+def after_increment(held: Entries, write: CrdtEntry, by: int) -> Entries:
     """Return the entries after a local increment.
 
     :param write: supplies the id, the timestamp and the expiry time of the increment. If that
@@ -169,7 +172,7 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
         (
             entry
             for entry in held
-            if entry.kind is Kind.TOTAL and entry.replica_id == write.replica_id
+            if entry.kind is CrdtKind.TOTAL and entry.replica_id == write.replica_id
         ),
         None,
     )
@@ -188,8 +191,8 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
         renewed = [entry for entry in _visible(held)[1] if entry is not own]
     else:
         renewed = [entry for entry in others if own and own.run == run and _is_renewed(entry, own)]
-    new = Entry(
-        write.replica_id, write.index, stamp, None, write.expires, Kind.TOTAL, (), run, total
+    new = CrdtEntry(
+        write.replica_id, write.index, stamp, None, write.expires, CrdtKind.TOTAL, (), run, total
     )
     # ``renews`` lists the entries that take this increment's expiry time. If no entry expires,
     # leave it empty to save space.
@@ -198,7 +201,7 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     return [*others, structs.replace(new, renews=renews)]
 
 
-def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
+def after_expiry(held: Entries, removal: CrdtEntry, now: int) -> Entries:
     """Return the CRDT entries of a key without the writes that have expired.
 
     :param removal: supplies the id and the timestamp of the tombstone that cancels expired
@@ -206,8 +209,8 @@ def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
     :param now: wall time in milliseconds since 1970.
     """
     expired = {entry for entry, deadline in _deadlines(held).items() if 0 < deadline <= now}
-    values = [entry for entry in held if entry.kind is Kind.VALUE and entry not in expired]
-    totals = [entry for entry in held if entry.kind is Kind.TOTAL]
+    values = [entry for entry in held if entry.kind is CrdtKind.VALUE and entry not in expired]
+    totals = [entry for entry in held if entry.kind is CrdtKind.TOTAL]
     best = _best_cuts(held)
     # The dropped entries may record which increments they have cancelled. The tombstone takes over
     # those records, because otherwise the increments would be counted again.
@@ -220,7 +223,7 @@ def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
     if not runs:
         return [*values, *totals]
     cuts = tuple((*run, *best[run]) for run in runs)
-    return [*values, *totals, structs.replace(removal, kind=Kind.REMOVAL, cuts=cuts)]
+    return [*values, *totals, structs.replace(removal, kind=CrdtKind.REMOVAL, cuts=cuts)]
 
 
 def merged(
@@ -242,16 +245,16 @@ def merged(
     return remaining + [entry for entry in theirs if not covers(known, entry)]
 
 
-def dots_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:
+def dots_of(entries: Iterable[CrdtEntry]) -> set[tuple[str, int]]:
     """Return the unique id of each entry's write: its replica id and log index."""
     return {(entry.replica_id, entry.index) for entry in entries}
 
 
-def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
+def _visible(entries: Entries) -> tuple[bytes, list[CrdtEntry]]:
     """Return the value that clients read, and the entries that contribute to it: the winning value,
     any values equal to it, and the counter totals that were not cancelled. An empty list means that
     the key does not exist."""
-    values = [entry for entry in entries if entry.kind is Kind.VALUE]
+    values = [entry for entry in entries if entry.kind is CrdtKind.VALUE]
     value = (max(values, key=_rank).value or b"") if values else b"0"
     base = whole_number(value, _LOWEST, _HIGHEST)
     counted = {} if base is None else _uncancelled(entries)
@@ -261,11 +264,11 @@ def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
     return b"%d" % _wrapped(base + sum(counted.values())), parts
 
 
-def _deadlines(entries: Entries) -> dict[Entry, int]:
+def _deadlines(entries: Entries) -> dict[CrdtEntry, int]:
     """Return the expiry time of each value, and of each counter total that no set or removal has
     cancelled; 0 for never."""
-    live = [*(entry for entry in entries if entry.kind is Kind.VALUE), *_uncancelled(entries)]
-    renewing = [entry for entry in entries if entry.kind is Kind.TOTAL and entry.renews != ()]
+    live = [*(entry for entry in entries if entry.kind is CrdtKind.VALUE), *_uncancelled(entries)]
+    renewing = [entry for entry in entries if entry.kind is CrdtKind.TOTAL and entry.renews != ()]
     if not any(entry.expires for entry in entries):
         renewing = []
     return {
@@ -274,7 +277,7 @@ def _deadlines(entries: Entries) -> dict[Entry, int]:
     }
 
 
-def _is_renewed(entry: Entry, total: Entry) -> bool:
+def _is_renewed(entry: CrdtEntry, total: CrdtEntry) -> bool:
     if total.renews is None:
         return _rank(entry) < _rank(total)
     return (entry.replica_id, entry.index) in total.renews
@@ -293,19 +296,19 @@ def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
     return cuts
 
 
-def _uncancelled(entries: Entries) -> dict[Entry, int]:
+def _uncancelled(entries: Entries) -> dict[CrdtEntry, int]:
     """Return the counter totals with increments that no set or removal has cancelled, each with the
     sum of those increments."""
     cuts = _best_cuts(entries)
     found = {}
     for entry in entries:
         index, total = cuts.get((entry.replica_id, entry.run), _NOT_CUT)
-        if entry.kind is Kind.TOTAL and entry.index > index:
+        if entry.kind is CrdtKind.TOTAL and entry.index > index:
             found[entry] = entry.total - total
     return found
 
 
-def _rank(entry: Entry) -> tuple[int, str, int]:
+def _rank(entry: CrdtEntry) -> tuple[int, str, int]:
     return entry.stamp, entry.replica_id, entry.index
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.logger import capturedLogs
 
-from nuntwist.server.children.sources import imported_sources, report_changed_sources
+from nuntwist.server.children.code_changes import imported_sources, report_changed_sources
 
 
 @pytest.mark.parametrize(

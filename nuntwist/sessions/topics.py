@@ -54,17 +54,17 @@ class ChangeTracker:
     :ivar window_sources: the scheduled live queries and groups of them. No other live query has
         changes for a session that is not catching up.
     :ivar stale_results: the results of query functions (``QueryResult``) that have become stale,
-        until :mod:`nuntwist.watches.reruns` queues them.
+        until :mod:`nuntwist.watches.query_reruns` queues them.
     """
 
     def __init__(self) -> None:
         self.sequence = self.scheduled = 0
-        self.due: deque[Source] = deque()
+        self.due: deque[ChangeSource] = deque()
         self.key_topics: dict[int, KeyTopic] = {}
-        self.window_sources: dict[Source, None] = {}
+        self.window_sources: dict[ChangeSource, None] = {}
         self.stale_results: dict[Any, None] = {}
 
-    def announce(self, source: Source) -> None:
+    def announce(self, source: ChangeSource) -> None:
         """Mark a watched key, pattern or live query as changed, and schedule the delivery of its
         changes unless that is already scheduled."""
         source.has_news = True
@@ -75,7 +75,7 @@ class ChangeTracker:
             if not isinstance(source, KeyTopic):
                 self.window_sources[source] = None
 
-    def rested(self, source: Source) -> None:
+    def rested(self, source: ChangeSource) -> None:
         """End the pause that follows a delivery of changes. If the watched key, pattern or live
         query has changed again meanwhile, queue the next delivery."""
         if source.has_news:
@@ -113,7 +113,7 @@ class ChangeTracker:
             self.announce(topic)
 
 
-class Source:
+class ChangeSource:
     """The base class of objects that record changes and later deliver them to their *followers*.
     The followers are the watching sessions or, for a group of live queries, its live queries.
 
@@ -131,7 +131,7 @@ class Source:
         raise NotImplementedError
 
 
-class Topic(Source):
+class Topic(ChangeSource):
     """A watched key, pattern or live query, with its sessions.
 
     :ivar sessions: the dictionary in ``Database.watchers`` itself, not a copy.
@@ -269,7 +269,7 @@ class WindowTopic(LiveTopic):
         return (self.group.sorted_index,)
 
 
-class WindowGroup(Source):
+class WindowGroup(ChangeSource):
     """The live queries on one sorted index whose ranges have the same common prefix. A write to an
     index entry with that prefix is recorded once for the whole group; other writes cost the group
     nothing.

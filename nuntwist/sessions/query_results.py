@@ -1,11 +1,12 @@
 """The results of query functions, and the reads on which each result depends.
 
-A result is delivered like the window of a live query (:mod:`nuntwist.sessions.changes.topics`). Its
+A result is delivered like the window of a live query (:mod:`nuntwist.sessions.topics`). Its
 *read set* joins the groups through which a write finds the windows that it affects::
 
     write ──▶ WindowGroup ──▶ ReadRange ──▶ QueryResult (stale) ──▶ ResultTopic ──▶ sessions
 
-A delivery never runs the function. :mod:`nuntwist.watches.reruns` does that for stale results.
+A delivery never runs the function. :mod:`nuntwist.watches.query_reruns` does that for stale
+results.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.window import Difference
 from nuntwist.database.ranges import Range, Ranges, overlaps, union
 from nuntwist.errors import Error
-from nuntwist.sessions.changes.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
+from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
 
 Session: TypeAlias = Any
 ReadScope: TypeAlias = Any
@@ -42,7 +43,7 @@ ReadSet: TypeAlias = dict[tuple[SortedIndex, bytes, bool], list[Range]]
 """The ranges that a run has read, by the arguments of :meth:`WindowGroups.open`."""
 
 
-class Run(NamedTuple):
+class QueryRun(NamedTuple):
     """One run of a query function.
 
     :ivar outcome: the returned value as JSON text, or the error.
@@ -148,7 +149,7 @@ class QueryResult:
     key: Hashable
     name: bytes
     function: bytes
-    run: Callable[[Session], Run]
+    run: Callable[[Session], QueryRun]
     totals: FunctionTotals
     argument_bytes: int
     is_shared: bool = False

@@ -10,17 +10,17 @@ from typing import Final, TypeVar
 from twisted.internet.defer import Deferred
 
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.files import FILE_ID
+from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import CommandError, StorageUnavailable, storage_unavailable
-from nuntwist.files.sweep import Pass, Sweeper
+from nuntwist.files.sweep import Sweeper, SweepRun
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.operations.common import named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
-from nuntwist.storage.backups.entries import is_name
 from nuntwist.storage.backups.restore import Restore
 from nuntwist.storage.backups.transfers import Transfers
+from nuntwist.storage.backups.validation import is_name
 
 READ_BYTES: Final = 1 << 20
 """The maximum size of the chunk that ``files-read`` returns."""
@@ -158,7 +158,7 @@ class Objects:
         return _start(store())
 
 
-def _deleted(sweep: Pass) -> Written:
+def _deleted(sweep: SweepRun) -> Written:
     return Written(None, (str(sweep.deleted), str(sweep.size)))
 
 

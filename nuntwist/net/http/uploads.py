@@ -22,18 +22,18 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import address_of
-from nuntwist.base.checksum import Checksum
 from nuntwist.commit.journal import Staleness
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.files import FileRecord
+from nuntwist.database.file_records import FileRecord
 from nuntwist.errors import INTERNAL, NOT_CAUGHT_UP, CommandError, ErrorKind, StorageUnavailable
-from nuntwist.files.signatures import ticket_of, url_signature
+from nuntwist.files.checksum import Checksum
+from nuntwist.files.signing import ticket_of, url_signature
 from nuntwist.files.transfers import NO_SUCH_FILE, FileTransfers
-from nuntwist.net.http.files.downloads import Download, begin_download
+from nuntwist.net.http.downloads import Download, begin_download
 from nuntwist.net.http.responses import respond, send_response
 from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.http.server import HttpRequest, count_client
-from nuntwist.operations.files import URL_SECONDS
+from nuntwist.operations.uploads import URL_SECONDS
 from nuntwist.pipeline.pipeline import Pipeline
 
 FILES_ROOT: Final = b"/v1/files/"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(slots=True, eq=False)
-class Status:
+class ClosingStatus:
     """The closing state of one session. Only its methods change it.
 
     Invariant: ``ending``, ``revoked`` and ``closed`` never become false again. None of them implies

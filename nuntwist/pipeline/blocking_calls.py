@@ -19,7 +19,7 @@ from nuntwist.errors import NO_DATABASE
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.dispatch import Dispatcher, error_of, unmet_need
 from nuntwist.pipeline.long_responses import SENT, LongResponses
-from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.call import Call, DeclaredOperation
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.session import Session
 
@@ -34,7 +34,7 @@ class BlockingCalls:
     journal: Journal
     scheduler: Scheduler
 
-    def run(self, session: Session, call: Call, operation: Operation) -> None:
+    def run(self, session: Session, call: Call, operation: DeclaredOperation) -> None:
         """Run a call, and respond now or when its outcome is known. The current batch must be
         empty."""
         concerns = self.batches.concerns

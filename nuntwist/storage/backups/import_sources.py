@@ -33,7 +33,7 @@ from nuntwist.database.catalogue import ADMIN_NAME, NAMED
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX, is_secret
 from nuntwist.database.json_values import HIDDEN, to_text
 from nuntwist.errors import CommandError, CorruptData, NuntwistError
-from nuntwist.storage.backups.entries import LARGEST, WrongEntry, entry, printable
+from nuntwist.storage.backups.validation import LARGEST, WrongEntry, entry, printable
 
 _HASHED = re.compile(rb"\$scrypt\$ln=\d+,r=\d+,p=\d+\$[A-Za-z0-9+/]+\$[A-Za-z0-9+/]+\Z")
 

@@ -11,7 +11,7 @@ import h11
 from msgspec import MsgspecError, Struct, json
 
 from nuntwist.client.errors import NuntwistError, Timeout, Unavailable, error_of
-from nuntwist.client.network.health import Timer
+from nuntwist.client.health import CancellableCall
 from nuntwist.client.requests import Reply
 
 IDLE_SECONDS: Final = 2.0
@@ -46,10 +46,10 @@ class ChunkResponse(Struct):
 class HttpHost(Protocol):
     """The I/O and the timers that an :class:`HttpPool` needs from asyncio or Twisted."""
 
-    def call_later(self, seconds: float, function: Callable[[], object]) -> Timer:
+    def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         """Call a function after some time."""
 
-    def open_http(self, url: str, http: HttpConnection) -> Callable[[], object]:
+    def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         """Connect to the node whose WebSocket has this URL, and report the events to
         ``http.opened``, ``received`` and ``lost``. Return a function that aborts the connection."""
 
@@ -64,7 +64,7 @@ class HttpPool:
 
     def __init__(self, host: HttpHost) -> None:
         self._host = host
-        self._connections: set[HttpConnection] = set()
+        self._connections: set[ChunkConnection] = set()
 
     def send(self, url: str, request: ChunkRequest, reply: Reply) -> Callable[[], NuntwistError]:
         """Send a request once, and pass a ``ChunkResponse`` or an error to ``reply``.
@@ -73,7 +73,7 @@ class HttpPool:
         :return: a function that abandons the request, and returns the timeout error.
         """
         idle = (http for http in self._connections if http.is_idle and http.url == url)
-        http = next(idle, None) or HttpConnection(self._host, url, self._connections.discard)
+        http = next(idle, None) or ChunkConnection(self._host, url, self._connections.discard)
         self._connections.add(http)
         http.send(request, reply)
 
@@ -89,11 +89,11 @@ class HttpPool:
             http.lost("the connection is lost")
 
 
-class HttpConnection:
+class ChunkConnection:
     """One persistent connection, which carries one request at a time."""
 
     def __init__(
-        self, host: HttpHost, url: str, on_close: Callable[[HttpConnection], object]
+        self, host: HttpHost, url: str, on_close: Callable[[ChunkConnection], object]
     ) -> None:
         self.url = url
         self._host = host
@@ -101,7 +101,7 @@ class HttpConnection:
         self._parser = h11.Connection(h11.CLIENT)
         self._write: Callable[[bytes], object] | None = None
         self._abort: Callable[[], object] | None = None
-        self._idle_timer: Timer | None = None
+        self._idle_timer: CancellableCall | None = None
         self._request = ChunkRequest("", 0)
         self._reply: Reply | None = None
         self._status = 0
