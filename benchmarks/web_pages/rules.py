@@ -25,6 +25,7 @@ from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ask, closing_all
 from benchmarks.harness.wire import Request, Ring, once, ring
+from benchmarks.single_node.fanout import PONG
 from benchmarks.single_node.processor import Turn, cost, take_turns, until_idle
 from benchmarks.web_pages import json_dialect, reconnect
 
@@ -165,6 +166,7 @@ def _votes(bench: Bench, ours: Node, other: Node) -> Row:
 def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
     rounds = max(1, bench.settings.deliveries // 20 // json_dialect.WATCHERS)
     turns = list[Turn]()
+    pages: list[socket.socket] = []
     with ExitStack() as opened:
         for node, connect in ((ours, visitor), (other, _back_end)):
             admit_visitors(node)
@@ -174,6 +176,11 @@ def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
                 page = opened.enter_context(connect(node, number))
                 json_dialect.call(page, json_dialect.framed("watch", patterns=["questions/*"]))
                 channels.append(Channel(page, Ring([], 0, 3, 0, json_dialect.HYPHEN)))
+                pages.append(page)
+                if number % 100 == 99:
+                    # The node would disconnect these clients, which do not respond to pings.
+                    for idle in pages:
+                        idle.sendall(PONG)
             deliver = partial(bench.engine.deliver, channels, rounds)
             turns.append(partial(cost, [node], deliver, rounds * json_dialect.WATCHERS))
         title = "A delivery to visitors beside sessions with one token"
