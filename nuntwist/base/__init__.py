@@ -8,12 +8,10 @@ In reading order:
 - ``lifecycle``: the base classes of the parts and timers that start and stop with a node.
 - ``heap``: hides the data from the garbage collector.
 - ``limits``: quotas, and the limits that parts of a node share.
-- ``checksum``: the checksum of an uploaded file.
 - ``recent``: a cache with a limited number of entries.
 - ``log_throttle``: limits how often a repeated event is written to the server log.
 - ``metrics``: the counters and the identity of a node.
 - ``error_reports``: passes an application's exceptions to ``logging`` and to Sentry.
 - ``time_limit``: interrupts the code of an application that blocks the reactor.
-- ``settings``: the declarations behind :mod:`nuntwist.config`; ``addresses`` parses their
-  addresses.
+- ``addresses``: parses the addresses in settings, and formats addresses for the server log.
 """

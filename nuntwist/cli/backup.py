@@ -421,17 +421,7 @@ def restore(
     original = names[0] if new_name else None
     files = FileRestore(BackupFolder.of(file, folder), original, allow_missing_files)
     with reading(file) as archive:
-        contents = Contents("the backup" if file == STANDARD else file)
-        with progress("Checking", os.fstat(archive.fileno()).st_size) as bar:
-            while data := archive.read(PIECE * AT_ONCE):
-                contents.feed(data)
-                bar.update(len(data))
-        contents.finish()
-        archive.seek(0)
-        unknown = [name for name in names if name not in contents.counts]
-        if unknown:
-            held = ", ".join(contents.counts)
-            raise CliError(f"The backup has no database {unknown[0]}; it has {held}.")
+        contents = _verify(archive, file, names)
         if check:
             _check_files(contents.references, names, files.folder)
             _describe(contents)
@@ -445,6 +435,22 @@ def restore(
             _send_selection(node, mode, selection, head=contents.head, archive=archive, files=files)
         else:
             send(node, mode, archive, contents.counts, names, files=files)
+
+
+def _verify(archive: IO[bytes], file: str, names: list[str]) -> Contents:
+    """Read a whole archive, check that it has the named databases, and rewind it."""
+    contents = Contents("the backup" if file == STANDARD else file)
+    with progress("Checking", os.fstat(archive.fileno()).st_size) as bar:
+        while data := archive.read(PIECE * AT_ONCE):
+            contents.feed(data)
+            bar.update(len(data))
+    contents.finish()
+    archive.seek(0)
+    unknown = [name for name in names if name not in contents.counts]
+    if unknown:
+        held = ", ".join(contents.counts)
+        raise CliError(f"The backup has no database {unknown[0]}; it has {held}.")
+    return contents
 
 
 def _check_files(references: References, names: list[str], folder: BackupFolder | None) -> None:

@@ -16,8 +16,9 @@ the core through a :class:`~nuntwist.client.driver.Driver`. An *adapter* (``bloc
 or ``twisted``) provides that driver, the WebSocket and the timers. Values are encoded and decoded
 (``values``) in the thread of the caller; the core holds only their JSON text. ``calls`` checks the
 arguments of a call, and turns them into the parameters of a request. ``errors`` has the exceptions,
-``env_file`` reads the variables of a ``.env`` file, ``network`` has proxies and health checks,
-``files`` transfers files, and ``testing`` starts a node for the tests of an application.
+``env_file`` reads the variables of a ``.env`` file, ``proxy`` chooses an HTTP proxy, ``health``
+checks nodes, ``files`` transfers files, and ``testing`` starts a node for the tests of an
+application.
 """
 
 from nuntwist.client.admin import InvalidValues, Verdict

@@ -10,18 +10,18 @@ fail, because all checks were made before the entry was logged. So all nodes tha
 have the same state.
 
 - ``database``, ``catalogue``  one database, and all databases of a node
-- ``versions``               which classic version a write gets, and when it conflicts
-- ``json_values``            stored texts as JSON values; keys and versions of the JSON dialect
-- ``lifetimes``              the TTLs and owners of expiring and ephemeral keys
-- ``expired_sessions``       which writes have run, of sessions whose saved responses have expired
-- ``jobs``                   the stored jobs, indexed by state, due time and address
-- ``link_state``             a database's replication state with linked sites
-- ``file_records``                  the records of uploaded files
-- ``prefixes``               finds the watched prefixes of a key
-- ``key_index``, ``ranges``  the index of keys in sorted order, and key ranges
-- ``queries/``               queries, live queries and long listings
-- ``view``                   point-in-time views for snapshots and backups, and the state checksum
-- ``clock_skew``             warns if the clocks of two nodes differ
+- ``versions``                 which classic version a write gets, and when it conflicts
+- ``json_values``              stored texts as JSON values; keys and versions of the JSON dialect
+- ``lifetimes``                the TTLs and owners of expiring and ephemeral keys
+- ``expired_sessions``         which writes have run, of sessions whose saved responses have expired
+- ``jobs``                     the stored jobs, indexed by state, due time and address
+- ``link_state``               a database's replication state with linked sites
+- ``file_records``             the records of uploaded files
+- ``prefixes``                 finds the watched prefixes of a key
+- ``key_index``, ``ranges``    the index of keys in sorted order, and key ranges
+- ``queries/``                 queries, live queries and long listings
+- ``view``                     point-in-time views for snapshots and backups, and the state checksum
+- ``clock_skew``               warns if the clocks of two nodes differ
 
 :mod:`nuntwist.watches.index_cache` decides which indexes are built, and limits their memory.
 

@@ -6,11 +6,13 @@ An *object* is the immutable content of one upload, under a random id. A client 
 they are durable. A write with that receipt gives the key its file
 (:mod:`nuntwist.operations.writes.attachments`).
 
-- ``signing``  signs tickets, receipts and download URLs
-- ``stores``      keep the objects in a folder or in S3
-- ``threads``     shares the threads of the store between addresses
-- ``transfers``   moves chunks between the reactor and the store
-- ``sweep``       deletes the objects that no key has
-- ``unfinished``  frees the room of cancelled and idle uploads
-- ``ownership``   keeps a copy of a deployment from deleting the objects of the original
+- ``upload_limits``  the size and type of a file, and the quotas
+- ``signing``        signs tickets, receipts and download URLs
+- ``checksum``       the checksum of an uploaded file
+- ``stores``         keep the objects in a folder or in S3
+- ``threads``        shares the threads of the store between addresses
+- ``transfers``      moves chunks between the reactor and the store
+- ``sweep``          deletes the objects that no key has
+- ``unfinished``     frees the room of cancelled and idle uploads
+- ``ownership``      keeps a copy of a deployment from deleting the objects of the original
 """

@@ -36,12 +36,12 @@ The life cycle of a link::
 
 Read the modules in this order:
 
-- ``crdt``             the CRDT for values, conflicts and counters, as pure functions
+- ``crdt``                the CRDT for values, conflicts and counters, as pure functions
 - ``counts``              counted fields, which each site computes for itself
 - ``messages``            the messages between two sites, and their validation
 - ``passes``              divides the keys into classes, by what the access rules look up
 - ``site``                one linked database: records local writes, and merges remote ones
-- ``site_registry``            the linked databases of a node, for the epoch that it leads
+- ``site_registry``       the linked databases of a node, for the epoch that it leads
 - ``tombstones``          deletes tombstones that are too old or too many
 - ``sync``                which keys a sync sends, in which order, and how it resumes
 - ``interrupted_chunks``  the chunks that were in flight when a connection broke

@@ -10,11 +10,12 @@ operation declares ``sets_index`` or ``reads=False``.
 
 - ``writes/``             all writes of keys
 - ``reads``, ``watches``  keys, listings and subscriptions
-- ``uploads``               upload tickets and download URLs
+- ``uploads``             upload tickets and download URLs
 - ``logins``              authenticates a session
 - ``visitors``            logs in anonymous and signed-in visitors, for ``logins``
 - ``connection``          write and read concerns, ``ping`` and ``help``
 - ``presence``            named sessions, and the removal of their ephemeral keys
+- ``key_expiry``          removes expired keys, and the ephemeral keys of ended sessions
 - ``admin/``              databases, users, rules, backups, links, the status, the replica set
 - ``plugin_types``        the types of validators and listeners
 - ``in_process/``         database access for plugins and for the program that embeds a node

@@ -5,37 +5,32 @@ from __future__ import annotations
 import hmac
 import mimetypes
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import PurePosixPath
 from secrets import token_hex
-from typing import Final, NoReturn
+from typing import Final
 from urllib.parse import quote
 
 from msgspec import json
-from twisted.logger import Logger
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
-from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import (
     CHECKSUM_PENDING,
-    MIN_CHARGE,
     FileRecord,
-    network_of,
     record_key,
     safe_name,
 )
 from nuntwist.database.json_values import merge, to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signing import ticket_of, url_signature
-from nuntwist.files.transfers import FileTransfers
-from nuntwist.files.unfinished import UnfinishedUploads
+from nuntwist.files.upload_limits import CHUNK_BYTES, UploadQuotas, check_file
 from nuntwist.operations.common import selected
-from nuntwist.operations.writes.attachments import check_file, value_to_keep
+from nuntwist.operations.writes.attachments import value_to_keep
 from nuntwist.operations.writes.growth import Cost
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
@@ -44,19 +39,12 @@ from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.calls.results import FileUrl, Written
 from nuntwist.sessions.session import Session
 
-CHUNK_BYTES: Final = 1 << 20
-"""The maximum size of one chunk of an upload."""
 TICKET_SECONDS: Final = 6 * 3_600
 """The time in which an upload must be finished, and its receipt be used."""
 URL_SECONDS: Final = 3_600
 """A download URL stays the same for this long, and works for as long again."""
-DISK_SHARES: Final = 4
-"""One address may use one of this many shares of the room that others have left on the disk."""
-QUOTAS_PER_NETWORK: Final = 2
-"""The unfinished uploads of an IPv6 /48 may reserve the quotas of this many addresses."""
 _TICKET_URL: Final = re.compile(rb"/([0-9a-f]{32})\?ticket=([0-9a-f]{32})\Z")
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,32}/[\w.+-]{1,96}", re.ASCII)
-_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -64,9 +52,7 @@ class FileOperations:
     """The operations on the file of a key."""
 
     writer: Writer
-    files: FileTransfers
-    uploads: UnfinishedUploads
-    _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
+    quotas: UploadQuotas
 
     @operation(Needs.DATABASE, writes=True)
     def upload(
@@ -105,11 +91,7 @@ class FileOperations:
         if value:
             text = to_text(value) if held is None else merge(held, to_text(value))
             value_checks.check(rule, text, "write", author.principal.is_visitor)
-        freed = self.uploads.free_disk(size)
-        self.files.check_room(size - freed)
-        if record.address:
-            self._check_address(database, rules, rule, record, freed)
-        self._check_database(database, rule, size)
+        self.quotas.check(database, rules, rule, record)
         self._charge_memory(author, database, rules, record)
         file_id = token_hex(16)
         self.writer.decide(database, record_key(file_id), record.encode())
@@ -178,63 +160,6 @@ class FileOperations:
         if (refusal := self.writer.growth.refusal(cost)) is not None:
             raise CommandError(refusal)
         self.writer.growth.charge(cost)
-
-    def _check_database(self, database: StoredDatabase, rule: KeyRule, size: int) -> None:
-        limit = self.writer.limits.file_bytes
-
-        def is_short() -> bool:
-            return 0 < limit < database.files.size + size
-
-        self.uploads.cancel_idle(database, is_short)
-        if is_short():
-            reason = f"the files of a database may have {limit:,} bytes"
-            remedy = "run nun-db files purge --unfinished, or raise NUN_MAX_FILES_SIZE"
-            self._refuse(database, rule, reason, remedy)
-
-    def _check_address(
-        self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord, freed: int
-    ) -> None:
-        """Check the limits of the uploader's address, while ``freed`` bytes are being deleted."""
-        files = database.files
-        network = network_of(record.address)
-        room = self.files.room()
-        share = rules.file_quota
-        if room is not None:
-            share = (room + freed + files.by_address.get(record.address, 0)) // DISK_SHARES
-
-        def exceeded() -> tuple[str, str] | None:
-            needed = files.by_address.get(record.address, 0) + max(record.size, MIN_CHARGE)
-            raise_quota = "raise [auth] file_quota in the rules"
-            if needed > rules.file_quota:
-                return f"address may upload {rules.file_quota:,} bytes a day", raise_quota
-            if needed > share:
-                return f"address may fill 1/{DISK_SHARES} of the free disk a day", "add disk space"
-            limit = QUOTAS_PER_NETWORK * rules.file_quota
-            if files.reserved.get(network, 0) + record.size > limit:
-                return f"network may have {limit:,} bytes of unfinished uploads", raise_quota
-            return None
-
-        self.uploads.cancel_idle(database, lambda: exceeded() is not None, network)
-        if (refusal := exceeded()) is not None:
-            reason, alternative = refusal
-            remedy = (
-                f"if {record.address} is your proxy, add it to NUN_TRUSTED_PROXIES; otherwise block"
-                f" it, or {alternative}"
-            )
-            self._refuse(database, rule, f"the visitors of one {reason}", remedy)
-
-    def _refuse(
-        self, database: StoredDatabase, rule: KeyRule, reason: str, remedy: str
-    ) -> NoReturn:
-        self.writer.counters.quota_refusals += 1
-        if self._quota_log.add(self.writer.clock.seconds(), (database.number, reason)):
-            _logger.warn(
-                "uploads to the database {name} are refused, because {reason}; {remedy}",
-                name=database.name.decode(),
-                reason=reason,
-                remedy=remedy,
-            )
-        raise CommandError(rule_error(rule, "write", reason, ErrorKind.TOO_LARGE))
 
 
 def _path(database: StoredDatabase, file_id: str) -> str:

@@ -20,18 +20,22 @@ of the members has it. An applied entry is never undone in memory.
 
 In reading order:
 
-- ``pipeline``        receives the input of sessions, and creates the parts below
-- ``dispatch``        parses, authorises and runs one call
-- ``registry``        the operations, commands and methods of a node
-- ``state_machine``   applies log entries, both on a primary and on a secondary
-- ``batches``         collects output, commits the batch, and sends what waited for it
+- ``pipeline``                       receives the input of sessions, and creates the parts below
+- ``dispatch``                       parses, authorises and runs one call
+- ``registry``                       the operations, commands and methods of a node
+- ``state_machine``                  applies log entries, both on a primary and on a secondary
+- ``batches``                        collects output, commits the batch, and sends what waited for
+                                     it
 - ``fast_path``, ``fast_path_json``  plain reads and writes of each dialect, without the dispatcher
-- ``blocking_calls``  calls that wait: for password hashing, the disk, a majority or the primary
-- ``long_responses``    sends the classic ``keys`` listing of a large database in slices
-- ``idempotency``     makes retried writes run once, and in order
-- ``saved_responses``   the responses of one session, as the idempotency table stores them
-- ``session_eviction``  forgets sessions of that table, and records what was forgotten
-- ``response_expiry``   drops the responses that were saved for retries, after an hour
-- ``revocation``      ends sessions and watches that are no longer allowed
-- ``arbitration``     sends conflicts to the clients that resolve them
+- ``blocking_calls``                 calls that wait: for password hashing, the disk, a majority or
+                                     the primary
+- ``long_responses``                 sends the classic ``keys`` listing of a large database in
+                                     slices
+- ``idempotency``                    makes retried writes run once, and in order
+- ``saved_responses``                the responses of one session, as the idempotency table stores
+                                     them
+- ``session_eviction``               forgets sessions of that table, and records what was forgotten
+- ``response_expiry``                drops the responses that were saved for retries, after an hour
+- ``revocation``                     ends sessions and watches that are no longer allowed
+- ``arbitration``                    sends conflicts to the clients that resolve them
 """

@@ -23,7 +23,7 @@ from nuntwist.pipeline.fast_path import Core, fast_database
 from nuntwist.pipeline.idempotency import UNANSWERED
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
-from nuntwist.protocol.jsonrpc.methods import Count
+from nuntwist.protocol.jsonrpc.parameters import Count
 from nuntwist.protocol.jsonrpc.parser import MAX_ID
 from nuntwist.sessions.session import Session
 

@@ -16,6 +16,8 @@ A start that fails raises StartError with one sentence for the operator.
 In reading order:
 
 - ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
+- ``data_loading`` is the step that recovers; ``thread_pools`` run what would block the reactor.
+- ``fatal_errors`` ends the process if the log or the state can no longer be trusted.
 - ``process_setup`` keeps an application's threads and forks from delaying the exit, and
   ``resolver`` from delaying name resolution.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.

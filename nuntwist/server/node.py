@@ -41,6 +41,7 @@ from nuntwist.files.stores import FileStore, MemoryStore
 from nuntwist.files.sweep import Sweeper
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.files.unfinished import UnfinishedUploads
+from nuntwist.files.upload_limits import UploadQuotas
 from nuntwist.interfaces import (
     IApplication,
     IChangeListener,
@@ -461,7 +462,10 @@ class Node:
             self.presence,
             self.rules,
             watches,
-            FileOperations(self.writer, self.files, self.uploads),
+            FileOperations(
+                self.writer,
+                UploadQuotas(self.files, self.uploads, self.limits, self.counters, self.clock),
+            ),
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             ConnectionOperations(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),

@@ -19,25 +19,22 @@ import contextlib
 import faulthandler
 import os
 import random
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
-from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
-from twisted.python.threadpool import ThreadPool
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.addresses import listening_name
-from nuntwist.base.heap import freeze_heap, permanent_objects, tune_heap
+from nuntwist.base.heap import freeze_heap, tune_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import Counters, NodeInfo
@@ -48,14 +45,11 @@ from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.ranges import matched_by
 from nuntwist.errors import (
     CommandError,
     ConfigError,
     CorruptData,
     StartError,
-    counted,
     damaged_file,
 )
 from nuntwist.files.stores import open_store
@@ -78,13 +72,15 @@ from nuntwist.operations.writes.conflicts import DecidedConflicts
 from nuntwist.server.app_folder import RULES_FILE, app_plugins, warn_of_other_rules
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
+from nuntwist.server.data_loading import load_data
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.deployment import Deployment
+from nuntwist.server.fatal_errors import exit_after_exception, exit_after_log_failure
 from nuntwist.server.logger import AuditFile
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
-from nuntwist.server.process_setup import end_forks_with_their_parent, exit_now
+from nuntwist.server.process_setup import end_forks_with_their_parent
 from nuntwist.server.ready_notice import ReadyNotice
 from nuntwist.server.replicas import (
     WORKER_TIMEOUT_MS,
@@ -96,6 +92,7 @@ from nuntwist.server.replicas import (
 )
 from nuntwist.server.resolver import resolve_in_own_threads
 from nuntwist.server.slow_steps import SlowSteps
+from nuntwist.server.thread_pools import thread_pool
 from nuntwist.server.workers.cleaning import clean_workers_too
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import run_relayed
@@ -226,7 +223,7 @@ class NodeService(MultiService):
             end_forks_with_their_parent()
         with contextlib.ExitStack() as self._closing:
             self._build()
-            self._recover()
+            load_data(self.node, self._files, self.config.dbs_dir, self._logger)
             self._begin_audit()
             self._join_set()
             self._listen()
@@ -315,7 +312,7 @@ class NodeService(MultiService):
             fetch=self._fetch,
             accounts_url=config.accounts_url,
             dial=self._dial,
-            fatal=self._end_after_exception,
+            fatal=partial(exit_after_exception, self._logger),
             time_limit=self._app.time_limit,
             file_store=file_store,
             in_file_thread=self._threads("files", FILE_THREADS, daemon=is_bucket),
@@ -341,39 +338,8 @@ class NodeService(MultiService):
             self._threads("flushing"),
             self.config.max_oplog_bytes,
             self.config.durability,
-            self._end_process,
+            partial(exit_after_log_failure, self._logger),
         )
-
-    def _end_process(self, reason: str) -> NoReturn:
-        """Exit at once after a failed write to the log, because only recovery can determine which
-        entries have reached the disk.
-        """
-        try:
-            self._logger.critical(
-                "the log could not be written, so this process exits; every acknowledged write is"
-                " in the log. Check the disk, then start the node again: {reason}",
-                reason=reason,
-            )
-        finally:
-            exit_with_failure()
-
-    def _end_after_exception(self, error: Exception) -> NoReturn:
-        """Exit at once, because the data in memory may differ from the log."""
-        try:
-            if isinstance(error, MemoryError):
-                self._logger.critical(
-                    "out of memory during a write, so this process exits; every acknowledged write"
-                    " is in the log. Give the node more memory or lower NUN_MAX_MEMORY, then start"
-                    " it again"
-                )
-            else:
-                self._logger.failure(
-                    "an unexpected error has interrupted a write, so this process exits; every"
-                    " acknowledged write is in the log. Start the node again"
-                )
-        finally:
-            # Logging may fail too when no memory is left.
-            exit_with_failure()
 
     def _dial(self, settings: ConnectionSettings) -> ReconnectingSession:
         return new_connection(settings, self._reactor)
@@ -385,44 +351,7 @@ class NodeService(MultiService):
         return fetch(self._reactor, url)
 
     def _threads(self, name: str, count: int = THREADS, daemon: bool = False) -> InThread:
-        """Create a thread pool. The node's stop waits for its calls, unless ``daemon`` is set."""
-        pool: Any = ThreadPool(0, count, name)
-        if daemon:
-            pool.threadFactory = partial(threading.Thread, daemon=True)
-            stopper = threading.Thread(target=pool.stop, name=f"stopping {name}", daemon=True)
-            self._closing.callback(stopper.start)
-        else:
-            self._closing.callback(pool.stop)
-
-        def run(function: Any, *args: Any) -> Deferred[Any]:
-            if not pool.started:
-                pool.start()
-            return deferToThreadPool(self._reactor, pool, function, *args)
-
-        return run
-
-    def _recover(self) -> None:
-        began = self._clock.seconds()
-        try:
-            with permanent_objects():
-                replayed = self.node.recover(self._files)
-        except CorruptData as error:
-            raise damaged_file(error, self.config.dbs_dir) from None
-        catalogue = self.node.catalogue
-        databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
-        if not databases and not self._oplog.last.index:
-            self._logger.info("there are no databases in {where} yet", where=self.config.dbs_dir)
-            return
-        keys = sum(map(_client_keys, databases))
-        self._logger.info(
-            "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
-            " log replayed",
-            databases=counted(len(databases), "database"),
-            keys=counted(keys, "key"),
-            where=self.config.dbs_dir,
-            seconds=self._clock.seconds() - began,
-            replayed=counted(replayed, "entry", "entries"),
-        )
+        return thread_pool(self._reactor, self._closing, name, count, daemon=daemon)
 
     def _join_set(self) -> None:
         # Raise the saved epoch (election term) to the highest one in the log and the snapshots, so
@@ -767,16 +696,3 @@ class NodeService(MultiService):
                 count=counters.connections,
                 seconds=GRACE_SECONDS,
             )
-
-
-def exit_with_failure() -> NoReturn:
-    """End the process at once, with status 1."""
-    exit_now(1)
-
-
-def _client_keys(database: StoredDatabase) -> int:
-    """Count the keys of a database, except the internal ``$$`` keys. Call this only right after
-    recovery, when there are no tombstones (markers of removed keys) that would be counted too."""
-    if database.key_index.is_complete:
-        return database.key_index.count(matched_by(b"*") + matched_by(b"$*"))
-    return sum(key[:2] != b"$$" for shard in database.shards for key in shard)

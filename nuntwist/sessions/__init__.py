@@ -23,11 +23,13 @@ In reading order:
 - ``watch_set``      what it watches
 - ``input``          its requests that have not run, and every reason why it is not being read
 - ``output``         its queue of responses and events, and when each is sent
-- ``closing``         whether it is being closed, and why
+- ``closing``        whether it is being closed, and why
 - ``lifecycle``      connects, closes and disconnects sessions, and selects their databases
 - ``subscriptions``  registers watches, turns a log entry into events, and limits watch memory
 - ``delivery``       sends responses and events once the log entries they depend on are visible
-- ``changes/``       records changes for watchers of the JSON dialect, to be sent later
+- ``slow_readers``   closes the sessions whose clients read too slowly
+- ``topics``         records changes for watchers of the JSON dialect, to be sent later
+- ``query_results``  the results of query functions, and what each has read
 - ``watch_guards``   detects when a rule condition that allowed a visitor's watch may have changed
 - ``eviction``       chooses the connections to close when a shared memory limit is exceeded
 - ``cpu_usage``      the CPU time that IP addresses and visitors have used recently

@@ -4,9 +4,6 @@ A change of a key with 5,000 watchers takes 5,000 socket writes. So that these d
 sessions, the events of a batch for more than ``Limits.sends`` sessions are queued, and each reactor
 iteration serves that many sessions, in order. Responses that did not wait for the log are not
 queued.
-
-A session whose client reads too slowly is closed: the bytes that wait for one connection (held,
-ready or in a full transport) never exceed ``Limits.output_limit``.
 """
 
 from __future__ import annotations
@@ -20,10 +17,10 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
-from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.output import Item, Output, OutputKind
 from nuntwist.sessions.session import Session
+from nuntwist.sessions.slow_readers import SlowReaders
 
 
 class Delivery:
@@ -44,9 +41,7 @@ class Delivery:
         self._queue: deque[Session] = deque()
         self._held: dict[Session, None] = {}
         self._drained: dict[Session, Deferred[None]] = {}
-        self._waiting_for: dict[Session, None] = {}
-        self._grown = 0
-        self._check_above = limits.output_total >> 7
+        self._slow_readers = SlowReaders(limits, counters)
         self.dirty: list[Session] = []
 
     @property
@@ -57,7 +52,7 @@ class Delivery:
     @property
     def pending(self) -> int:
         """The total bytes of unsent output."""
-        return sum(session.output.unsent for session in self._waiting_for)
+        return self._slow_readers.pending
 
     def add_event(self, sessions: Collection[Session], data: bytes, index: int) -> None:
         """Add an event to the output of the given sessions. The caller must then call
@@ -136,7 +131,11 @@ class Delivery:
         for session, outcome, data in Output.end_batches(sessions, visible, last, are_few):
             if outcome == "ready":
                 output = session.output
-                if self._fits(session, len(data)) and output.ready == 1 and not output.streaming:
+                if (
+                    self._slow_readers.fits(session, len(data))
+                    and output.ready == 1
+                    and not output.streaming
+                ):
                     self._queue.append(session)
             elif outcome == "held":
                 self._note_held(session, len(data))
@@ -158,11 +157,15 @@ class Delivery:
         output = session.output
         if output.ready or output.streaming or not at_once:
             output.add_ready(data)
-            if self._fits(session, len(data)) and output.ready == 1 and not output.streaming:
+            if (
+                self._slow_readers.fits(session, len(data))
+                and output.ready == 1
+                and not output.streaming
+            ):
                 self._queue.append(session)
         elif output.paused:
             output.count_buffered(len(data))
-            if self._fits(session, len(data)):
+            if self._slow_readers.fits(session, len(data)):
                 session.write(data)
         elif not output.discarded:
             session.write(data)
@@ -199,7 +202,7 @@ class Delivery:
         self._note_held(session, session.output.hold_events(events))
 
     def _note_held(self, session: Session, size: int) -> None:
-        if self._fits(session, size):
+        if self._slow_readers.fits(session, size):
             self._held[session] = None
             if session.output.unsent > self._limits.output_high_water:
                 session.input.block(Reason.HELD_OUTPUT)
@@ -235,7 +238,7 @@ class Delivery:
         """Drop the output of a session that has disconnected."""
         session.output.discard()
         self._held.pop(session, None)
-        self._waiting_for.pop(session, None)
+        self._slow_readers.forget(session)
         if (waiting := self._drained.pop(session, None)) is not None:
             waiting.callback(None)
 
@@ -251,52 +254,3 @@ class Delivery:
             session.output.direct or (session.output.streaming and not session.output.paused)
         ):
             self._drained.pop(session).callback(None)
-
-    def _fits(self, session: Session, size: int) -> bool:
-        """Enforce the limits after a session's unsent output has grown by ``size`` bytes. Return
-        False if its output was discarded."""
-        output = session.output
-        if output.discarded or session.status.closed:
-            output.discard()
-        elif output.unsent > self._limits.output_limit:
-            self._cut_off(session, self._limits.output_limit)
-        else:
-            self._waiting_for[session] = None
-            self._grown += size
-            if self._grown > self._check_above:
-                self._limit_total()
-        return not output.discarded
-
-    def _limit_total(self) -> None:
-        """If the unsent output of all sessions together exceeds its limit, close some of them.
-
-        The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
-        read fast enough cause no extra work, and only a few sessions are closed at a time.
-        """
-        self._grown = 0
-        sizes = {
-            session: session.output.unsent
-            for session in self._waiting_for
-            if session.output.unsent and not session.output.discarded
-        }
-        self._waiting_for = dict.fromkeys(sizes)
-        limit = self._limits.output_total
-        waits = sum(sizes.values())
-        if waits <= limit:
-            return
-        for session in victims(sizes, waits, limit, holder_of):
-            del self._waiting_for[session]
-            self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
-
-    def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
-        self._counters.watchers_closed += 1
-        self._logger.warn(
-            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
-            " reads too slowly for the keys it watches",
-            peer=session.identity.peer,
-            unsent=session.output.unsent,
-            limit=limit,
-            of_all=of_all,
-        )
-        session.output.discard()
-        session.connection.abort("output limit")

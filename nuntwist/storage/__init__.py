@@ -5,10 +5,10 @@ the log before that index can be deleted. A *backup* is a portable archive that 
 
 Read in this order:
 
-- ``data_directory``       the data directory, and an in-memory substitute that can inject faults
-- ``oplog/``      the operation log
-- ``snapshots/``  when snapshots are taken, and where they are stored
-- ``recovery``    rebuilds the state at startup from the snapshots and the log
-- ``backups/``    backup, restore and import
-- ``database_ids`` finds the ids of a database name in the files, for ``nun-db oplog``
+- ``data_directory``  the data directory, and an in-memory substitute that can inject faults
+- ``oplog/``          the operation log
+- ``snapshots/``      when snapshots are taken, and where they are stored
+- ``recovery``        rebuilds the state at startup from the snapshots and the log
+- ``backups/``        backup, restore and import
+- ``database_ids``    finds the ids of a database name in the files, for ``nun-db oplog``
 """

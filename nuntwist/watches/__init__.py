@@ -6,8 +6,7 @@ key may be merged into one. (Classic watchers get one event per write, from
 
 - A *position* identifies a point in the log. A client that was sent a position has the state of its
   watched keys at that point, and can resume from it after a reconnect.
-- A *topic* is a key, pattern or live query with its watchers
-(:mod:`nuntwist.sessions.topics`).
+- A *topic* is a key, pattern or live query with its watchers (:mod:`nuntwist.sessions.topics`).
 - A *window* is the current result of a live query, or of a query function.
 - A *pass* sends the recorded changes of one topic to its watchers.
 - A session is *behind* if passes skip it, and it is brought up to date separately.
@@ -17,7 +16,7 @@ In reading order:
 
 - ``send_changes``   runs the passes
 - ``catch_up``       brings sessions that are behind up to date
-- ``query_reruns``         runs query functions again when their results are stale
+- ``query_reruns``   runs query functions again when their results are stale
 - ``notifications``  encodes the messages of both, and delivers published messages
 - ``resume``         positions, and the keys that have changed since one
 - ``index_cache``    builds, shares and evicts the indexes that queries need

@@ -19,9 +19,9 @@ from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
 from nuntwist.config import make_config
 from nuntwist.errors import NuntwistError, StartError
+from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.notify import set_parent_socket
 from nuntwist.server.program import NodeProgram
-from nuntwist.server.service import exit_with_failure
 from nuntwist.tap import TwistdNode
 
 

@@ -4,5 +4,6 @@
 - ``uploads`` cancels an upload that has failed, or that a later call supersedes.
 - ``source`` reads the bytes, the path or the file object of an upload.
 - ``transfer`` moves one chunk at a time, and retries after a failure.
+- ``chunks`` has the HTTP requests that send and fetch a chunk.
 - ``reader`` has the objects that ``open_file`` returns.
 """

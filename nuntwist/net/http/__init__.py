@@ -14,7 +14,10 @@ In reading order:
 - ``openapi``           ``/v1/openapi.json``
 - ``nuntwist_js``       ``/nuntwist.js``, the JavaScript client, and its types
 - ``console``           ``/console``, the admin console
-- ``files``             the public directory, and uploaded files
+- ``public_dir``        static files from the public directory
+- ``gzip_cache``        the compressed forms of those files
+- ``uploads``           ``/v1/files``: receives and sends the bytes of uploaded files
+- ``downloads``         range requests and flow control, for static and uploaded files
 - ``monitoring``        ``/metrics``, ``/healthz`` and ``/readyz``
 
 ``fetch`` downloads the keys of OpenID providers.

@@ -29,6 +29,7 @@ from nuntwist.net.http.server import HttpRequest
 from nuntwist.net.origins import FOREIGN_ORIGIN, Origins, sent_origin
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc import methods
+from nuntwist.protocol.jsonrpc.parameters import LoginParams
 
 
 def find_endpoints(routes: Routes | None, target: bytes) -> Mapping[str, Endpoint]:
@@ -146,7 +147,7 @@ class _Authentication(HttpExchange):
 
     def verify(self, database: bytes, token: str) -> None:
         self.request.notifyFinish().addErrback(self._connection_lost)
-        credentials = methods.LoginParams(database.decode(), token=token)
+        credentials = LoginParams(database.decode(), token=token)
         self.send(methods.login(credentials, may_be_new=False, is_optional=True))
         self.resume_reading()
 

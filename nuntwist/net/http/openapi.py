@@ -16,7 +16,8 @@ from msgspec import Raw, json, structs
 
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import MAX_WRITES
-from nuntwist.protocol.jsonrpc.methods import Change, Method, Numbered
+from nuntwist.protocol.jsonrpc.methods import Method
+from nuntwist.protocol.jsonrpc.parameters import Change, Numbered
 from nuntwist.protocol.jsonrpc.queries import QueryParams
 
 OPENAPI: Final = b"/v1/openapi.json"

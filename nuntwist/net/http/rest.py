@@ -32,6 +32,7 @@ from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import Visitor, Write
 from nuntwist.protocol.jsonrpc import methods, watches
+from nuntwist.protocol.jsonrpc.parameters import Change, GetParams, LoginParams
 from nuntwist.protocol.jsonrpc.parser import call_of
 from nuntwist.protocol.jsonrpc.queries import QueryParams
 
@@ -165,7 +166,7 @@ class RestApi:
             if len(content.getvalue()) > (longest := self._pipeline.limits.line):
                 raise Problem.of(ErrorKind.TOO_LARGE, f"a body may have at most {longest} bytes")
             database, call = _translate(request, self._pipeline.dispatcher.registry)
-            credentials = methods.LoginParams(database, **_credentials(request))
+            credentials = LoginParams(database, **_credentials(request))
             login = methods.login(credentials, may_be_new=False, visitor=_visitor(request))
             if not count_client(request, behind):
                 raise Problem.of(
@@ -299,11 +300,11 @@ def _query(request: Request, *own: str) -> dict[str, Any]:
     return found
 
 
-def _checked(pattern: str, query: dict[str, Any]) -> methods.GetParams:
+def _checked(pattern: str, query: dict[str, Any]) -> GetParams:
     """Convert a query to ``GetParams`` by encoding it as JSON and decoding it again, because the
     limits on its fields are checked only during decoding."""
     try:
-        return json.decode(json.encode({"pattern": pattern, **query}), type=methods.GetParams)
+        return json.decode(json.encode({"pattern": pattern, **query}), type=GetParams)
     except ValidationError as error:
         raise Problem.of(ErrorKind.INVALID, str(error)) from None
 
@@ -328,10 +329,10 @@ def _of_key(request: Request, key: str) -> Call:
         if name in _QUERY:
             raise Problem.of(ErrorKind.INVALID, f"a request for one key takes no `{name}`")
     if verb not in _WRITES:
-        return methods.get(methods.GetParams(key=key))
+        return methods.get(GetParams(key=key))
     in_address = ("key",) if verb == b"DELETE" else ("key", "ttl_ms")
     for name in names:
-        if name not in in_address and name in methods.Change.__struct_fields__:
+        if name not in in_address and name in Change.__struct_fields__:
             raise Problem.of(ErrorKind.INVALID, f"{verb.decode()} takes no `{name}` in the address")
     params = _conditions(request)
     if verb != b"DELETE":

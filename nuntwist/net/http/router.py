@@ -17,6 +17,7 @@ from nuntwist.app.routes.runner import Routes
 from nuntwist.base.addresses import UNIX
 from nuntwist.errors import ErrorKind
 from nuntwist.files.transfers import FileTransfers
+from nuntwist.files.upload_limits import CHUNK_BYTES
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.accounts_proxy import ACCOUNTS_ROOT, MAX_BODY, AccountsProxy
 from nuntwist.net.http.app_routes import find_endpoints, report_misdirected, serve_route
@@ -32,7 +33,6 @@ from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.http.server import HttpRequest, count_client
 from nuntwist.net.http.uploads import FILES_ROOT, FileRequest
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
-from nuntwist.operations.uploads import CHUNK_BYTES
 from nuntwist.pipeline.pipeline import Pipeline
 
 REST_HEADERS: Final = (

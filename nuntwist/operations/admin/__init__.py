@@ -1,15 +1,15 @@
 """The operations that only the admin may call.
 
-- ``databases``  listing, creating, dropping and saving databases
-- ``users``      users, their permissions and tokens, and the keys of signed tokens
-- ``rules``      the access rules for end users, and the job that recomputes count fields
-- ``archives``   backups and restores
-- ``file_objects``    purging files, and their bytes in backups and restores
-- ``links``      links to other sites, and their conflicts
-- ``status``     the state of the node, its log and its replica set
-- ``sessions``   listing sessions, and closing one
+- ``databases``           listing, creating, dropping and saving databases
+- ``users``               users, their permissions and tokens, and the keys of signed tokens
+- ``rules``               the access rules for end users, and the job that recomputes count fields
+- ``archives``            backups and restores
+- ``file_objects``        purging files, and their bytes in backups and restores
+- ``links``               links to other sites, and their conflicts
+- ``status``              the state of the node, its log and its replica set
+- ``sessions``            listing sessions, and closing one
 - ``requirement_trials``  evaluates the ``require`` expressions of the rules for ``rules check``
-- ``refusals``   the latest client requests that were refused
-- ``figures``    the load over the last minutes
-- ``cluster``    the members of a replica set, and elections
+- ``refusals``            the latest client requests that were refused
+- ``figures``             the load over the last minutes
+- ``cluster``             the members of a replica set, and elections
 """

@@ -13,7 +13,6 @@
 - ``validators``   the checks that plugins add
 - ``write_calls``  the operations that call the writer, and ``publish``
 - ``pattern_removal`` chooses the keys when a visitor removes a pattern
-- ``expiry``       removes expired keys, and the ephemeral keys of ended sessions
 - ``conflicts``    the operations of arbiters, which are clients that resolve version conflicts
 
 **To add a kind of write**, add its row to ``write_kinds``: it is then a method of the JSON dialect,

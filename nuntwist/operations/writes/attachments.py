@@ -21,6 +21,7 @@ from nuntwist.database.file_records import FILE_FIELD, FileRecord, named_file, s
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.files.signing import receipt_of
+from nuntwist.files.upload_limits import check_file
 from nuntwist.operations.writes.plan import Author, WritePlan
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
@@ -52,22 +53,6 @@ class Attachment(NamedTuple):
 
     field: object = None
     used: tuple[str, FileRecord] | None = None
-
-
-def check_file(rule: KeyRule, size: int, media_type: str) -> None:
-    """Raise CommandError unless a rule allows a file of this size and type."""
-    about = f'the rules for "{rule.template.text}"'
-    kind = ErrorKind.INVALID
-    if rule.file is None:
-        reason = f"{about} allow no files: add the setting `file`"
-    elif size > rule.file.max_bytes:
-        reason = f"{about} allow files of up to {rule.file.max_bytes:,} bytes"
-        kind = ErrorKind.TOO_LARGE
-    elif not rule.file.allows_type(media_type):
-        reason = f"{about} allow {', '.join(rule.file.types)}, and not {media_type}"
-    else:
-        return
-    raise CommandError(rule_error(rule, "write", reason, kind))
 
 
 def value_to_keep(author: Author, database: StoredDatabase, key: bytes) -> bytes | None:

@@ -18,7 +18,8 @@ from nuntwist.protocol.calls.call import INVALID, Call
 from nuntwist.protocol.classic import parser as classic
 from nuntwist.protocol.classic.commands import ClassicCommand
 from nuntwist.protocol.framing import is_text
-from nuntwist.protocol.jsonrpc.methods import Method, Numbered, numbering_of
+from nuntwist.protocol.jsonrpc.methods import Method
+from nuntwist.protocol.jsonrpc.parameters import Numbered, numbering_of
 from nuntwist.protocol.jsonrpc.queries import MISSING
 
 MAX_ID: Final = 100

@@ -20,11 +20,12 @@ from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
 from nuntwist.server.children.supervision import adopt_socket
 from nuntwist.server.children.watchdog import Watchdog
+from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.process_setup import CHANNEL, exit_without_waiting_for_threads
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.server.replicas import World
-from nuntwist.server.service import NodeService, exit_with_failure
+from nuntwist.server.service import NodeService
 from nuntwist.server.workers.channel import Channel
 from nuntwist.server.workers.cleaning import clean_worker
 from nuntwist.server.workers.fresh_sessions import FreshSessions

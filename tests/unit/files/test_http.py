@@ -16,9 +16,10 @@ from nuntwist.database.file_records import FileRecord, record_key
 from nuntwist.files.signing import url_signature
 from nuntwist.files.stores import FolderStore
 from nuntwist.files.threads import THREADS_PER_ADDRESS, FairThreads
+from nuntwist.files.upload_limits import CHUNK_BYTES
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.http.uploads import CATCH_UP_SECONDS
-from nuntwist.operations.uploads import CHUNK_BYTES, TICKET_SECONDS, URL_SECONDS
+from nuntwist.operations.uploads import TICKET_SECONDS, URL_SECONDS
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import nothing_fails
 from tests.support.memory_nodes.rules import Site

@@ -14,6 +14,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.net.websocket_frames import AT_ONCE
 from nuntwist.protocol import compression
 from nuntwist.protocol.jsonrpc import methods
+from nuntwist.protocol.jsonrpc.parameters import LoginParams
 from nuntwist.testing import Connection, MemoryNode, PageConnection, client_frame
 from tests.support.inputs.compression import (
     OFFER,
@@ -87,7 +88,7 @@ def test_only_long_messages_are_compressed(node: MemoryNode) -> None:
 
 def test_the_response_to_a_login_is_never_compressed(node: MemoryNode) -> None:
     encoding = opened(node).protocol.session.encoding
-    call = methods.login(methods.LoginParams("d"))
+    call = methods.login(LoginParams("d"))
     call.id = b"1"
     assert LONG.encode() in encoding.response(call, {"user": LONG, "token": "secret"})
 

@@ -17,7 +17,8 @@ from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.classic.commands import command
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.protocol.framing import TOO_LONG
-from nuntwist.protocol.jsonrpc.methods import Method, PluginParams
+from nuntwist.protocol.jsonrpc.methods import Method
+from nuntwist.protocol.jsonrpc.parameters import PluginParams
 from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode

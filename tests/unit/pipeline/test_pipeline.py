@@ -265,7 +265,7 @@ def test_output_for_a_closed_session_does_not_count_towards_the_total() -> None:
         delivery.send(gone, b"x" * 50_000)
         gone.output.set_paused(True)
         delivery.send(gone, b"x" * 50_000)
-    assert not delivery._waiting_for
+    assert not delivery._slow_readers._waiting_for
     quick = connect(node, "watch k")
     assert quick.ask("set k 1").endswith("ok \n")
     assert node.node.counters.watchers_closed == 0

@@ -1,0 +1,127 @@
+"""The limits of an upload: the size and type of its file, and the quotas of all files."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final, NoReturn
+
+from twisted.logger import Logger
+
+from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.base.clock import IClock
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.base.metrics import Counters
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.file_records import (
+    MIN_CHARGE,
+    FileRecord,
+    network_of,
+)
+from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.files.transfers import FileTransfers
+from nuntwist.files.unfinished import UnfinishedUploads
+
+CHUNK_BYTES: Final = 1 << 20
+"""The maximum size of one chunk of an upload."""
+DISK_SHARES: Final = 4
+"""One address may use one of this many shares of the room that others have left on the disk."""
+QUOTAS_PER_NETWORK: Final = 2
+"""The unfinished uploads of an IPv6 /48 may reserve the quotas of this many addresses."""
+_logger = Logger()
+
+
+def check_file(rule: KeyRule, size: int, media_type: str) -> None:
+    """Raise CommandError unless a rule allows a file of this size and type."""
+    about = f'the rules for "{rule.template.text}"'
+    kind = ErrorKind.INVALID
+    if rule.file is None:
+        reason = f"{about} allow no files: add the setting `file`"
+    elif size > rule.file.max_bytes:
+        reason = f"{about} allow files of up to {rule.file.max_bytes:,} bytes"
+        kind = ErrorKind.TOO_LARGE
+    elif not rule.file.allows_type(media_type):
+        reason = f"{about} allow {', '.join(rule.file.types)}, and not {media_type}"
+    else:
+        return
+    raise CommandError(rule_error(rule, "write", reason, kind))
+
+
+@dataclass(eq=False)
+class UploadQuotas:
+    """Limits the bytes of files on the disk, from one address, and in one database."""
+
+    files: FileTransfers
+    uploads: UnfinishedUploads
+    limits: Limits
+    counters: Counters
+    clock: IClock
+    _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
+
+    def check(
+        self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord
+    ) -> None:
+        """Raise CommandError if a new upload does not fit, even after idle ones are cancelled."""
+        freed = self.uploads.free_disk(record.size)
+        self.files.check_room(record.size - freed)
+        if record.address:
+            self._check_address(database, rules, rule, record, freed)
+        self._check_database(database, rule, record.size)
+
+    def _check_database(self, database: StoredDatabase, rule: KeyRule, size: int) -> None:
+        limit = self.limits.file_bytes
+
+        def is_short() -> bool:
+            return 0 < limit < database.files.size + size
+
+        self.uploads.cancel_idle(database, is_short)
+        if is_short():
+            reason = f"the files of a database may have {limit:,} bytes"
+            remedy = "run nun-db files purge --unfinished, or raise NUN_MAX_FILES_SIZE"
+            self._refuse(database, rule, reason, remedy)
+
+    def _check_address(
+        self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord, freed: int
+    ) -> None:
+        """Check the limits of the uploader's address, while ``freed`` bytes are being deleted."""
+        files = database.files
+        network = network_of(record.address)
+        room = self.files.room()
+        share = rules.file_quota
+        if room is not None:
+            share = (room + freed + files.by_address.get(record.address, 0)) // DISK_SHARES
+
+        def exceeded() -> tuple[str, str] | None:
+            needed = files.by_address.get(record.address, 0) + max(record.size, MIN_CHARGE)
+            raise_quota = "raise [auth] file_quota in the rules"
+            if needed > rules.file_quota:
+                return f"address may upload {rules.file_quota:,} bytes a day", raise_quota
+            if needed > share:
+                return f"address may fill 1/{DISK_SHARES} of the free disk a day", "add disk space"
+            limit = QUOTAS_PER_NETWORK * rules.file_quota
+            if files.reserved.get(network, 0) + record.size > limit:
+                return f"network may have {limit:,} bytes of unfinished uploads", raise_quota
+            return None
+
+        self.uploads.cancel_idle(database, lambda: exceeded() is not None, network)
+        if (refusal := exceeded()) is not None:
+            reason, alternative = refusal
+            remedy = (
+                f"if {record.address} is your proxy, add it to NUN_TRUSTED_PROXIES; otherwise block"
+                f" it, or {alternative}"
+            )
+            self._refuse(database, rule, f"the visitors of one {reason}", remedy)
+
+    def _refuse(
+        self, database: StoredDatabase, rule: KeyRule, reason: str, remedy: str
+    ) -> NoReturn:
+        self.counters.quota_refusals += 1
+        if self._quota_log.add(self.clock.seconds(), (database.number, reason)):
+            _logger.warn(
+                "uploads to the database {name} are refused, because {reason}; {remedy}",
+                name=database.name.decode(),
+                reason=reason,
+                remedy=remedy,
+            )
+        raise CommandError(rule_error(rule, "write", reason, ErrorKind.TOO_LARGE))

@@ -1,0 +1,53 @@
+"""Recovers a node's databases at its start, and tells the operator what was found."""
+
+from __future__ import annotations
+
+from twisted.logger import Logger
+
+from nuntwist.base.heap import permanent_objects
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.ranges import matched_by
+from nuntwist.errors import (
+    CorruptData,
+    counted,
+    damaged_file,
+)
+from nuntwist.server.node import Node
+from nuntwist.storage.data_directory import DiskFiles
+
+
+def load_data(node: Node, files: DiskFiles, directory: str, logger: Logger) -> None:
+    """Load the snapshots and replay the log.
+
+    :param directory: the path of the data directory, for messages.
+    :raise StartError: if a file is damaged.
+    """
+    began = node.clock.seconds()
+    try:
+        with permanent_objects():
+            replayed = node.recover(files)
+    except CorruptData as error:
+        raise damaged_file(error, directory) from None
+    catalogue = node.catalogue
+    databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
+    if not databases and not node.journal.oplog.last.index:
+        logger.info("there are no databases in {where} yet", where=directory)
+        return
+    keys = sum(map(_client_keys, databases))
+    logger.info(
+        "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
+        " log replayed",
+        databases=counted(len(databases), "database"),
+        keys=counted(keys, "key"),
+        where=directory,
+        seconds=node.clock.seconds() - began,
+        replayed=counted(replayed, "entry", "entries"),
+    )
+
+
+def _client_keys(database: StoredDatabase) -> int:
+    """Count the keys of a database, except the internal ``$$`` keys. Call this only right after
+    recovery, when there are no tombstones (markers of removed keys) that would be counted too."""
+    if database.key_index.is_complete:
+        return database.key_index.count(matched_by(b"*") + matched_by(b"$*"))
+    return sum(key[:2] != b"$$" for shard in database.shards for key in shard)

@@ -1,0 +1,87 @@
+"""Closes the sessions whose clients read too slowly.
+
+The bytes that wait for one connection (held, ready or in a full transport) never exceed
+``Limits.output_limit``; ``Limits.output_total`` limits their sum. A slow watcher of the JSON
+dialect first skips intermediate states, and :mod:`nuntwist.watches.catch_up` closes it if too many
+changed keys wait for it.
+"""
+
+from __future__ import annotations
+
+from twisted.logger import Logger
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import Counters
+from nuntwist.sessions.eviction import holder_of, victims
+from nuntwist.sessions.session import Session
+
+
+class SlowReaders:
+    """Enforces the limits on unsent output."""
+
+    _logger = Logger()
+
+    def __init__(self, limits: Limits, counters: Counters) -> None:
+        self._limits = limits
+        self._counters = counters
+        self._waiting_for: dict[Session, None] = {}
+        self._grown = 0
+        self._check_above = limits.output_total >> 7
+
+    @property
+    def pending(self) -> int:
+        """The total bytes of unsent output."""
+        return sum(session.output.unsent for session in self._waiting_for)
+
+    def forget(self, session: Session) -> None:
+        """Stop counting a session that has disconnected."""
+        self._waiting_for.pop(session, None)
+
+    def fits(self, session: Session, size: int) -> bool:
+        """Enforce the limits after a session's unsent output has grown by ``size`` bytes. Return
+        False if its output was discarded."""
+        output = session.output
+        if output.discarded or session.status.closed:
+            output.discard()
+        elif output.unsent > self._limits.output_limit:
+            self._cut_off(session, self._limits.output_limit)
+        else:
+            self._waiting_for[session] = None
+            self._grown += size
+            if self._grown > self._check_above:
+                self._limit_total()
+        return not output.discarded
+
+    def _limit_total(self) -> None:
+        """If the unsent output of all sessions together exceeds its limit, close some of them.
+
+        The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
+        read fast enough cause no extra work, and only a few sessions are closed at a time.
+        """
+        self._grown = 0
+        sizes = {
+            session: session.output.unsent
+            for session in self._waiting_for
+            if session.output.unsent and not session.output.discarded
+        }
+        self._waiting_for = dict.fromkeys(sizes)
+        limit = self._limits.output_total
+        waits = sum(sizes.values())
+        if waits <= limit:
+            return
+        for session in victims(sizes, waits, limit, holder_of):
+            del self._waiting_for[session]
+            self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
+
+    def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
+        self._counters.watchers_closed += 1
+        self._logger.warn(
+            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
+            " reads too slowly for the keys it watches",
+            peer=session.identity.peer,
+            unsent=session.output.unsent,
+            limit=limit,
+            of_all=of_all,
+        )
+        session.output.discard()
+        session.connection.abort("output limit")
