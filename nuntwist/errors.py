@@ -172,7 +172,7 @@ class UsageError(ValueError):
     """An application function or a plugin has misused the node's API. Unlike other exceptions from
     such code, this one has its reason sent to the client.
 
-    :param reason: what is wrong. End users can see it, so it must not contain a key or a value.
+    :param reason: what is wrong. Visitors can see it, so it must not contain a key or a value.
     :param subject: the key or the name in question, which only the node's log shows.
     """
 

@@ -38,7 +38,7 @@ class SnapshotHeader:
     :ivar strategy: its conflict strategy: ``none``, ``newer`` or ``arbiter``.
     :ivar index: the log index whose state the snapshot holds. A snapshot that release 1.1.0 or
         earlier wrote may also contain some later writes.
-    :ivar epoch: the epoch (election term) of the node that took the snapshot.
+    :ivar epoch: the epoch of the node that took the snapshot.
     :ivar stamp: the hybrid logical clock's time when the snapshot began; 0 if unknown.
     :ivar partitions: the number of partitions (separately written parts): those of the base, which
         is a full snapshot, and one for each delta, which holds later changes.
@@ -61,7 +61,7 @@ class SnapshotHeader:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A log record (a batch of log entries) that another node has sent.
+    """A log record that another node has sent.
 
     :ivar epoch: the epoch in which the entries were written.
     :ivar entries: the decoded log entries.

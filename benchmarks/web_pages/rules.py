@@ -1,6 +1,6 @@
 """Measures the cost of access rules.
 
-This covers the CPU time of end users' writes, vote counters and change events, and how long other
+This covers the CPU time of visitors' writes, vote counters and change events, and how long other
 clients wait while a replica set builds an index or recomputes the counters of 100,000 keys.
 """
 
@@ -92,7 +92,7 @@ def _set_rules(node: Node, text: str = RULES) -> None:
 
 
 def admit_visitors(node: Node, text: str = RULES) -> None:
-    """Set a signing key and access rules, so that end users can log in with signed tokens."""
+    """Set a signing key and access rules, so that visitors can log in with signed tokens."""
     with node.admin_session() as run:
         run(b"use-db %b %b" % (DATABASE, TOKEN))
         run(b"set-signing-keys keep " + SECRET.encode())

@@ -1,4 +1,4 @@
-"""Principals (the identities of clients), and the policies that decide their access to keys.
+"""Principals, and the policies that decide their access to keys.
 
 Every read, listing, watch, delivery and write is checked by a :class:`Policy`, in every dialect. A
 visitor's policy follows the rules of its database (:mod:`nuntwist.access.rules.visitor_policy`);
@@ -48,9 +48,8 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
     :ivar admin: whether the session has given the admin credentials of the node.
     :ivar rights: the permission list in the session's JWT; None if the user's stored list applies.
     :ivar expires: when that JWT expires, in seconds since 1970; None without a JWT.
-    :ivar rules: for a visitor (an end user governed by access rules), the digest of the rules at
-        login; otherwise empty. A visitor without a signed or anonymous token has None as its
-        ``user``.
+    :ivar rules: for a visitor, the digest of the rules at login; otherwise empty. A visitor without
+        a signed or anonymous token has None as its ``user``.
     :ivar roles: the roles of a visitor.
     :ivar claims: the JWT claims named in ``[auth] claims`` of the rules, as a JSON object; or
         empty.
@@ -69,8 +68,8 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_visitor(self) -> bool:
-        """Whether this is a visitor: an end user whose rights come from the database's access rules
-        instead of a permission list."""
+        """Whether this is a visitor, whose rights come from the database's access rules instead of
+        a permission list."""
         return self.rules != b""
 
     @property
@@ -190,8 +189,8 @@ NO_RIGHTS: Final = ListPolicy(b"", False, Permissions())
 
 
 def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
-    """Return the policy for a client's identity, based on its permission list. A visitor (an end
-    user governed by access rules) gets ``NO_RIGHTS`` here, and needs a ``VisitorPolicy`` instead.
+    """Return the policy for a client's identity, based on its permission list. A visitor gets
+    ``NO_RIGHTS`` here, and needs a ``VisitorPolicy`` instead.
 
     :param lists: the permission lists of the client's database, by user name.
     """

@@ -24,8 +24,8 @@ INTERNAL_KEY_MEMORY: Final = 600
 """The bytes that an internal key, such as the record of a TTL, needs in addition to its name and
 value. This is higher than ``KEY_MEMORY`` because such a key is also kept in parsed form."""
 VISITOR_PERCENT: Final = 90
-"""The percentage of the memory limit that visitors (end users to whom the access rules apply) may
-fill. The rest is reserved for trusted clients."""
+"""The percentage of the memory limit that visitors may fill. The rest is reserved for trusted
+clients."""
 _NO_LIMIT: Final = 1 << 62
 
 

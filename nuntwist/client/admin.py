@@ -22,8 +22,7 @@ from nuntwist.client.values import MISSING, Body, decode, encode
 class Verdict:
     """The result of ``check_access``. It is truthy if the rules allow the action.
 
-    :ivar template: the key template (a key pattern in the access rules) that decided the result;
-        None if no template matches the key.
+    :ivar template: the key template that decided the result; None if no template matches the key.
     :ivar reason: the condition that allows the action, or the message of the refusal.
     """
 
@@ -173,8 +172,8 @@ class Admin:
         roles: Sequence[str] = (),
         claims: Mapping[str, Any] | None = None,
     ) -> Verdict:
-        """Check whether the access rules currently allow a visitor (an end user) to perform an
-        action. Rate limits are ignored.
+        """Check whether the access rules currently allow a visitor to perform an action. Rate
+        limits are ignored.
 
         :param key: a key, or a pattern for ``list``.
         :param value: if given, it is checked against the schema and the conditions in the rules.
@@ -256,8 +255,8 @@ class Admin:
     async def link_database(
         self, database: str, url: str | Sequence[str], user: str, token: str
     ) -> None:
-        """Link a database to the database of the same name at another site (a separate node or
-        replica set), so that the two exchange their changes.
+        """Link a database to the database of the same name at another site, so that the two
+        exchange their changes.
 
         This returns when the link is stored; :meth:`link_state` tells whether it has connected.
         A second call with the same ``url`` replaces the user and the token.
@@ -282,8 +281,8 @@ class Admin:
         await self._run("$admin", _command("unlink-db", database, name))
 
     async def link_state(self, database: str) -> dict[str, Any]:
-        """Return the state of a database's replication with other sites (separate deployments): the
-        number of ``conflicts`` and the list of ``links``.
+        """Return the state of a database's replication with other sites: the number of
+        ``conflicts`` and the list of ``links``.
 
         A link has ``name``, ``direction`` (``out`` if this site opens the connection, otherwise
         ``in``), ``user``, ``connected``, ``last_contact`` (seconds since 1970, or None), ``lag``

@@ -597,7 +597,7 @@ class ReconnectingSession:
         self._ahead_ms = outcome.time - self._host.seconds() * 1000
         self.requests.message_limit = outcome.message_limit or None
         # Writes that were queued offline are sent with the ``backlog`` parameter, which only
-        # affects rate limits. Only end users under access rules have rate limits, so other users
+        # affects rate limits. Only visitors under access rules have rate limits, so other users
         # omit the parameter, which would slow the node down.
         self.requests.marks_backlog = outcome.rights == "rules"
         self.requests.retry_token = outcome.retry_token

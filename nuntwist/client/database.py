@@ -254,8 +254,7 @@ class Database(FileCalls):
 
     @property
     def roles(self) -> tuple[str, ...]:
-        """The roles that the access rules see for this user; empty unless it is a visitor (an end
-        user)."""
+        """The roles that the access rules see for this user; empty unless it is a visitor."""
         return self._backend.roles
 
     @property
@@ -655,8 +654,7 @@ class DatabaseWrapper(Wrapper[Database]):
 
     @property
     def roles(self) -> tuple[str, ...]:
-        """The roles that the access rules see for this user; empty unless it is a visitor (an end
-        user)."""
+        """The roles that the access rules see for this user; empty unless it is a visitor."""
         return self.inner.roles
 
     @property

@@ -29,8 +29,7 @@ class _EphemeralKey:
 
 
 class EphemeralKeys:
-    """Tracks a session's ephemeral keys (keys that the node removes when the session ends), so that
-    they can be set again after a reconnect.
+    """Tracks a session's ephemeral keys, so that they can be set again after a reconnect.
 
     :param seconds: returns the wall time.
     """

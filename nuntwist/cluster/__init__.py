@@ -16,7 +16,7 @@ There are two kinds of replica set. They differ in how the primary is chosen and
 commits:
 
 - ``bully/``: the nodes elect the primary, which sends them its log. This is the default.
-- ``shared_log/``: an external engine (NATS or PostgreSQL) stores the log, and fences old primaries.
+- ``shared_log/``: an external engine stores the log, and fences old primaries.
 
 Both kinds use the other modules. Read them in this order:
 

@@ -1,9 +1,9 @@
 """Tells the primary which databases have an arbiter, on any node of the replica set.
 
-The primary refuses a conflicting write if its database has no arbiter (a client that resolves
-conflicts). An arbiter may be connected to any node, so each secondary sends the primary the list of
-its databases with an arbiter: when the list changes, and when it follows a new primary. An
-arbiter's decision is forwarded to the primary like any other write.
+The primary refuses a conflicting write if its database has no arbiter. An arbiter may be connected
+to any node, so each secondary sends the primary the list of its databases with an arbiter: when the
+list changes, and when it follows a new primary. An arbiter's decision is forwarded to the primary
+like any other write.
 
 A new primary does not have these lists yet. Until all members have sent theirs, or for
 ``WAIT_SECONDS``, it assumes an arbiter for every database: conflicts are kept, and sent to the next
@@ -19,13 +19,12 @@ from nuntwist.cluster.peers.table import Peers
 from nuntwist.pipeline.arbitration import Arbitration
 
 WAIT_SECONDS: Final = 1.0
-"""Seconds that a new primary waits for the other nodes to report which databases have an arbiter (a
-client that resolves write conflicts)."""
+"""Seconds that a new primary waits for the other nodes to report which databases have an
+arbiter."""
 
 
 class Arbiters(PeerMessage):
-    """A secondary tells the primary which databases have an arbiter (a client that resolves write
-    conflicts) connected to that secondary.
+    """A secondary tells the primary which databases have an arbiter connected to that secondary.
 
     :ivar databases: the ids of those databases, in ascending order.
     """
@@ -34,8 +33,8 @@ class Arbiters(PeerMessage):
 
 
 class ArbitersOfSet:
-    """Reports to the primary which databases have an arbiter (a client that resolves write
-    conflicts) on this node. On the primary, it collects the reports of all nodes."""
+    """Reports to the primary which databases have an arbiter on this node. On the primary, it
+    collects the reports of all nodes."""
 
     def __init__(self, peers: Peers, arbitration: Arbitration) -> None:
         self._peers = peers

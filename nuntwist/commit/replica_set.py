@@ -108,12 +108,10 @@ class ReplicatedLog(Protocol):
         """
 
     def has_arbiter(self, database: int) -> bool:
-        """Whether an arbiter (a client that resolves conflicts) of the database with this id is
-        connected to another node."""
+        """Whether an arbiter of the database with this id is connected to another node."""
 
     def arbiters_changed(self) -> None:
-        """Called when an arbiter (a client that resolves conflicts) has connected to this node, or
-        has disconnected."""
+        """Called when an arbiter has connected to this node, or has disconnected."""
 
     def rule_settings(self) -> dict[str, tuple[str, ...]]:
         """Map the address of this and each connected node to the newer access-rule settings that it

@@ -64,7 +64,7 @@ RULES_KEY = b"$$rules"
 """The rules of a database, as a JSON string; see :mod:`nuntwist.access.rules.parser`."""
 HAD_RULES_KEY = b"$$had_rules"
 """This key is set when the access rules are removed. While it exists, signed tokens that were
-issued to end users under the rules are refused. Otherwise such a token would get the rights of a
+issued to visitors under the rules are refused. Otherwise such a token would get the rights of a
 classic user (one with a permission list) of the same name."""
 RECOUNT_KEY = b"$$recount"
 """This key exists while the fields that count other keys (``counts`` in the rules) are being
@@ -336,8 +336,8 @@ class StoredDatabase:
 
     @property
     def has_had_visitors(self) -> bool:
-        """Whether the database has access rules or once had them, so that visitors (end users
-        without the database's token) may have logged in. See ``HAD_RULES_KEY``."""
+        """Whether the database has access rules or once had them, so that visitors may have logged
+        in. See ``HAD_RULES_KEY``."""
         return self.rules is not None or self.value(HAD_RULES_KEY) is not None
 
     def user_token(self, user: bytes | None) -> bytes | None:

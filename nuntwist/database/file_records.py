@@ -93,7 +93,7 @@ def with_file(text: bytes, field: object) -> bytes:
 
 
 def safe_name(declared: str) -> str:
-    """Return a name under which a file can be saved. An end user has chosen the declared name, so
+    """Return a name under which a file can be saved. A visitor has chosen the declared name, so
     refusing it would not help the application."""
     name = _NOT_IN_NAMES.sub("_", declared).encode() or b"file"
     if len(name) <= MAX_NAME:

@@ -41,8 +41,7 @@ DUE_PREFIX: Final = LINK_PREFIX + b"due_"
 OPEN: Final = b" open"
 
 VersionVector: TypeAlias = dict[str, int]
-"""For each replica id (the id under which a linked replica set writes), the highest log index of
-its writes that a copy of the database contains."""
+"""For each replica id, the highest log index of its writes that a copy of the database contains."""
 
 
 class RecordKind(bytes, Enum):
@@ -97,8 +96,8 @@ class LinkState:
         self._firsts: list[int] = []
 
     def replica_id_at(self, index: int) -> str:
-        """Return the replica id (the writer id in version vectors) that this replica set was using
-        when it wrote the entry at a log index."""
+        """Return the replica id that this replica set was using when it wrote the entry at a log
+        index."""
         return self.own[self._firsts[bisect_right(self._firsts, index) - 1]]
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:

@@ -1,5 +1,5 @@
-"""Maintains an outgoing link: tries the URLs of the other site (a separate node or replica set) in
-turn, logs in, and replicates over the connection."""
+"""Maintains an outgoing link: tries the URLs of the other site in turn, logs in, and replicates
+over the connection."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Replicates a linked database between two sites (nodes or replica sets), in both directions, over
-one connection.
+"""Replicates a linked database between two sites, in both directions, over one connection.
 
 Each site runs two coroutines. One sends a *sync* (the keys changed since the last one, in batches
 called *chunks*) whenever the database has changed, and the other merges incoming chunks. Both
@@ -154,8 +153,8 @@ class Exchange:
         self._inbox: deque[tuple[str, bytes]] = deque()
         self._heard_at = self._seconds()
         self._connected_at: float | None = None
-        # One item for each unacknowledged frame: the id of the chunk (batch of keys) that the frame
-        # completes, or "".
+        # One item for each unacknowledged frame: the id of the chunk that the frame completes, or
+        # "".
         self._unacknowledged: deque[str] = deque()
         self._their_start: Start | None = None
         self._piece_bytes = PIECE_BYTES
@@ -328,8 +327,8 @@ class Exchange:
             self._send(frame("ack"))
 
     async def _greet(self) -> None:
-        """Perform the handshake: agree on the lineage id (which marks both databases as copies of
-        the same data), and tell each other which changes each side already has."""
+        """Perform the handshake: agree on the lineage id, and tell each other which changes each
+        side already has."""
         site = self.site
         links = self.site.links
         journal = self._journal

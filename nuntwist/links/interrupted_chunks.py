@@ -1,4 +1,4 @@
-"""Keeps the chunks (batches of replicated keys) that were in flight when a link's connection broke.
+"""Keeps the chunks that were in flight when a link's connection broke.
 
 On an unreliable network, a chunk with a large value may take longer to send than any connection
 lasts. Both sites therefore keep such a chunk in memory, and the next connection sends only the
@@ -18,8 +18,8 @@ disconnected."""
 
 
 class SentChunk(NamedTuple):
-    """An encoded chunk (batch of keys), with a copy of its progress marker: ``bookmark`` if more
-    chunks follow, or ``finish`` if it is the last of its sync."""
+    """An encoded chunk, with a copy of its progress marker: ``bookmark`` if more chunks follow, or
+    ``finish`` if it is the last of its sync."""
 
     data: bytes
     bookmark: Bookmark | None

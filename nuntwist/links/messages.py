@@ -38,11 +38,10 @@ MAX_PASSES: Final = 4
 """The maximum number of groups (passes) in which changed keys are sent. Keys that access rules
 depend on are sent in earlier groups than all others (:mod:`nuntwist.links.passes`)."""
 MAX_ENTRIES: Final = 100_000
-"""The maximum combined number of CRDT entries and version vector elements in one chunk (batch of
-keys)."""
+"""The maximum combined number of CRDT entries and version vector elements in one chunk."""
 MAX_CHUNK: Final = 32 << 20
-"""The maximum size of a chunk (batch of keys), in bytes. Only a key with many large conflicting
-values comes near it."""
+"""The maximum size of a chunk, in bytes. Only a key with many large conflicting values comes near
+it."""
 _ID: Final = re.compile(r"[0-9a-f]{16}")
 _WIRE_NAMES: Final = {"lineage_id": "family", "vector": "seen", "contexts": "notes"}
 """The fields whose encoded names differ from their names in the code."""
@@ -75,7 +74,7 @@ class SiteHello(Struct, rename=_WIRE_NAMES):
     """The first message of the handshake, which identifies a site.
 
     :ivar is_open: whether the site's database is still empty, and so can adopt the other side's
-        lineage id (the id that all copies of a linked database share).
+        lineage id.
     :ivar limit: the maximum size of a message to the site, in bytes.
     """
 

@@ -245,9 +245,9 @@ class Links(NodePart):
     def _remove_link_state(self, database: StoredDatabase) -> Iterator[None]:
         """Remove the hidden link keys of a database that was unlinked. Yields after each key."""
         for key in tuple(database.conflicts):
-            # Remove the conflict keys through which arbiters (clients that resolve conflicts) see
-            # concurrent values of other sites. Skip a key that is locked for arbitration, because
-            # its conflict keys come from writes at this site.
+            # Remove the conflict keys through which arbiters see concurrent values of other sites.
+            # Skip a key that is locked for arbitration, because its conflict keys come from writes
+            # at this site.
             if version_of(database.find(key)) != IN_RESOLUTION:
                 for offer in tuple(database.conflicts.get(key, ())):
                     self.state.change(database, REMOVE, offer)

@@ -186,8 +186,7 @@ class Site:
         return not self.links.contexts and self.links.vector.keys() <= set(self.links.own.values())
 
     def set_lineage_id(self, lineage_id: str, is_open: bool) -> None:
-        """Store the lineage id (the id that all copies of this linked database share), and whether
-        it may still be replaced, if either has changed."""
+        """Store the lineage id, and whether it may still be replaced, if either has changed."""
         if (lineage_id, is_open) != (self.links.lineage_id, self.links.is_open):
             self.store(LINEAGE_KEY, lineage_id.encode() + OPEN * is_open)
             self._changed()
@@ -241,9 +240,8 @@ class Site:
 
         :param held: the result of :meth:`before_write`.
         :param by: the amount added, if the write is an increment.
-        :param is_response: whether the write comes from an arbiter (a client that resolves
-            conflicts). The key's other conflicts then stay listed, because the arbiter may still
-            resolve them.
+        :param is_response: whether the write comes from an arbiter. The key's other conflicts then
+            stay listed, because the arbiter may still resolve them.
         """
         entries: Entries = ()
         if held is not None:
@@ -271,9 +269,8 @@ class Site:
             is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
             self._store_record(entry[KEY], entries, context_number, is_plain)
         if entry[KEY] in self.database.conflicts and not is_response:
-            # Update the keys through which arbiters (clients that resolve conflicts) see this key's
-            # conflicting values. A set or a removal replaces all those values, whereas an increment
-            # keeps them.
+            # Update the keys through which arbiters see this key's conflicting values. A set or a
+            # removal replaces all those values, whereas an increment keeps them.
             _offer_to_arbiters(self._state, self.database, entry[KEY], crdt.ranked(entries)[1:])
         self._last_write = entry[INDEX]
         if self.on_change:
@@ -374,8 +371,7 @@ class Site:
         return entry is not None and entry[VALUE] is not None and not (lifetime and lifetime.owner)
 
     def chunk(self, keys: Sequence[bytes], known: VersionVector, size: int) -> Chunk:
-        """Build a chunk (a batch of keys for another site) from as many of the keys as fit, but at
-        least one.
+        """Build a chunk from as many of the keys as fit, but at least one.
 
         :param known: the receiver's version vector. Values that the receiver has already seen are
             omitted.
@@ -575,8 +571,7 @@ def _next_version(old: LogEntry | None) -> int:
 
 
 def _has_new_sibling(held: Entries, merged_entries: Entries) -> bool:
-    """Whether a merge adds a sibling (a concurrent value that lost the conflict) with a value that
-    the key did not hold before."""
+    """Whether a merge adds a sibling with a value that the key did not hold before."""
     siblings = crdt.ranked(merged_entries)[1:] if len(merged_entries) > 1 else ()
     return any(all(sibling.value != entry.value for entry in held) for sibling in siblings)
 
@@ -590,11 +585,10 @@ def _size_of(entries: Entries) -> int:
 def _offer_to_arbiters(
     state: StateMachine, database: StoredDatabase, key: bytes, siblings: Entries
 ) -> None:
-    """Publish the conflicts of a key to arbiters (clients that resolve conflicts).
+    """Publish the conflicts of a key to arbiters.
 
-    Create a conflict key for each sibling (a concurrent value that lost), and remove the conflict
-    keys of siblings that no longer exist. See :mod:`nuntwist.operations.writes.conflicts` for the
-    format.
+    Create a conflict key for each sibling, and remove the conflict keys of siblings that no longer
+    exist. See :mod:`nuntwist.operations.writes.conflicts` for the format.
     """
     entry = database.find(key)
     offers = {

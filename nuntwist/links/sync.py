@@ -1,5 +1,4 @@
-"""One sync (one round of sending changed keys to another site): which keys are sent, in which
-order, and how sending resumes after a disconnect.
+"""One sync: which keys are sent, in which order, and how sending resumes after a disconnect.
 
 The keys are divided into groups, called :mod:`passes <nuntwist.links.passes>`, and are sent in
 batches, called chunks. A sync runs the last pass once, and the earlier ones as often as needed.
@@ -34,9 +33,8 @@ from nuntwist.watches.resume import BLOCK, MAX_READ, ChangeHistory
 
 CHUNK_ROWS: Final = 100
 CHUNK_BYTES: Final = 64 << 10
-"""A chunk (batch of keys) is complete when it has ``CHUNK_ROWS`` keys, or ``CHUNK_BYTES`` bytes of
-keys and values. A full chunk takes a few milliseconds of CPU time, and 1.4 seconds to send at 512
-kbit/s."""
+"""A chunk is complete when it has ``CHUNK_ROWS`` keys, or ``CHUNK_BYTES`` bytes of keys and values.
+A full chunk takes a few milliseconds of CPU time, and 1.4 seconds to send at 512 kbit/s."""
 CHUNK_BLOCKS: Final = 64
 """After reading this many blocks of the log, the sender sends a chunk even if it has found no
 changed keys. The chunk carries a resume point, which limits how much of the log must be read again

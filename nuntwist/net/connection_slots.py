@@ -67,7 +67,7 @@ class Slot:
 
     def note_login(self, identity: SessionIdentity) -> None:
         """Protect the connection from eviction according to its login. The admin and back ends are
-        never evicted; visitors (end users) are evicted after connections without a login."""
+        never evicted; visitors are evicted after connections without a login."""
         if identity.admin:
             self.raise_rank(SlotPriority.PROTECTED)
         elif identity.database is not None:

@@ -68,7 +68,7 @@ def shown(text: bytes, longest: int = MAX_SHOWN) -> str:
 
 def standing_of(session: Session) -> Standing:
     """Return the kind of login that a session has: ``admin``, ``token`` (the database's token),
-    ``user``, ``visitor`` (an end user under the access rules), or ``nobody``."""
+    ``user``, ``visitor`` (a visitor under the access rules), or ``nobody``."""
     if session.identity.admin:
         return "admin"
     if session.identity.database is None:

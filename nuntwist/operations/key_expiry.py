@@ -176,8 +176,8 @@ class Expiry(NodePart):
             # The key has been overwritten, so remove only its outdated lifetime record.
             self._writer.decide(database, LIFETIME_PREFIX + key, None)
         elif (site := self._site_with_record(database, key)) is not None and not lifetime.owner:
-            # The database is synchronised with other sites (deployments). The key may also hold
-            # their concurrent writes, which must not be removed with the expired value.
+            # The database is synchronised with other sites. The key may also hold their concurrent
+            # writes, which must not be removed with the expired value.
             site.expire(key, max(lifetime.expires, int(self._clock.wall() * 1000.0)))
         else:
             self._writer.decide(database, key, None, EXPIRED)

@@ -125,7 +125,7 @@ class Logins:
     @operation(Needs.NOTHING, waits=True, sets_index=True)
     def login(self, session: Session, given: Credentials) -> Deferred[LoggedIn]:
         """Log in to a database, and select it. The credentials may be the database's token, a
-        user's token, a signed token, the admin password, or none for an anonymous end user. The
+        user's token, a signed token, the admin password, or none for an anonymous visitor. The
         login also stores the session's name, which identifies its ephemeral keys and retried
         writes."""
         user = given.user

@@ -1,5 +1,5 @@
-"""Logs in visitors: end users whose access is controlled by the database's rules. A visitor is
-anonymous, or has a signed token."""
+"""Logs in visitors, whose access is controlled by the database's rules. A visitor is anonymous, or
+has a signed token."""
 
 from __future__ import annotations
 
@@ -58,8 +58,7 @@ def assumed_principal(
 
 @dataclass(eq=False)
 class Visitors:
-    """Selects a database for a session that the ``login`` operation has identified as a visitor (an
-    end user whose access is controlled by the database's rules).
+    """Selects a database for a session that the ``login`` operation has identified as a visitor.
 
     :param random: returns the given number of cryptographically secure random bytes.
     """

@@ -45,7 +45,7 @@ from nuntwist.watches.resume import STEP_KEYS, ChangeHistory, Keys, Patterns, po
 from nuntwist.watches.send_changes import ChangeSender
 
 MAX_VISITOR_PATTERNS: Final = 100
-"""The maximum number of patterns in one watch request of an end user. It is limited because the
+"""The maximum number of patterns in one watch request of a visitor. It is limited because the
 access rules are evaluated for all of them without a pause. If such a request is refused, clients
 request each pattern separately."""
 INTERRUPTED: Final = Error(
@@ -294,8 +294,8 @@ class Watches:
             elif self.changes.catch_up.has_collected(session) and self.subscriptions.is_guarded(
                 session, pattern
             ):
-                # Changes of this pattern may still be queued for this end user. After the pattern
-                # is unwatched, the user's right to it is no longer monitored, so they could be sent
+                # Changes of this pattern may still be queued for this visitor. After the pattern is
+                # unwatched, the user's right to it is no longer monitored, so they could be sent
                 # after that right is lost. Prevent this by cancelling all the session's watches.
                 self.changes.notifications.end_watches(session)
             self.subscriptions.unsubscribe(session, selected(session), pattern)
@@ -323,8 +323,8 @@ def _node_fields(session: Session, patterns: list[bytes]) -> tuple[dict[str, Any
             reached[rules.of_key(pattern)] = None
             continue
         found, _ = rules.reached_by(pattern[:-1])
-        # An end user's watch is accepted only if the user may list all these templates. A
-        # permission list may cover only some of them, so leave out the others.
+        # A visitor's watch is accepted only if the user may list all these templates. A permission
+        # list may cover only some of them, so leave out the others.
         if not session.identity.principal.is_visitor:
             shown, _ = session.identity.policy.shown_ranges(pattern)
             found = [rule for rule in found if intersection(shown, ranges_of([rule]))]

@@ -37,7 +37,7 @@ delayed."""
 
 @dataclass(slots=True)
 class _Outbox:
-    """The sent and the unsent conflicts of one arbiter (a client that resolves conflicts).
+    """The sent and the unsent conflicts of one arbiter.
 
     :ivar sent: the sizes of the conflicts that were sent and are unresolved; ``size`` is their sum.
     :ivar waiting: conflicts that are still to be sent, oldest first. Some may be resolved by now.
@@ -49,8 +49,7 @@ class _Outbox:
 
 
 class Arbitration:
-    """Sends open conflicts to the arbiters (clients that resolve conflicts) that are connected to
-    this node."""
+    """Sends open conflicts to the arbiters that are connected to this node."""
 
     def __init__(
         self,

@@ -96,8 +96,8 @@ class Dispatcher:
         identity = session.identity
         if identity.admin:
             return None
-        # An end user does not need long watch requests: if a request for several patterns is
-        # refused, the client libraries request each pattern separately.
+        # A visitor does not need long watch requests: if a request for several patterns is refused,
+        # the client libraries request each pattern separately.
         is_long_watch_allowed = name in ("watch", "unwatch") and not identity.principal.is_visitor
         # `over_http` marks the methods that REST offers. These are also the methods that carry
         # values, and so may be long.
@@ -158,7 +158,7 @@ class Dispatcher:
             self._journal.confirm_primary()
 
     def _run_for_visitor(self, session: Session, operation: DeclaredOperation, call: Call) -> Any:
-        """Run a call of an end user, and count it in the metrics if the access rules refuse it."""
+        """Run a call of a visitor, and count it in the metrics if the access rules refuse it."""
         database = session.identity.database
         assert database is not None
         if operation.needs is not Needs.NOTHING:

@@ -64,7 +64,7 @@ from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.session import Session
 
 UNLOGGED: Final = 2_000
-"""The responses to an end user's writes that changed nothing are saved only in memory, not in the
+"""The responses to a visitor's writes that changed nothing are saved only in memory, not in the
 log. This is the maximum number of sessions with such responses. If a session is evicted while it
 has later writes in flight, those are refused with a retryable error."""
 UNANSWERED: Final = 64
@@ -86,7 +86,7 @@ CLIENT_BYTES: Final = 64 << 10
 are dropped."""
 TABLE_BYTES: Final = 64 << 20
 """When the saved responses of a database exceed this many bytes, only ``FEW_BYTES`` are saved for
-each client. This is needed because they do not count towards the database's quota, and any end user
+each client. This is needed because they do not count towards the database's quota, and any visitor
 can open sessions."""
 FEW_BYTES: Final = 1 << 10
 UNKNOWN: Final = Error(

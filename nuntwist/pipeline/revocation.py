@@ -114,7 +114,7 @@ class Access:
             self._set_token(session, database, principal.expires)
         if session.speaks_json:
             self._update_read_scope(session)
-            # End all watches if the login has changed the session's roles or made it an end user,
+            # End all watches if the login has changed the session's roles or made it a visitor,
             # because it may now read different keys. This also discards the changes that are still
             # queued for watches that have already ended, as after an expired token.
             may_differ = (
@@ -179,14 +179,14 @@ class Access:
             self._sign_out(database, key[len(SIGNED_OUT_PREFIX) :] or None)
 
     def _rules_changed(self, database: StoredDatabase) -> None:
-        """After the access rules have changed, notify the end users that they must log in again,
+        """After the access rules have changed, notify the visitors that they must log in again,
         because the new rules may give them other roles. Until they do, their calls are refused."""
         rules = rules_of(database)
         for session in self._subscriptions.sessions_of(database) | database.selected:
             principal = session.watches.watched_as.get(database, session.identity.principal)
             # Once a database has access rules, a signed token without a permission list identifies
-            # an end user, whom the rules restrict. A session that used such a token before there
-            # were rules must therefore log in again.
+            # a visitor, whom the rules restrict. A session that used such a token before there were
+            # rules must therefore log in again.
             is_signed = principal.expires is not None and principal.rights is None
             if principal.is_visitor and (rules is None or rules.digest != principal.rules):
                 if self._subscriptions.defer_end(session, notice_index=0):
@@ -205,7 +205,7 @@ class Access:
         """Check the rights of all sessions again, after a full sync has replaced the state."""
         for database in self._catalogue.by_id.values():
             # Sessions whose user no longer exists are closed below. Exempt those that need no
-            # stored user: sessions with a signed token, and end users under the access rules.
+            # stored user: sessions with a signed token, and visitors under the access rules.
             signed = [
                 client
                 for client in database.selected

@@ -14,7 +14,7 @@ from nuntwist.errors import Error, ErrorKind
 from nuntwist.protocol.calls.results import WriteResult
 
 VISITOR_BYTES: Final = 8 << 10
-"""The maximum bytes of responses that are saved for the retries of an end user's session. This is
+"""The maximum bytes of responses that are saved for the retries of a visitor's session. This is
 lower than ``CLIENT_BYTES``, because the saved responses are written to the log again with each
 batch, and no rate limit counts those bytes."""
 SAVED_RESULT: Final = 20 << 10

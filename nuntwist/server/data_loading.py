@@ -30,7 +30,7 @@ def load_data(node: Node, files: DiskFiles, directory: str, logger: Logger) -> N
         raise damaged_file(error, directory) from None
     catalogue = node.catalogue
     databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
-    if not databases and not node.journal.oplog.last.index:
+    if not databases and not node.oplog.last.index:
         logger.info("there are no databases in {where} yet", where=directory)
         return
     keys = sum(map(_client_keys, databases))

@@ -118,7 +118,7 @@ class Node:
     :param plugins: objects that provide the interfaces of plugins.
     :param fetch: downloads the documents of OpenID providers.
     :param accounts_url: the base URL of the accounts server, from which its public key is fetched.
-    :param dial: opens connections to linked sites (other deployments that sync a database).
+    :param dial: opens connections to linked sites.
     :param fatal: ends the process when an exception has interrupted a change of the data.
     :param time_limit: interrupts the code of applications and plugins that blocks the reactor.
     :param file_store: holds the uploaded files; by default in memory.
@@ -230,7 +230,7 @@ class Node:
         ]
 
     def _add_links(self, dial: dialer.Dial) -> None:
-        """Build the parts that sync writes with linked sites (other deployments)."""
+        """Build the parts that sync writes with linked sites."""
         self._history = ChangeHistory(self.journal, self.counters, self.limits.resume_cache)
         sites = Sites(self.state, self.journal, self.secrets.random_bytes)
         parts = LinkParts(

@@ -201,7 +201,7 @@ class Replicas(ABC):
     def start(self) -> None:
         """Start taking part in elections and replication. Call this before the node listens.
 
-        :raise StartError: if the node's epoch (election term) cannot be saved to disk.
+        :raise StartError: if the node's epoch cannot be saved to disk.
         """
         self.member.start()
 

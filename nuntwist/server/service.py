@@ -354,8 +354,8 @@ class NodeService(MultiService):
         return thread_pool(self._reactor, self._closing, name, count, daemon=daemon)
 
     def _join_set(self) -> None:
-        # Raise the saved epoch (election term) to the highest one in the log and the snapshots, so
-        # that any later election uses a higher number.
+        # Raise the saved epoch to the highest one in the log and the snapshots, so that any later
+        # election uses a higher number.
         known = [self._oplog.last.epoch, *(header.epoch for header in self._storage.held.values())]
         last_index = max(self.node.journal.index, self._oplog.last.index)
         try:

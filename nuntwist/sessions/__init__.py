@@ -39,5 +39,5 @@ In reading order:
 responses to its output. When a batch is in the log, the pipeline calls ``Delivery.send_batch``. If
 its log entries are not *visible* yet (durable and replicated as configured), the output is held
 until ``Delivery.release`` sends it. A response waits for all log entries so far, unless its
-operation declares that it needs fewer (``Operation.awaits_log``).
+operation declares that it needs fewer (``DeclaredOperation.awaits_log``).
 """

@@ -171,8 +171,7 @@ def _identity(session: Session) -> tuple[str, str]:
         who = "visitor" if principal.is_visitor else "token"
     else:
         # Only signed tokens expire, so an expiry shows that the user logged in with one. The token
-        # itself cannot be checked here: for a forwarded call, the primary knows only the principal
-        # (the client's identity).
+        # itself cannot be checked here: for a forwarded call, the primary knows only the principal.
         who = (
             f"{'user' if principal.expires is None else 'signed'} {_text(principal.user, MAX_LIST)}"
         )

@@ -88,8 +88,8 @@ class CpuAccount(RecentCpuTime):
 
     @property
     def is_visitor(self) -> bool:
-        """Whether this account belongs to a logged-in visitor (an end user to whom the access rules
-        apply), as opposed to WebSocket handshakes or callers that have not logged in."""
+        """Whether this account belongs to a logged-in visitor, as opposed to WebSocket handshakes
+        or callers that have not logged in."""
         return self.user not in (NOT_LOGGED_IN, HANDSHAKES)
 
 

@@ -68,7 +68,7 @@ class Delivery:
     def add_responses(
         self, session: Session, kind: OutputKind, data: bytes, calls: int, cost: int
     ) -> bool:
-        """Add responses to the batch; see :meth:`Output.add_answers`.
+        """Add responses to the batch; see :meth:`Output.add_responses`.
 
         :return: whether this is the session's first output in the batch. If so, the caller must
             call ``Scheduler.open_turn`` so that the batch gets sent.

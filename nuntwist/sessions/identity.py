@@ -106,9 +106,8 @@ class SessionIdentity:
         """Return the name under which this session's responses are saved, so that a retried write
         is not run twice.
 
-        For a visitor (an end user to whom the access rules apply), the name includes the user id,
-        so that one user cannot read the saved responses of another. Return None for a visitor
-        without a user id, which cannot write.
+        For a visitor, the name includes the user id, so that one user cannot read the saved
+        responses of another. Return None for a visitor without a user id, which cannot write.
         """
         if not self.principal.is_visitor:
             return name
@@ -170,8 +169,8 @@ class SessionIdentity:
         self.address = address
 
     def act_for(self, address: str, job_run: JobRun | None = None) -> None:
-        """Charge the writes of a background job's session to the IP address of the visitor (end
-        user) whose request caused the job."""
+        """Charge the writes of a background job's session to the IP address of the visitor whose
+        request caused the job."""
         self._acts_for = address
         self.job_run = job_run
 

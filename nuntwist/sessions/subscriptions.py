@@ -322,8 +322,8 @@ class Subscriptions:
         return True
 
     def release(self, session: Session) -> None:
-        """End all watches of a session without notifying its client. For a visitor (end user), the
-        removal may be postponed; see :meth:`defer_end`."""
+        """End all watches of a session without notifying its client. For a visitor, the removal may
+        be postponed; see :meth:`defer_end`."""
         if not self.defer_end(session):
             self._unsubscribe_everywhere(session)
 
@@ -520,7 +520,7 @@ class Subscriptions:
         for session in watchers_of_index(sorted_index):
             if session.status.revoked or session.status.closed:
                 continue
-            # Visitors (untrusted end users) can cause evictions at will, so log only the first one.
+            # Visitors can cause evictions at will, so log only the first one.
             if not self._has_logged_eviction:
                 self._has_logged_eviction = True
                 _logger.warn(
@@ -532,8 +532,7 @@ class Subscriptions:
             self._abort(session)
 
     def _close(self, session: Session, size: int) -> None:
-        # Visitors (untrusted end users) can reach this limit at will, so for them log only the
-        # first time.
+        # Visitors can reach this limit at will, so for them log only the first time.
         if session.identity.account is None or not self._has_logged_limit:
             self._has_logged_limit = True
             _logger.warn(

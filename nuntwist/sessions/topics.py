@@ -134,7 +134,7 @@ class ChangeSource:
 class Topic(ChangeSource):
     """A watched key, pattern or live query, with its sessions.
 
-    :ivar sessions: the dictionary in ``Database.watchers`` itself, not a copy.
+    :ivar sessions: the dictionary in ``StoredDatabase.watchers`` itself, not a copy.
     :ivar last: the sequence number of its last change.
     :ivar floor: the sequence number before its oldest undelivered change. All sessions with ``known
         <= floor`` need the same changes (unless they are catching up), so they share one message

@@ -4,8 +4,8 @@ A session is behind right after it has begun to watch, while it reads slowly, an
 would be too costly to build in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names
 of its changed keys are collected. Their current values are sent in chunks of ``CHUNK`` bytes, each
 when the client has read the previous one, so it never gets an older value after a newer one. The
-changes of its live queries (windows) follow the values. Only the last chunk has a position (resume
-token), so the client never applies part of a transaction.
+changes of its live queries (windows) follow the values. Only the last chunk has a position, so the
+client never applies part of a transaction.
 
 Each step is a task in the session's own queue (:mod:`nuntwist.commit.scheduler`), so the work is
 charged to that session and does not delay others.
@@ -418,8 +418,8 @@ class CatchUp:
             size += len(windows[-1])
         self._release(session, behind, min(behind.size, freed + sum(map(len, windows))))
         is_last = is_current and not behind.keys and not behind.windows
-        # For a new watch, the position (resume token) is sent in the response to the ``watch``
-        # request, not in the last chunk.
+        # For a new watch, the position is sent in the response to the ``watch`` request, not in the
+        # last chunk.
         has_position = (
             is_last and behind.done is None and (behind.has_sent or bool(entries or windows))
         )

@@ -118,8 +118,8 @@ class _Cached:
 
     @property
     def is_of_visitors(self) -> bool:
-        """Whether the index is completely built, and serves only visitors (end users to whom the
-        access rules apply), directly or through functions."""
+        """Whether the index is completely built, and serves only visitors, directly or through
+        functions."""
         return self.index.is_complete and not self.has_trusted_user
 
 
@@ -420,7 +420,7 @@ class IndexCache(NodePart):
 
     def _make_room(self, size: int, session: Session) -> None:
         """Evict indexes to make room for ``size`` more bytes: first unused indexes, then indexes
-        that visitors (end users) are watching.
+        that visitors are watching.
 
         :raise CommandError: if that would not be enough. No index is evicted then.
         """
@@ -563,8 +563,8 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
 
 
 def _of_other_visitors(candidates: Collection[_Cached], session: Session) -> list[_Cached]:
-    """Return the indexes that visitors (end users) are watching, except those that ``session``
-    watches itself."""
+    """Return the indexes that visitors are watching, except those that ``session`` watches
+    itself."""
     own = {index for topic in session.watches.windows.values() for index in topic.indexes()}
     watched = [cached for cached in candidates if cached.is_of_visitors and not cached.is_unused]
     return [cached for cached in watched if cached.index not in own]

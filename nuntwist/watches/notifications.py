@@ -30,9 +30,9 @@ MIN_CHARGE: Final = 2e-6
 """If refreshing a live query costs each watcher fewer seconds than this, their CPU accounts are not
 charged, because the accounting would cost as much as the refresh."""
 TURN_MESSAGES: Final = 50_000
-"""The maximum number of deliveries of published messages to visitors (end users) in one reactor
-iteration on a secondary. Beyond it, messages that visitors publish are not delivered to visitors. A
-secondary must drop them because, unlike the primary, it cannot make the senders wait."""
+"""The maximum number of deliveries of published messages to visitors in one reactor iteration on a
+secondary. Beyond it, messages that visitors publish are not delivered to visitors. A secondary must
+drop them because, unlike the primary, it cannot make the senders wait."""
 FEW_DELIVERIES: Final = 50
 """A message with at most this many deliveries to visitors is sent even beyond ``TURN_MESSAGES``,
 so that a flood in one room does not silence all small rooms."""
@@ -107,8 +107,8 @@ class Notifications:
             if isinstance(scope, ReadScope)
             and scope.shows(key, watchers is database.watchers.get(key))
         ]
-        # ``message.user`` is set only if a visitor (end user) published the message. Secondaries
-        # limit the deliveries of such messages.
+        # ``message.user`` is set only if a visitor published the message. Secondaries limit the
+        # deliveries of such messages.
         if message.user and self._journal.not_primary is not None:
             groups = self._within_allowance(groups, len(fields))
         scopes: dict[ReadScope, dict[Session, None]] = {}

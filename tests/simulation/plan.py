@@ -172,8 +172,8 @@ PLANS: Final[Mapping[str, Plan]] = {
         faults=("depose", "crash-ahead"),
         in_turn=True,
     ),
-    # End users (visitors) read and write under access rules that keep changing, while the primary
-    # is often lost.
+    # Visitors read and write under access rules that keep changing, while the primary is often
+    # lost.
     "rules": Plan(
         writers=2,
         watchers=0,
@@ -229,8 +229,8 @@ PLANS: Final[Mapping[str, Plan]] = {
     "engine-partitions": replace(
         _ENGINE, writers=1, pages=1, seconds=18.0, faults=("only-engine",), in_turn=True
     ),
-    # End users (visitors) write keys with TTLs, under access rules that maintain counted fields.
-    # They also connect to a read-only node.
+    # Visitors write keys with TTLs, under access rules that maintain counted fields. They also
+    # connect to a read-only node.
     "engine-rules": replace(
         _ENGINE,
         readers=1,

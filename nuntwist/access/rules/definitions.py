@@ -1,4 +1,4 @@
-"""Parsed access rules: what visitors (end users) may do, and which values are valid.
+"""Parsed access rules: what visitors may do, and which values are valid.
 
 docs/guide/rules.md explains rules. :mod:`nuntwist.access.rules.parser` builds these objects from
 the text, and :mod:`nuntwist.access.rules.visitor_policy` evaluates them.
@@ -179,7 +179,7 @@ class Role(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """An OpenID Connect provider, through which visitors (end users) can sign in.
+    """An OpenID Connect provider, through which visitors can sign in.
 
     :ivar name: the prefix of its users' ids, before the colon.
     :ivar issuers: the accepted variants of its ``iss`` claim; the first is a URL.

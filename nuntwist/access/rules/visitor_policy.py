@@ -1,4 +1,4 @@
-"""Decides what a visitor (an end user) may do, from the access rules and the current data.
+"""Decides what a visitor may do, from the access rules and the current data.
 
 A pattern is either allowed as a whole or refused. So all visitors who may watch a pattern see the
 same keys, namely those that match a template, and delivering a change evaluates no condition.

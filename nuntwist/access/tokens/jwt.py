@@ -101,8 +101,7 @@ class Claims(NamedTuple):
 
     :ivar expires: seconds since 1970.
     :ivar permissions: the token's permission list; None if the user's stored list applies.
-    :ivar payload: all claims of the token if it logs in a visitor (an end user governed by access
-        rules); otherwise empty.
+    :ivar payload: all claims of the token if it logs in a visitor; otherwise empty.
     """
 
     subject: bytes
@@ -184,8 +183,7 @@ def check(
     """Check a token for a database.
 
     :param now: seconds since 1970.
-    :param has_visitors: whether visitors (end users whose rights come from access rules) can log
-        in, which requires the database to have rules.
+    :param has_visitors: whether visitors can log in, which requires the database to have rules.
     :param cache: remembers verified signatures, so that they are not verified again.
     :return: the token's claims; None if none of the keys has signed it.
     :raise CommandError: if the signature is valid, but a claim is invalid or the token has expired.

@@ -1,4 +1,4 @@
-"""The ids of visitors (end users), and the tokens of anonymous visitors.
+"""The ids of visitors, and the tokens of anonymous visitors.
 
 An anonymous token is ``anon.SECRET.PROOF``. The user id is a hash of SECRET, so a node stores
 nothing about anonymous users, and their ids survive a restore and new credentials. PROOF is an HMAC
@@ -65,7 +65,7 @@ def proof_key(database: StoredDatabase) -> bytes:
 def proof_key_to_save(database: StoredDatabase) -> bytes | None:
     """Return the HMAC key to store in ``ANONYMOUS_KEY`` before the database's token changes, so
     that existing anonymous tokens still verify. Return None if a key is already stored, or if the
-    database has never had visitors (end users)."""
+    database has never had visitors."""
     if not database.has_had_visitors or database.value(ANONYMOUS_KEY) is not None:
         return None
     key = database.user_token(None) or b""

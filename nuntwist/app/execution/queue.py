@@ -28,8 +28,8 @@ class QueuedJob(NamedTuple):
     :ivar log_index: the log index of the entry that has stored the job.
     :ivar key: the key in which the job is stored.
     :ivar name: the name of its function.
-    :ivar charged_address: the IP address of the end user whose call has scheduled the job; empty
-        for all other jobs.
+    :ivar charged_address: the IP address of the visitor whose call has scheduled the job; empty for
+        all other jobs.
     :ivar runs_alone: whether no other job may run beside it.
     """
 

@@ -2,7 +2,7 @@
 
 A *job* is a stored request to call an ``@app.job`` function, and a *run* is one attempt at it.
 Jobs are internal keys, so the log, snapshots and replication treat them like any other data. The
-*charged address* of a job is the IP address of the end user whose call has scheduled it, perhaps
+*charged address* of a job is the IP address of the visitor whose call has scheduled it, perhaps
 through other jobs.
 
 - ``definitions``   a declared job and its options

@@ -47,7 +47,7 @@ class Command:
         unless the request has a sequence number (``once``).
     :ivar help: one sentence, for ``help`` and the OpenAPI description.
     :ivar trusted: whether the context may use all keys. Otherwise each read and write is checked
-        against the client's rights. An end user under access rules passes the check for ``w`` or
+        against the client's rights. A visitor under access rules passes the check for ``w`` or
         ``i`` if the rules allow either creating or updating the key, so a trusted command must call
         ``context.require`` before it writes. A client with that right can also write the key
         directly; docs/extend.md shows how to prevent that.

@@ -166,7 +166,7 @@ class Functions:
         author = structs.replace(
             Author.of(session),
             policy=UNRESTRICTED,
-            # For a call by an end user, discard the fields that the node maintains (such as the
+            # For a call by a visitor, discard the fields that the node maintains (such as the
             # owner) from written values. The function may store an object that the user has sent,
             # with a forged owner in it.
             sets_node_fields=not session.identity.principal.is_visitor,
@@ -223,7 +223,7 @@ def check_may_call(policy: Policy, name: bytes) -> KeyRule | None:
 
 def _check_schema_cost(rules: Rules, staged: StagedWrites) -> None:
     """Raise CommandError if validating the values that a call writes against their schemas would
-    take too long. The values may come straight from the arguments of an untrusted end user."""
+    take too long. The values may come straight from the arguments of an untrusted visitor."""
     meter = Meter()
     for key, write in staged.writes.items():
         if write.value is not None and (rule := rules.of_key(key)) and rule.schema is not None:

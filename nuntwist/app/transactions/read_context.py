@@ -58,8 +58,7 @@ class ReadContext:
 
     @cached_property
     def user(self) -> str | None:
-        """The id of the calling visitor (an end user, anonymous or signed in); None for the admin,
-        the database's token and jobs."""
+        """The id of the calling visitor; None for the admin, the database's token and jobs."""
         principal = self._caller("user")
         return principal.name if principal.is_visitor else None
 
@@ -70,9 +69,9 @@ class ReadContext:
 
     @cached_property
     def claims(self) -> Mapping[str, Any]:
-        """The claims of the calling end user's token, limited to those that ``[auth] claims`` in
-        the rules lists. This is empty for anonymous users, and for callers that are not end users,
-        such as the admin."""
+        """The claims of the calling visitor's token, limited to those that ``[auth] claims`` in the
+        rules lists. This is empty for anonymous users, and for callers that are not visitors, such
+        as the admin."""
         claims: dict[str, Any] = parsed(self._caller("claims").claims or b"{}")
         return claims
 

@@ -137,7 +137,7 @@ class StagedWrites:
         return Written(result.version, () if returned is None else (to_json(returned).decode(),))
 
     def _without_hidden_fields(self, error: Error, key: bytes) -> Error:
-        """Remove the path and the reason from a schema error if the end user may not read the key.
+        """Remove the path and the reason from a schema error if the visitor may not read the key.
 
         Both can name fields of the stored value, which the call has read with its greater rights.
         """

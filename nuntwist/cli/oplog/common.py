@@ -109,6 +109,5 @@ def time_text(stamp: int) -> str:
 
 
 def epoch_text(epoch: Epoch) -> str:
-    """Format an epoch (the term of one primary) as its number, a dot, and its ``origin`` in
-    hexadecimal."""
+    """Format an epoch as its number, a dot, and its ``origin`` in hexadecimal."""
     return f"{epoch.number}.{epoch.origin:016x}"

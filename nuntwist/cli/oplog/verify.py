@@ -45,8 +45,8 @@ def stat(as_json: bool) -> int:
                 say(f"{report.name}: {_in_words(report)}")
                 # Print now, because checking the next segment may take a while.
                 flush()
-        # Skip the snapshots if the state file of a full sync (a copy of all data from the primary)
-        # exists, because the node ignores them at startup until it has written new ones.
+        # Skip the snapshots if the state file of a full sync exists, because the node ignores them
+        # at startup until it has written new ones.
         snapshots = [] if state_file.NAME in files.names() else list(snapshot_reports(files))
     damaged = [snapshot for snapshot in snapshots if snapshot.damage]
     whole = [report for report in reports if report.entry_count]

@@ -97,8 +97,8 @@ class TemporaryDatabase(Database):
         roles: Sequence[str] = (),
         claims: Mapping[str, object] | None = None,
     ) -> Database:
-        """Connect as a visitor: an end user to whom the access rules apply. The connection is
-        closed at the end of the test.
+        """Connect as a visitor, to whom the access rules apply. The connection is closed at the end
+        of the test.
 
         :param name: the visitor is the user ``signed:NAME``; the first call with a name replaces
             the signing keys of the database. Without a name the visitor is a new anonymous user, or

@@ -145,14 +145,14 @@ class Adapter:
     def dump(self, value: object, **options: Any) -> Any:
         """Serialize a value by the declared type, and so without the fields of a subclass.
 
-        :param options: those of ``TypeAdapter.dump_python``.
+        :param options: those of ``pydantic.TypeAdapter.dump_python``.
         """
         return self._adapter.dump_python((value,), **options)[0]
 
     def schema(self, **options: Any) -> dict[str, Any]:
         """Return the JSON Schema of the type, or an empty one if Pydantic cannot describe it.
 
-        :param options: those of ``TypeAdapter.json_schema``.
+        :param options: those of ``pydantic.TypeAdapter.json_schema``.
         """
         try:
             wrapped = self._adapter.json_schema(**options)

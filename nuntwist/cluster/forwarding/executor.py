@@ -44,8 +44,8 @@ Response = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
 results depend on, the results, and the microseconds that each call has taken."""
 SAVED_REFUSAL_BYTES: Final = 8 << 10
 """The maximum bytes of full error responses that are stored in the log, per forwarded request, for
-the refused writes of visitors (untrusted end users). Only errors that carry application data are
-stored in full; all others, and those over this limit, are shortened."""
+the refused writes of visitors. Only errors that carry application data are stored in full; all
+others, and those over this limit, are shortened."""
 NOT_KNOWN: Final = Error(
     ErrorKind.INVALID,
     b"the primary does not know this command: give all nodes the same plugins and version",
@@ -223,8 +223,8 @@ class ForwardedCallExecutor:
 
 
 def _abridged(error: Error) -> Error:
-    """Return a shortened copy of the error for a visitor's (untrusted end user's) write. Errors are
-    stored in the log for retries, so long ones would let refused writes fill the log."""
+    """Return a shortened copy of the error for a visitor's write. Errors are stored in the log for
+    retries, so long ones would let refused writes fill the log."""
     wait = error.retry_after_ms
     details: Details | None = None if wait is None else {"retry_after_ms": wait}
     return Error(error.kind, b"refused", "", error.retry, details=details)

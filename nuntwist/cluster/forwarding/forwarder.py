@@ -14,10 +14,10 @@ the primary recognises a repeated one (:mod:`nuntwist.pipeline.idempotency`). Up
                 ▲                      │
                 └── another primary ───┘   (the same request again, which runs once)
 
-The CPU time that the primary reports is charged to the visitor (untrusted client) that caused
-it. Visitors that have used much CPU time are *heavy* (:mod:`nuntwist.commit.scheduler`). Their
-commands go into separate requests, only one of which is pending at a time, so that they cannot
-delay other clients. After each such request the primary may ask for a pause.
+The CPU time that the primary reports is charged to the visitor that caused it. Visitors that have
+used much CPU time are *heavy* (:mod:`nuntwist.commit.scheduler`). Their commands go into separate
+requests, only one of which is pending at a time, so that they cannot delay other clients. After
+each such request the primary may ask for a pause.
 
 The clients get their responses when their changes are applied *here*, so a client can read its own
 writes on this node.
@@ -539,8 +539,8 @@ class Forwarder(WriteForwarder):
 
 
 def _data_of(entry: _Entry) -> bytes:
-    """Return the encoded call to send, or ``WITHDRAWN`` if the call renews an ephemeral key (one
-    that is removed when its session ends) and the client has disconnected.
+    """Return the encoded call to send, or ``WITHDRAWN`` if the call renews an ephemeral key and the
+    client has disconnected.
 
     Renewals have no sequence number, so this stale one could run after the renewal that the client
     sends over its new connection. The key would then belong to the closed session, and be removed

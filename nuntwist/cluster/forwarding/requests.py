@@ -35,8 +35,8 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     :ivar database: the id of the selected database.
     :ivar name: the name that the client has given its session at the login.
     :ivar owner: the id under which the session owns its ephemeral keys.
-    :ivar address: the IP address of the visitor (end user) who writes, or on whose behalf a job
-        writes. The ``growth`` limit of the access rules is counted per address.
+    :ivar address: the IP address of the visitor who writes, or on whose behalf a job writes. The
+        ``growth`` limit of the access rules is counted per address.
     :ivar login_index: the log index at the client's login; None from a node of release 1.4.0.
     """
 

@@ -248,8 +248,8 @@ class Peers:
         self._on_in_sync = on_in_sync
 
     def expected(self) -> Set[int] | None:
-        """The ids of the nodes that must tell a new primary which databases have an arbiter (a
-        client that resolves write conflicts); None if those nodes are not known."""
+        """The ids of the nodes that must tell a new primary which databases have an arbiter; None
+        if those nodes are not known."""
         return None
 
     def send(self, node: int, message: Any) -> None:

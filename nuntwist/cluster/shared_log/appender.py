@@ -1,4 +1,4 @@
-"""Sends the log of the primary to the engine (NATS or PostgreSQL), one append at a time.
+"""Sends the log of the primary to the engine, one append at a time.
 
 Records accumulate while an append is in flight, and the next batch contains them all (group
 commit). So a busy primary needs only one append for many records.

@@ -1,8 +1,8 @@
 """Decides whether a follower is up to date, and replaces its state if it cannot continue its log.
 
-A follower (secondary) cannot continue its log if the engine (NATS or PostgreSQL) has trimmed or
-lost the next entry, or if the node has applied writes that were never committed. It then loads a
-checkpoint from the engine, or requests a full sync from the primary.
+A follower (secondary) cannot continue its log if the engine has trimmed or lost the next entry, or
+if the node has applied writes that were never committed. It then loads a checkpoint from the
+engine, or requests a full sync from the primary.
 """
 
 from __future__ import annotations
@@ -102,8 +102,8 @@ class FollowerCatchUp:
     async def replace_state(self, is_primary_gone: Callable[[], bool]) -> bool:
         """Replace the state of this node, which can no longer catch up from the shared log.
 
-        At startup, or if there is no primary, load a checkpoint (a copy of the whole state in NATS
-        or PostgreSQL). Otherwise request a full sync from the primary.
+        At startup, or if there is no primary, load a checkpoint. Otherwise request a full sync from
+        the primary.
 
         :return: whether a checkpoint was installed.
         """

@@ -1,11 +1,10 @@
 """Checkpoints: copies of the whole state, which allow the shared log to be trimmed.
 
-The engine (NATS or PostgreSQL) keeps two logs for a replica set: the *main log* and the *checkpoint
-log*. A checkpoint is the same archive that a full sync sends, stored in consecutive entries of the
-checkpoint log. Each of these entries also describes the newest complete checkpoint, so a node has
-to read only the last entry to find it. When a checkpoint is complete, the earlier ones are removed.
-The main log is trimmed only up to the previous checkpoint, so that a node which lags a little needs
-no full sync.
+The engine keeps two logs for a replica set: the *main log* and the *checkpoint log*. A checkpoint
+is the same archive that a full sync sends, stored in consecutive entries of the checkpoint log.
+Each of these entries also describes the newest complete checkpoint, so a node has to read only the
+last entry to find it. When a checkpoint is complete, the earlier ones are removed. The main log is
+trimmed only up to the previous checkpoint, so that a node which lags a little needs no full sync.
 
 A checkpoint also lists the latest epochs. A node uses them to check that its state has the same
 history, even after the entries that it would compare have been trimmed.

@@ -1,4 +1,4 @@
-"""Tracks whether the engine (NATS or PostgreSQL) accepts writes, and logs each change once.
+"""Tracks whether the engine accepts writes, and logs each change once.
 
 An engine that is *away* does not respond. An engine that *refuses* serves reads, but stores no
 entry of this node, as when it is full or read-only.

@@ -5,9 +5,8 @@ reached. So the newest entry identifies the primary, and a binary search finds a
 therefore stores nothing about the engine but the id of its replica set. An entry is encoded as a
 CRC-32 followed by a MessagePack array.
 
-The engine (NATS or PostgreSQL) identifies its entries by consecutive *numbers*. A *log index*
-refers to the node's own log, as in the rest of the package; one engine entry can carry many log
-indexes.
+The engine identifies its entries by consecutive *numbers*. A *log index* refers to the node's own
+log, as in the rest of the package; one engine entry can carry many log indexes.
 """
 
 from __future__ import annotations

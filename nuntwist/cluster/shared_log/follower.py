@@ -1,4 +1,4 @@
-"""Copies the shared log from the engine (NATS or PostgreSQL) into the log of this node.
+"""Copies the shared log from the engine into the log of this node.
 
 The follower first *locates* its starting point: the last engine entry that ends at or before this
 node's commit index. From there it compares each record with the local log, and skips the records
@@ -39,7 +39,7 @@ _logger = Logger()
 
 
 class Follower:
-    """Reads the log in the engine (NATS or PostgreSQL), and tracks how far it is processed.
+    """Reads the log in the engine, and tracks how far it is processed.
 
     :ivar number: the number of the last entry that was processed; ``head`` is that entry.
     :ivar newest: the newest entry that was read, which names the primary; None in an empty log.

@@ -74,7 +74,7 @@ _logger = Logger()
 
 
 class SharedLogMember:
-    """A node of a replica set whose log is stored by an engine (NATS or PostgreSQL).
+    """A node of a replica set whose log is stored by an engine.
 
     :param dial: is called with the addresses to which this node should stay connected.
     :param is_refused: returns whether the last handshake with an address ended in a refusal.

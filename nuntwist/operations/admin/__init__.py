@@ -2,7 +2,7 @@
 
 - ``databases``           listing, creating, dropping and saving databases
 - ``users``               users, their permissions and tokens, and the keys of signed tokens
-- ``rules``               the access rules for end users, and the job that recomputes count fields
+- ``rules``               the access rules for visitors, and the job that recomputes count fields
 - ``archives``            backups and restores
 - ``file_objects``        purging files, and their bytes in backups and restores
 - ``links``               links to other sites, and their conflicts

@@ -34,7 +34,7 @@ class Cluster:
     @operation(Needs.ADMIN, waits=True, reads=False)
     def set_primary(self, session: Session, *arguments: object) -> None:
         """Handle NunDB's ``set-primary`` by forcing an election. A standalone node only begins a
-        new epoch (term of office)."""
+        new epoch."""
         self.replica_set().force_election()
 
     @operation(Needs.ADMIN, waits=True, reads=False)

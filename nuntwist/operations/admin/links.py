@@ -1,5 +1,5 @@
-"""The admin operations on links, which synchronise a database with its copy at another site (an
-independent deployment). :mod:`nuntwist.links` does the work."""
+"""The admin operations on links, which synchronise a database with its copy at another site.
+:mod:`nuntwist.links` does the work."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _logger = Logger()
 @dataclass(eq=False)
 class LinkOperations:
     """The operations that create, remove and inspect the links between a database and its copies at
-    other sites (independent deployments)."""
+    other sites."""
 
     catalogue: Catalogue
     links: Links
@@ -53,8 +53,8 @@ class LinkOperations:
     def link_db(
         self, session: Session, name: bytes, urls: bytes, user: bytes, token: bytes
     ) -> Deferred[None]:
-        """Start to synchronise a database with the database of the same name at another site (an
-        independent deployment). This site opens the connection."""
+        """Start to synchronise a database with the database of the same name at another site. This
+        site opens the connection."""
         database = named(self.catalogue, name)
         links = self.links
         plain = _check_urls(urls)

@@ -95,8 +95,7 @@ class RuleOperations(NodePart):
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def remove_rules(self, session: Session) -> None:
-        """Remove the access rules of the selected database. Visitors (end users whose access the
-        rules control) can then no longer log in."""
+        """Remove the access rules of the selected database. Visitors can then no longer log in."""
         self.remove(selected(session))
 
     def remove(self, database: StoredDatabase) -> None:
@@ -116,7 +115,7 @@ class RuleOperations(NodePart):
 
     @operation(Needs.ADMIN | Needs.DATABASE, sets_index=True)
     def check_access(self, session: Session, question: Question) -> AccessCheckResult:
-        """Report whether the access rules would allow an end user to perform an action now. Rate
+        """Report whether the access rules would allow a visitor to perform an action now. Rate
         limits are ignored."""
         database = selected(session)
         (user, roles, action, key, value, query, claims) = question

@@ -9,7 +9,7 @@
 - ``conventions``  where the dialects differ on purpose
 - ``rule_checks``  the checks that the rules of a database add
 - ``attachments``  the field ``file``, and the moves of files between keys
-- ``growth``       limits the data that the end users at one IP address can add
+- ``growth``       limits the data that the visitors at one IP address can add
 - ``validators``   the checks that plugins add
 - ``write_calls``  the operations that call the writer, and ``publish``
 - ``pattern_removal`` chooses the keys when a visitor removes a pattern

@@ -20,8 +20,7 @@ def check_condition(
 ) -> int | None:
     """Check the conditions of a write against the entry of its key.
 
-    :return: the version number to store; None if the write conflicts, and an arbiter (a client that
-        resolves conflicts) has to decide.
+    :return: the version number to store; None if the write conflicts, and an arbiter has to decide.
     :raise CommandError: if a condition is not met.
     """
     conventions = CONVENTIONS[write.source]
@@ -59,8 +58,7 @@ def _is_met(author: Author, database: StoredDatabase, write: Write, old: LogEntr
 
 def _classic_version(database: StoredDatabase, write: Write, current: int) -> int | None:
     """Return the version to store for a write in NunDB's classic protocol. A version conflict is
-    settled by the database's strategy; None means that an arbiter (a client that resolves
-    conflicts) must decide it."""
+    settled by the database's strategy; None means that an arbiter must decide it."""
     refuse_jump(current, write.version)
     version = next_version(current, write.version)
     if version is not None:

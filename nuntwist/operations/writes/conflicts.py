@@ -1,5 +1,4 @@
-"""The operations of arbiters (clients that resolve conflicts), and the removal of resolved
-conflicts.
+"""The operations of arbiters, and the removal of resolved conflicts.
 
 While a key is in conflict resolution, its version is -2 and its value does not change. Each write
 to it is stored as a conflict key, ``$conflicts_KEY_OPID``, whose value is the message for the
@@ -7,9 +6,8 @@ arbiters. The conflict key and the version -2 are written in one batch, so the l
 neither. The -2 overwrites the key's real version, so every conflict key stores that version plus
 one as its own. The version thus survives a restart, whichever conflicts are resolved by then.
 
-A sibling (a concurrent value from another site that has not won) is offered to arbiters in the same
-way. Its key stays writable, and the arbiter's decision is an ordinary write
-(:mod:`nuntwist.links.site`).
+A sibling is offered to arbiters in the same way. Its key stays writable, and the arbiter's decision
+is an ordinary write (:mod:`nuntwist.links.site`).
 
 The writer opens a conflict, and :mod:`nuntwist.pipeline.arbitration` sends it to the arbiters.
 """
@@ -54,8 +52,8 @@ class Conflicts:
 
     @operation(Needs.DATABASE, sets_index=True)
     def arbiter(self, session: Session) -> list[LogEntry]:
-        """Register this session as an arbiter (a client that resolves conflicting writes), and
-        return the first open conflicts. Further conflicts are sent as these are resolved."""
+        """Register this session as an arbiter, and return the first open conflicts. Further
+        conflicts are sent as these are resolved."""
         database = selected(session)
         if not session.identity.policy.allows_any(Action.ARBITRATE):
             raise CommandError(DENIED)

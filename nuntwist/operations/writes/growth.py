@@ -1,5 +1,4 @@
-"""``[auth] growth``: limits the memory that visitors (end users) at one IP address add to a
-database.
+"""``[auth] growth``: limits the memory that visitors at one IP address add to a database.
 
 Each address has a token bucket of bytes on the primary. A visitor's request is charged the bytes
 that it adds to the estimated memory, and is refunded those that it frees. When the node or a back
@@ -35,7 +34,7 @@ from nuntwist.operations.writes.plan import Author, PlannedChange
 
 REMEMBERED_KEYS: Final = 50_000
 """The maximum number of keys for which the node remembers which IP address was charged. The key
-that was charged longest ago is forgotten first. Its bytes are then refunded only if an end user
+that was charged longest ago is forgotten first. Its bytes are then refunded only if a visitor
 removes it, and not if it expires or a back end removes it."""
 LIFETIME_MEMORY: Final = INTERNAL_KEY_MEMORY + 100
 """The estimated memory of the internal record that stores a key's TTL or owning session, in bytes.
@@ -78,7 +77,7 @@ def _starts_linked_counter(database: StoredDatabase, change: PlannedChange) -> b
 
 class Cost(Struct, gc=False):
     """The bytes that one request is charged or refunded under the ``growth`` limit, which caps the
-    data that the end users at one IP address can add.
+    data that the visitors at one IP address can add.
 
     :ivar address: the address of the visitor; empty if the author is not limited.
     :ivar is_of_job: whether the request comes from a job that the visitor has caused.

@@ -1,4 +1,4 @@
-"""Handles an end user's request to remove the keys that match a pattern: chooses the keys, and
+"""Handles a visitor's request to remove the keys that match a pattern: chooses the keys, and
 charges the user's rate limits."""
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def keys_to_remove(
     indexes: IndexCache,
     buckets: TokenBuckets,
 ) -> list[bytes]:
-    """Authorise an end user's removal of a pattern, charge its rate limits, and find the keys.
+    """Authorise a visitor's removal of a pattern, charge its rate limits, and find the keys.
 
     :return: the first ``MAX_WRITES + 1`` keys that match both the pattern and a key template of the
         rules.
@@ -62,7 +62,7 @@ def keys_to_remove(
     if len(keys) > MAX_WRITES or len(scanned) < MAX_SCANNED:
         return keys[: MAX_WRITES + 1]
     # The scan stopped early among keys that match no key template of the rules, and any number of
-    # those may follow. Use the query index for end users instead: it omits such keys, and is built
+    # those may follow. Use the query index for visitors instead: it omits such keys, and is built
     # in the background within a budget.
     selection = indexes.select(session, database, IndexQuery(b"", pattern))
     if isinstance(selection, Deferred):

@@ -23,7 +23,7 @@ class Author(Struct, frozen=True, gc=False):
     :ivar name: the public name of the session; empty if it has none.
     :ivar owner: the owner that is stored with the session's ephemeral keys.
     :ivar charged_address: the IP address whose ``growth`` limit (on added data) is charged for the
-        write. This is the address of the end user who writes, or who has scheduled the job that
+        write. This is the address of the visitor who writes, or who has scheduled the job that
         writes. It is empty for other authors.
     :ivar sets_node_fields: whether an author with the rights of a back end may supply the fields
         that the node normally fills in, such as the owner and the timestamps.

@@ -54,7 +54,7 @@ def sent_size(sent: bytes) -> int:
 
 def refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> None:
     """Refuse the writes that may need the sorted index of keys; called while it is being built.
-    These are the writes of end users, and those that affect a field that counts other keys.
+    These are the writes of visitors, and those that affect a field that counts other keys.
 
     :raise CommandError: a retryable error, if there is such a write.
     """
@@ -137,8 +137,8 @@ def apply_rule(
     if rule is None or value is None:
         return value
     key = write.key
-    # A plugin's trusted command may write on behalf of an end user, but has unrestricted rights
-    # instead of a VisitorPolicy. The limits for end users do not apply to its values.
+    # A plugin's trusted command may write on behalf of a visitor, but has unrestricted rights
+    # instead of a VisitorPolicy. The limits for visitors do not apply to its values.
     is_limited = isinstance(author.policy, VisitorPolicy)
     user = None
     if author.principal.is_visitor:
@@ -208,14 +208,14 @@ def unmet_requirement(
     now: float,
     limit: int,
 ) -> Error | None:
-    """Evaluate the rules' ``require`` expressions for an end user's writes, and return the first
+    """Evaluate the rules' ``require`` expressions for a visitor's writes, and return the first
     error. Call this after charging the rate limits, so that guessing a secret by trial and error is
     rate limited.
 
     :param now: wall time in seconds since 1970.
     :param limit: how many bytes of values may be decoded.
     """
-    # A plugin's trusted command may write on behalf of an end user, but has unrestricted rights
+    # A plugin's trusted command may write on behalf of a visitor, but has unrestricted rights
     # instead of a VisitorPolicy. The `require` expressions do not apply to it.
     if not isinstance(author.policy, VisitorPolicy):
         return None
@@ -246,7 +246,7 @@ def unmet_requirement(
 
 
 def _discreet_refusal(author: Author, writes: Sequence[Write], plan: WritePlan) -> Error | None:
-    """If a request writes a key that the end user may not read, return a generic error; otherwise
+    """If a request writes a key that the visitor may not read, return a generic error; otherwise
     return None. The error always names the first such key, so it does not reveal which write was
     refused, or why."""
     keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)

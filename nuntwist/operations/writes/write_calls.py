@@ -179,7 +179,7 @@ class Writes:
 
     @operation(Needs.DATABASE, writes=True)
     def publish(self, session: Session, key: bytes, value: bytes) -> None:
-        """Send a message to the watchers of a key on every node. An end user needs the ``publish``
+        """Send a message to the watchers of a key on every node. A visitor needs the ``publish``
         right in the access rules; any other client needs the right to ``set`` that key.
 
         :param value: JSON text.
@@ -206,7 +206,7 @@ class Writes:
     def _checked_message(
         self, author: Author, database: StoredDatabase, rules: Rules | None, as_set: Write
     ) -> bytes:
-        """Check a message for ``publish``, charge it to an end user's rate limits, and return it in
+        """Check a message for ``publish``, charge it to a visitor's rate limits, and return it in
         the form in which values are stored.
 
         :raise CommandError: if it is refused.

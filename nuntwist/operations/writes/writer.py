@@ -73,8 +73,8 @@ from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Wr
 from nuntwist.protocol.calls.results import Written
 
 FEW_WRITES: Final = 100
-"""If an end user's request has more writes than this, its rate limits are checked before its
-rights. A request over the limit is then refused without the cost of authorising each write."""
+"""If a visitor's request has more writes than this, its rate limits are checked before its rights.
+A request over the limit is then refused without the cost of authorising each write."""
 MAX_TTL: Final = 100 * 366 * 86_400_000
 """The longest TTL: a hundred years, in milliseconds."""
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
@@ -185,7 +185,7 @@ class Writer:
     def _check_sizes_and_rates(
         self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> None:
-        """Check the value sizes and the rate limits of an end user's writes, before any value is
+        """Check the value sizes and the rate limits of a visitor's writes, before any value is
         decoded."""
         meter = value_checks.Meter()
         for position, write in enumerate(writes):
@@ -209,9 +209,9 @@ class Writer:
     def _visitor_refusal(
         self, author: Author, database: StoredDatabase, writes: Sequence[Write], plan: WritePlan
     ) -> Error | None:
-        """Run the last checks of an end user's writes, and return the first error, if any. These
-        are the rate limits, a refusal that was postponed to hide whether a key exists, and the
-        rules' ``require`` expressions."""
+        """Run the last checks of a visitor's writes, and return the first error, if any. These are
+        the rate limits, a refusal that was postponed to hide whether a key exists, and the rules'
+        ``require`` expressions."""
         refusal = rule_checks.last_refusal(self.buckets, author, database, writes, plan)
         if refusal is not None or plan.rules is None or not plan.rules.has_requirements:
             return refusal
@@ -601,7 +601,7 @@ def _result(
         if last is None or entry[INDEX] > last[INDEX]:
             last = entry
         if KINDS[write.kind].shows_value:
-            # An end user may always see the result, because the rules allow an increment only
+            # A visitor may always see the result, because the rules allow an increment only
             # together with the right to read the key.
             shown = entry[VALUE] if is_visitor or policy.allows(_READ, write.key) else None
             values.append("null" if shown is None else json_values.to_json(shown).decode())

@@ -88,7 +88,7 @@ class Published(Struct, array_like=True, omit_defaults=True):
     """A message that was sent with the ``publish`` operation, as it is stored in the log.
 
     :ivar session: the public name of the sender's session.
-    :ivar user: the sender's user id, if the sender is an end user under the access rules.
+    :ivar user: the sender's user id, if the sender is a visitor under the access rules.
     """
 
     session: str
@@ -132,7 +132,7 @@ def session_name(secret: bytes) -> bytes:
 
 
 class Visitor(Struct, forbid_unknown_fields=True):
-    """A visitor (end user) whom the admin impersonates.
+    """A visitor whom the admin impersonates.
 
     :ivar user: the user id, such as ``signed:ann``; None for a visitor without one.
     :ivar claims: the claims that the visitor's token would have.
@@ -165,8 +165,7 @@ class Credentials(NamedTuple):
 
 
 class Question(NamedTuple):
-    """The arguments of ``check_access``: an action of a visitor (end user) to test against the
-    rules.
+    """The arguments of ``check_access``: an action of a visitor to test against the rules.
 
     :ivar user: the visitor's user id; None for a visitor without one.
     :ivar action: one of the actions of the rules.

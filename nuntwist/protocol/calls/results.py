@@ -202,8 +202,7 @@ class LinkReport(Struct):
 
 
 class LinksReport(Struct):
-    """The links that synchronise a database with other sites (independent deployments), and the
-    number of its conflicts.
+    """The links that synchronise a database with other sites, and the number of its conflicts.
 
     ``family`` is the random id that all linked copies of the database share, and ``site`` is the id
     of this site. Both are None for a database that is not linked.
@@ -217,7 +216,7 @@ class LinksReport(Struct):
 
 
 class Candidate(Struct):
-    """One of the values that linked sites (deployments) have written to a key concurrently.
+    """One of the values that linked sites have written to a key concurrently.
 
     :ivar time: when it was written, in seconds since 1970 by the clock of its site.
     :ivar local: whether it was written at this site.
@@ -292,7 +291,7 @@ class SetView:
 
     :ivar set_id: 16 hexadecimal digits; all 0 until the replica set has an id.
     :ivar formed: whether the replica set has ever had more than one member.
-    :ivar epoch: the number of the current epoch (election term) as this node knows it; 0 for none.
+    :ivar epoch: the number of the current epoch as this node knows it; 0 for none.
     :ivar primary: the address of the primary; None if there is none.
     :ivar state: this node's state in the election protocol.
     :ivar committed: the commit index, as far as it is known here.
@@ -556,15 +555,15 @@ class CutOff(NamedTuple):
 
 
 class ConflictOpened(NamedTuple):
-    """Asks an arbiter (a client that resolves conflicting writes) to resolve a conflict. ``stored``
-    is the conflict's description, as it is stored in its ``$conflicts_`` key."""
+    """Asks an arbiter to resolve a conflict. ``stored`` is the conflict's description, as it is
+    stored in its ``$conflicts_`` key."""
 
     stored: bytes
 
 
 class LinkFrame(NamedTuple):
-    """A synchronisation message to a linked site (another deployment) that has connected to this
-    node; see :mod:`nuntwist.links.messages`."""
+    """A synchronisation message to a linked site that has connected to this node; see
+    :mod:`nuntwist.links.messages`."""
 
     text: str
 

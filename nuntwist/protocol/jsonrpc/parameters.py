@@ -216,8 +216,8 @@ class CheckValuesParams(Struct, forbid_unknown_fields=True):
 
 
 class QuestionParams(Struct, forbid_unknown_fields=True):
-    """The parameters of ``check_access``: an action of an end user to test against the access
-    rules; see :class:`Question`."""
+    """The parameters of ``check_access``: an action of a visitor to test against the access rules;
+    see :class:`Question`."""
 
     action: Literal["read", "list", "create", "update", "delete", "publish"]
     key: str

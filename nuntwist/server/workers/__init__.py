@@ -1,9 +1,9 @@
 """One node on several cores: the *main process*, and *workers* that it starts.
 
-The main process is the node as it is without workers. A worker is a reader (a non-voting replica)
-of the same replica set in a child process, with a data directory of its own that is emptied at each
-of its starts. It inherits the listening WebSocket and HTTP sockets, so each connection goes to the
-process that accepts it first. A worker accepts none until it has caught up.
+The main process is the node as it is without workers. A worker is a reader of the same replica set
+in a child process, with a data directory of its own that is emptied at each of its starts. It
+inherits the listening WebSocket and HTTP sockets, so each connection goes to the process that
+accepts it first. A worker accepts none until it has caught up.
 
 ::
 

@@ -38,7 +38,7 @@ class HistorySummary(NamedTuple):
 
     :ivar set_id: the id of the replica set; 0 if the process has not joined one, or is standalone.
     :ivar committed: the log index of the last committed entry.
-    :ivar epoch: the epoch (election term) of that entry; None if the log does not have it.
+    :ivar epoch: the epoch of that entry; None if the log does not have it.
     :ivar asked_epoch: the epoch of the entry at the log index that the other process has asked
         about; None if the log has no such committed entry.
     """
@@ -93,8 +93,8 @@ class SameHistory:
         comparing the two logs, and end the worker if they diverge."""
         await self._wait_for_main()
         set_id = summarize(self.node).set_id
-        # Check the replica set's id right after each full sync (a copy of all data from a primary).
-        # The copy may come from another replica set, whose data must not be served, even briefly.
+        # Check the replica set's id right after each full sync. The copy may come from another
+        # replica set, whose data must not be served, even briefly.
         self.node.journal.reset_listeners.append(lambda: self._check_set(set_id))
         self.admit()
         while not (await self._compare())[1]:

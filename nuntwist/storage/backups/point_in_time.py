@@ -123,7 +123,7 @@ class PointInTime:
             )
 
     def _verify_epoch(self) -> bool:
-        """Return whether the epochs (election terms) prove that the backup was made from this log.
+        """Return whether the epochs prove that the backup was made from this log.
 
         :raise Unreachable: if they prove that the backup was made from another log.
         """

@@ -593,7 +593,7 @@ class Restore:
                 self._keep_rules(current=there, staged=database)
             if there is not None and there.has_had_visitors and not database.has_had_visitors:
                 # The backup predates the access rules, so this restore removes them. Set the marker
-                # that keeps tokens issued to end users under the rules from being accepted as the
+                # that keeps tokens issued to visitors under the rules from being accepted as the
                 # tokens of classic users with the same name.
                 self._state.change(database, SET, HAD_RULES_KEY, b"true")
             if there is not None and there.links is not None and there.links.lineage_id:

@@ -21,8 +21,8 @@ class LogContents:
 
     def _reset(self) -> None:
         self._segments: list[Segment] = []
-        # Each epoch (the term of one primary) with its first log index. Only restarts and elections
-        # add to this list, so it stays short.
+        # Each epoch with its first log index. Only restarts and elections add to this list, so it
+        # stays short.
         self._epochs: list[tuple[Epoch, int]] = []
         self._epoch = NO_EPOCH
         # The last log index that was appended, and the last one that was written to a file. Records

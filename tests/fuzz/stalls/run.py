@@ -94,7 +94,7 @@ class _Visitors:
         self._call(admin, "login", database=DATABASE, user=USER, token=PASSWORD)
         self._call(admin, "set_rules", text=RULES[self._scenario.rules] + FUNCTION_RULES)
         self.nodes.run(0.5)
-        # Only stalls that end users can cause matter, so discard what was measured during the
+        # Only stalls that visitors can cause matter, so discard what was measured during the
         # admin's setup.
         self.nodes.step = Peak()
         for number in range(self._scenario.users):

@@ -58,7 +58,7 @@ class RulesAdmin:
 
 
 class Visitor(Page):
-    """A simulated client of a signed-in end user, whose rights come from the access rules.
+    """A simulated client of a signed-in visitor, whose rights come from the access rules.
 
     :ivar refused: how many of its writes the rules have refused.
     :ivar secrets_seen: how many keys ``secrets/USER`` of other users it has received.

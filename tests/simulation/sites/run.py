@@ -260,8 +260,7 @@ class SitesRun:
         for caller, called in self._edges:
             self._ask(caller, f"link-db {DATABASE} {called.urls} peer secret")
         # Wait until all links work before any fault begins. Otherwise two groups of sites might
-        # each get their own lineage id (which marks the copies of one database), and could not be
-        # linked.
+        # each get their own lineage id, and could not be linked.
         self._until(self._unlinked)
 
     def _open_pages(self) -> None:

@@ -1,4 +1,4 @@
-"""Databases with access rules on an in-memory node, and logins for their visitors (end users)."""
+"""Databases with access rules on an in-memory node, and logins for their visitors."""
 
 from __future__ import annotations
 

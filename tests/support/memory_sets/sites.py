@@ -1,5 +1,4 @@
-"""In-memory sites (separate deployments that sync a database through ``link-db``). They run the
-real link protocol on one simulated clock."""
+"""In-memory sites. They run the real link protocol on one simulated clock."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ Table = dict[str, Any]
 
 
 class User(NamedTuple):
-    """An end user to whom the access rules apply. ``name`` is None if the session has no user."""
+    """A visitor to whom the access rules apply. ``name`` is None if the session has no user."""
 
     name: str | None
     roles: tuple[str, ...] = ()

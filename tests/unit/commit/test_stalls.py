@@ -159,8 +159,8 @@ def test_http_reads_of_an_uncommitted_write_fail_with_status_503(later: float) -
 
 
 def test_reads_and_watches_of_visitors_fail_while_any_write_is_uncommitted(later: float) -> None:
-    """The access rules may look up any key, so any read by a visitor (an end user) could depend on
-    the uncommitted write."""
+    """The access rules may look up any key, so any read by a visitor could depend on the
+    uncommitted write."""
     nodes = formed()
     node = nodes.nodes[1]
     node.page("d", PASSWORD, user=USER).call("set_rules", text=QA)

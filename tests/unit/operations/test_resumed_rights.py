@@ -1,4 +1,4 @@
-"""A watch resumes from a position (resume token) only if the session has had access ever since."""
+"""A watch resumes from a position only if the session has had access ever since."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Visitors (clients that the rules govern): their logins, reads and watches."""
+"""Visitors: their logins, reads and watches."""
 
 from __future__ import annotations
 

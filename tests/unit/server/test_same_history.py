@@ -1,6 +1,6 @@
 """A worker serves only while its log matches that of its main process.
 
-In these tests, a reader (a non-voting node) stands in for the worker.
+In these tests, a reader stands in for the worker.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How a reader (a secondary that never votes and never becomes primary) finds its primary."""
+"""How a reader finds its primary."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nuntwist.interfaces import IElection, IElectionEvents, IElectionKind
 
 @implementer(IElection, IElectionEvents)
 class Observer:
-    """Finds the primary for a reader (a secondary that never votes).
+    """Finds the primary for a reader.
 
     Among the connected nodes that announce themselves as primary in their ``Hello`` message, it
     follows the one with the highest epoch. It never returns to an earlier epoch, because a deposed
@@ -80,5 +80,5 @@ class _ReaderKind:
 
 
 READER: Final[IElectionKind] = _ReaderKind()
-"""The kind of election that a reader (a secondary that never votes) uses instead of the configured
-one. It only observes which node is primary."""
+"""The kind of election that a reader uses instead of the configured one. It only observes which
+node is primary."""

@@ -8,7 +8,7 @@ count until they have caught up:
 - an *incomplete* member may have lost entries that it acknowledged
   (:mod:`nuntwist.cluster.bully.membership.log_integrity`).
 
-A reader (a secondary without a vote) gets the stream too, and never counts towards a majority.
+A reader gets the stream too, and never counts towards a majority.
 """
 
 from __future__ import annotations

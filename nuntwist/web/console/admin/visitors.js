@@ -1,4 +1,4 @@
-// Lists the connected visitors of a database: the end users whose permissions come from its access
+// Lists the connected visitors of a database: the clients whose permissions come from its access
 // rules. The node keeps no list of those who have disconnected.
 
 import { h } from "../ui/dom.js";
@@ -35,7 +35,7 @@ async function load({ db, database, signal }) {
   return { shown, total: visitors.size, isPart: after !== null };
 }
 
-/** Make the card that lists the connected visitors (end users without the database's token).
+/** Make the card that lists the connected visitors.
  * @param {Context} context */
 export function visitorsCard(context) {
   const { signal, database, link } = context;

@@ -74,7 +74,7 @@ class Tab:
     :ivar watched: the keys and patterns that the visitor watches.
     :ivar queried: the patterns of the visitor's live queries and resumed watches.
     :ivar copy: the values that the visitor has been sent.
-    :ivar position: the last position (resume token) that the visitor has been sent.
+    :ivar position: the last position that the visitor has been sent.
     """
 
     user: User

@@ -1,4 +1,4 @@
-"""Readers (non-voting nodes) replicate the log, serve reads and forward writes.
+"""Readers replicate the log, serve reads and forward writes.
 
 They never count towards a majority.
 """

@@ -1,4 +1,4 @@
-"""Visitors (end users) of a secondary are charged for the CPU time that they use on the primary.
+"""Visitors of a secondary are charged for the CPU time that they use on the primary.
 
 They therefore cannot delay other clients.
 """
