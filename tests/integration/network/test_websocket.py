@@ -198,8 +198,10 @@ def events_of(values: list[bytes]) -> bytes:
 
 
 @pytest.mark.smoke
-def test_every_watcher_gets_every_change_once_and_in_order(node: Process) -> None:
+def test_every_watcher_gets_every_change_once_and_in_order(start: Start) -> None:
     need_files(WATCHERS + 300)
+    # The test compares every byte, so no ping may come between the changes.
+    node = start(setup="import nuntwist.server.configured_limits as c; c.PING_SECONDS = 0")
     node.create("d")
     watchers = [selected(node, "d") for _ in range(WATCHERS)]
     for one in watchers:

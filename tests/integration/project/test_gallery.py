@@ -230,7 +230,7 @@ def test_the_demo_runs_the_analysis(page: Any) -> None:
     ann, ben = open_example(page, "Analysis with pandas")
     expect(ann.get_by_role("status")).to_contain_text("Live")
     # The demo starts with sample visits, which must fill many bars of the chart.
-    assert ann.locator('#bars div:not([title="0"])').count() > 10
+    expect(ann.locator('#bars div:not([title="0"])').nth(10)).to_be_attached()
     # Each frame has reported its own visit, and the click adds one.
     own = ben.locator("#pages li", has_text="/pages/analysis.html")
     expect(own.locator("b")).to_have_text("2")

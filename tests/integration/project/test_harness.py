@@ -83,7 +83,11 @@ def test_healing_the_switch_restores_new_connections_but_not_cut_ones() -> None:
     ],
 )
 def test_a_failed_test_is_retried_only_if_a_node_stalled(
-    monkeypatch: pytest.MonkeyPatch, late: list[float], runs: int, outcome: Any
+    monkeypatch: pytest.MonkeyPatch,
+    recwarn: pytest.WarningsRecorder,
+    late: list[float],
+    runs: int,
+    outcome: Any,
 ) -> None:
     done: list[str] = []
 
@@ -112,6 +116,10 @@ def test_a_failed_test_is_retried_only_if_a_node_stalled(
         with pytest.raises(outcome):
             test(nodes)
     assert done == (["run", "again"] * runs)[:-1]
+    reports = [str(one.message) for one in recwarn if one.category is steady.BusyMachineWarning]
+    is_skipped = outcome is pytest.skip.Exception
+    assert sum("an attempt failed" in text for text in reports) == runs - 1 + is_skipped
+    assert any("NOT TESTED" in text for text in reports) == is_skipped
 
 
 def test_the_pulse_measures_a_stall_but_ignores_a_deliberate_pause() -> None:

@@ -48,6 +48,7 @@ from nuntwist.testing import MemoryNode
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import Lines
 from tests.support.processes.replica_set import Switch
+from tests.support.processes.steady import skip_as_too_busy
 
 reactor: Any = real_reactor
 
@@ -120,7 +121,7 @@ def stays(look: Callable[[], object], seconds: float = 1.0) -> Steps:
             return
         calm += 1
         assert calm < 3, (before, after)
-    pytest.skip("this machine is too busy")
+    skip_as_too_busy("this process stalled in every period")
 
 
 class Links:
@@ -148,6 +149,7 @@ class Place:
         key: bytes = KEY,
         certified: bool = False,
         asks: str = "",
+        silence: float = SILENCE,
     ) -> None:
         self.asks = asks
         self.number, self.address = number, "-"
@@ -164,7 +166,7 @@ class Place:
             reactor,
             random.Random(number),
             BEAT,
-            SILENCE,
+            silence,
         )
         _places.append(self)
         self.policy = ConnectionPolicy(self.node.node.counters, reactor)
@@ -445,7 +447,8 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest_twisted.inlineCallbacks
 def tls_place(number: int, certificate: Path) -> Steps:
-    place = Place(number)
+    # A stall of this process must not close the connection while a message is under way.
+    place = Place(number, silence=LIMIT)
     files = f"privateKey={certificate / 'key.pem'}:certKey={certificate / 'cert.pem'}"
     yield place.listen(f"ssl:0:interface=127.0.0.1:{files}")
     return place

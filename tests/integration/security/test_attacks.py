@@ -150,8 +150,9 @@ def test_votes_that_change_many_live_queries_cause_no_election(board: Board) -> 
     with board.unharmed():
         # Open live queries on the primary too. In a replica set the other clients use a secondary,
         # and this way the votes cause work on both nodes.
-        callers, outcomes = attacks.open_windows(board.connect, 2, 200)
-        at_primary, more = attacks.open_windows(board.connect_to_primary, 8, 200)
+        with attacks.reading([voter, watcher]):
+            callers, outcomes = attacks.open_windows(board.connect, 2, 200)
+            at_primary, more = attacks.open_windows(board.connect_to_primary, 8, 200)
         callers += at_primary
         assert outcomes + more == {"ok": 2000}
         with attacks.reading(callers):

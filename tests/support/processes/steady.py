@@ -3,7 +3,8 @@
 Some tests assert that no election happens, or that something finishes quickly. A primary that
 stalls for longer than the failure detector's timeout is correctly replaced, so on an overloaded
 machine such a test can fail without a bug. Every node is therefore pinged throughout the test. A
-failure is retried a few times if a node stalled, and is reported if no node did.
+failure is retried a few times if a node stalled, and is reported if no node did. Each discarded
+failure is a warning, so the summary of pytest names every test that was repeated or skipped.
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ from __future__ import annotations
 import functools
 import threading
 import time
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NoReturn
 
 import pytest
 
@@ -30,6 +32,17 @@ only if a node stalled for at least this long."""
 ASKED_EVERY = 0.02
 
 Test = Callable[..., None]
+
+
+class BusyMachineWarning(UserWarning):
+    """A test was repeated or skipped, because the machine was too busy."""
+
+
+def skip_as_too_busy(reason: str) -> NoReturn:
+    """Skip the current test, and report it by name in the summary of the run."""
+    message = f"NOT TESTED, because this machine is too busy: {reason}"
+    warnings.warn(message, BusyMachineWarning, stacklevel=2)
+    pytest.skip(message)
 
 
 class Pulse(threading.Thread):
@@ -90,13 +103,14 @@ def steadily(again: Callable[[Any], None]) -> Callable[[Test], Test]:
                     longest = max(pulse.end() for pulse in pulses)
                     if longest < (LATE if number < TRIES - 1 else LEASE):
                         raise
-                    print(f"not counted, for a node was late by {longest:.2f} s: {error}")
+                    message = f"an attempt failed while a node stalled for {longest:.2f} s: {error}"
+                    warnings.warn(message, BusyMachineWarning, stacklevel=1)
                 finally:
                     for pulse in pulses:
                         pulse.end()
                 if number < TRIES - 1:
                     again(nodes)
-            pytest.skip(f"this machine is too busy: a node was late by {longest:.2f} s")
+            skip_as_too_busy(f"a node stalled for {longest:.2f} s")
 
         return repeated
 
