@@ -48,7 +48,14 @@ class Mutant:
 
     def apply(self) -> None:
         """Change the code of this process. This cannot be undone."""
-        self.module.replace({self.original: self.replacement})
+        # The original stays as dead code, because a function only accepts new code that has the
+        # same free variables. Omitting a call of `super()`, for example, would remove one.
+        replacement = self.replacement
+        if isinstance(self.original, ast.stmt):
+            replacement = ast.If(ast.Constant(True), [replacement], [self.original])
+        elif not isinstance(self.original, ast.Constant):
+            replacement = ast.IfExp(ast.Constant(True), replacement, self.original)
+        self.module.replace({self.original: replacement})
 
 
 class Module:
