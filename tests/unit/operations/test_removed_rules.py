@@ -41,6 +41,13 @@ def test_the_token_of_a_former_visitor_is_refused(deployment: Deployment) -> Non
     assert lets_in(deployment.node)
 
 
+def test_a_signed_session_from_before_the_rules_is_closed(deployment: Deployment) -> None:
+    add_user(deployment)
+    page = deployment.page(VISITOR)
+    deployment.set_rules(QA)
+    assert page.protocol.session.status.revoked
+
+
 @pytest.fixture
 def alone() -> Deployment:
     deployment = Deployment(is_set=False)

@@ -13,6 +13,7 @@ from nuntwist.base.log_entry import STAMP
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.pipeline import fast_path
 from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
+from tests.support.memory_nodes import plugins
 
 NOT_NOW = Error(ErrorKind.UNAVAILABLE, b"not now")
 ODD_KEYS = ["%2e%2e", "..", "a\\..\\b", "a\xa0b", "\u3000", "a\x85", "a\u2028b", "a\tb", "*", "a*"]
@@ -196,3 +197,30 @@ def test_plain_writes_of_a_batch_share_one_stamp() -> None:
     node.admin("create-db d t", "use-db d t", "set a 1\nset b 2", "set c 3")
     a, b, c = [op[STAMP] for ops in node.oplog.read(1) for op in ops]
     assert a == b < c
+
+
+def test_a_validator_of_all_databases_is_not_bypassed() -> None:
+    seen: list[object] = []
+    node = plugins.node_with(plugins.Validator(seen.append, database=None))
+    node.admin("use-db d tok", "set k 1")
+    assert len(seen) == 1
+
+
+def test_each_fast_increment_is_counted() -> None:
+    node = plugins.node_with()
+    node.admin("use-db d tok", "increment n 1", "increment n 1")
+    assert node.node.counters.commands["increment"] == 2
+
+
+def test_a_single_get_does_not_overtake_queued_output() -> None:
+    client = plugins.node_with().admin("use-db d tok", "set k 1")
+    output = client.protocol.session.output
+    output.set_streaming(True)
+    assert client.ask("get k") == ""
+
+
+def test_an_unanswered_write_keeps_its_response_after_a_later_fast_set() -> None:
+    page = plugins.node_with().page("d", session="s")
+    first = page.call("set", key="k", value=1, once=1)
+    page.call("set", key="k", value=2, once=2)
+    assert page.call("set", key="k", value=1, once=1, again=True) == first

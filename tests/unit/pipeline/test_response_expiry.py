@@ -14,6 +14,7 @@ from nuntwist.database import expired_sessions
 from nuntwist.database.database import SESSION_PREFIX, SHARDS
 from nuntwist.pipeline import response_expiry
 from nuntwist.pipeline.response_expiry import CHECK_SECONDS, KEEP_SECONDS
+from nuntwist.pipeline.saved_responses import SavedResponses
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import kind
@@ -154,3 +155,21 @@ def test_a_forwarded_result_expires_on_all_nodes_and_forwarding_continues(
     send(1)
     send(2)
     assert nodes.nodes[3].node.catalogue.by_name[b"d"].value(b"n") == b"1975308642"
+
+
+def test_the_records_of_expired_sessions_stay_while_there_is_room(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(expired_sessions, "CHUNK_RECORDS", 1)
+    for name in "abcd":
+        increment(node, name, 1)
+        wait(node)
+    assert b"$$session_expired_0" in saved(node)
+
+
+def test_only_the_latest_response_may_exceed_the_size_limit() -> None:
+    record = SavedResponses(1, {})
+    for number in (1, 2):
+        record.add(number, 1, b"long")
+    record.trim(1)
+    assert (list(record.responses), record.lowest) == ([2], 2)

@@ -73,6 +73,18 @@ def test_a_listener_that_raises_is_retried_with_backoff_and_fails_no_write() -> 
     assert listener.taken() == [EMPTY] + [({"a": 1}, [], False)] * 5
 
 
+def test_a_success_resets_the_backoff() -> None:
+    node = node_with(listener := Listener())
+    for number in range(1, 3):
+        listener.then = lambda: 1 / 0
+        with capturedLogs():
+            node.admin("use-db d tok", f"set a {number}")
+            node.clock.advance(10)
+        assert node.node.counters.plugin_errors == 4 * number
+        listener.then = lambda: None
+        node.clock.advance(60)
+
+
 def test_a_listener_resumes_from_its_stored_position_after_a_restart() -> None:
     node = node_with(listener := Listener())
     line = node.admin("use-db d tok", "set a1 1")

@@ -293,7 +293,7 @@ def test_a_query_that_waits_for_an_index_does_not_run_for_a_revoked_session(
     site = QuerySite(body)
     site.fill(3_000)
     page = site.visitor("ann")
-    send(page, "watch", call={"name": "private"})
+    send(page, "read_call", name="private")
     site.node.clock.advance(1.0)
     assert len(site.runs) == (1 if is_revoked else 2)
 

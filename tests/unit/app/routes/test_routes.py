@@ -358,6 +358,7 @@ async def waits(db: Database, request: Request) -> Any: ...
         ("/users/{id}/{id}", {}, None, "repeats"),
         ("/users/{id}", {}, lambda db, request, id: None, "needs a type hint"),
         ("/a", {"methods": "POST"}, None, "methods"),
+        ("/a", {"methods": []}, None, "methods"),
         ("/a", {"method": ["POST"]}, None, "has no option 'method'"),
         ("/a", {"rate": "fast"}, None, "must be a rate"),
         ("/a", {}, waits, "plain `def`"),

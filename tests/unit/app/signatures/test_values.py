@@ -400,6 +400,12 @@ def test_ordinary_arguments_are_within_the_limits(hint: Any, value: Any) -> None
     assert taking(hint).decode(text, is_limited=True) == taking(hint).decode(text)
 
 
+def test_a_list_as_the_tag_of_a_union_is_a_wrong_argument() -> None:
+    value = {"kind": "a", "item": {"kind": []}}
+    with pytest.raises(CommandError, match="wrong arguments"):
+        taking(Branch).decode(bytes(encode({"x": value})), is_limited=True)
+
+
 def test_a_decimal_as_sign_digits_and_exponent_is_bounded() -> None:
     arguments = taking(model(Decimal | list[int]))
     with pytest.raises(CommandError, match="exponent from"):
@@ -414,3 +420,11 @@ def test_an_extra_field_with_the_name_of_an_aliased_field_is_bounded() -> None:
 
     with pytest.raises(CommandError, match="exponent from"):
         taking(Prices).decode(b'{"x":{"label":"1e999990"}}', is_limited=True)
+
+
+def test_a_decoded_dataclass_holds_its_own_defaults() -> None:
+    @dataclass
+    class Note:
+        color: str = "red"
+
+    assert vars(taking(Note).decode(b'{"x":{}}')["x"]) == {"color": "red"}

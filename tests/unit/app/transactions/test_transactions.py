@@ -394,3 +394,11 @@ def test_require_checks_the_conditions_if_asked_to_or_if_the_action_has_no_requi
     site = make_site(body)
     assert call(site.visitor("ann", "boss")) == "allowed"
     assert call(site.visitor("bob")) == "forbidden"
+
+
+def test_a_merge_with_an_outdated_version_writes_nothing() -> None:
+    site = make_site(lambda context: context.merge("k", {"n": 3}, if_version=version))
+    version = site.back_end.call("set", key="k", value={"n": 1})["version"]
+    site.set({"k": {"n": 2}})
+    assert call(site.back_end) == "conflict"
+    assert site.value("k") == {"n": 2}
