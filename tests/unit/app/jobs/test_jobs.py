@@ -341,3 +341,11 @@ def test_a_stop_cancels_runs_and_starts_no_more(node: MemoryNode, mailer: Mailer
     order(node)
     node.clock.advance(5)
     assert mailer.ids == ids
+
+
+def test_errors_are_listed_while_the_log_refuses_writes(node: MemoryNode) -> None:
+    report = ask(node, "function_errors")
+    node.node.journal.congestion = "the log is busy"
+    node.node.journal.update()
+    assert "message" not in report
+    assert ask(node, "function_errors") == report

@@ -401,3 +401,16 @@ def test_only_listed_origins_may_read_the_responses_and_refusals_of_routes() -> 
     for line in ("OPTIONS /refusing", "POST /refusing"):
         _, head, _ = Client(node, line, b"", "Origin: http://localhost", *asking).wait()
         assert "access-control" not in head
+
+
+def test_the_cpu_time_of_a_route_is_charged_to_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    app = new_app()
+    app.route("/a")(lambda db, request: Response(status=204))
+    node = start(app)
+    scheduler = node.node.pipeline.scheduler
+    charged: list[object] = []
+    monkeypatch.setattr(
+        type(scheduler), "charge_forwarded", lambda _, account, seconds: charged.append(account)
+    )
+    Client(node, "GET /a").wait()
+    assert charged == [scheduler.accounts.of("203.0.113.1")]

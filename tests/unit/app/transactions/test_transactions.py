@@ -402,3 +402,8 @@ def test_a_merge_with_an_outdated_version_writes_nothing() -> None:
     site.set({"k": {"n": 2}})
     assert call(site.back_end) == "conflict"
     assert site.value("k") == {"n": 2}
+
+
+def test_an_unknown_function_is_named() -> None:
+    response = make_site().back_end.call("call", name="missing")
+    assert response["message"] == "there is no such function: missing"

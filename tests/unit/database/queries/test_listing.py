@@ -427,6 +427,18 @@ def test_a_listing_waits_until_the_writes_that_it_shows_are_durable() -> None:
     assert client.received() == PLAIN.replace("\n", ",new\nok \npong\nok \n")
 
 
+def test_a_listing_follows_the_held_response_to_an_earlier_write() -> None:
+    oplog = LateOplog()
+    node = filled(MemoryNode(oplog, limits=Limits(keys_at_once=50)))
+    client = selected(node)
+    oplog.hold()
+    client.send("set new 1\nkeys")
+    assert client.received() == ""
+    oplog.flush()
+    node.settle()
+    assert client.received() == "ok \n" + PLAIN.replace("\n", ",new\nok \n")
+
+
 def test_a_listing_fails_if_its_database_is_dropped_before_it_starts(node: MemoryNode) -> None:
     client, admin = selected(node), node.admin()
     client.transport.producer.pauseProducing()
