@@ -77,6 +77,19 @@ def pick_up(page: Any, element: Any, to: tuple[float, float]) -> None:
 # -- the board -------------------------------------------------------------------------------------
 
 
+def test_the_demo_runs_the_analysis(page: Any) -> None:
+    """This test comes first, because the sample visits leave the chart within three minutes."""
+    ann, ben = open_example(page, "Analysis with pandas")
+    expect(ann.get_by_role("status")).to_contain_text("Live")
+    # The demo starts with sample visits, which must fill many bars of the chart.
+    expect(ann.locator('#bars div:not([title="0"])').nth(10)).to_be_attached()
+    # Each frame has reported its own visit, and the click adds one.
+    own = ben.locator("#pages li", has_text="/pages/analysis.html")
+    expect(own.locator("b")).to_have_text("2")
+    ann.get_by_role("button", name="Report a visit").click()
+    expect(own.locator("b")).to_have_text("3")
+
+
 def test_the_picture_of_the_board_can_be_taken_and_is_small(page: Any, tmp_path: Path) -> None:
     """The screenshot goes to a temporary folder, unless ``make picture`` names docs/images."""
     ann, ben = open_board(page)
@@ -224,18 +237,6 @@ def test_the_demo_feeds_the_dashboard(page: Any, node: TemporaryNode) -> None:
             latest = db.get("figures/shoppers")
     for frame in frames:
         expect(frame.locator("output").last).to_have_text(f"{latest:,}")
-
-
-def test_the_demo_runs_the_analysis(page: Any) -> None:
-    ann, ben = open_example(page, "Analysis with pandas")
-    expect(ann.get_by_role("status")).to_contain_text("Live")
-    # The demo starts with sample visits, which must fill many bars of the chart.
-    expect(ann.locator('#bars div:not([title="0"])').nth(10)).to_be_attached()
-    # Each frame has reported its own visit, and the click adds one.
-    own = ben.locator("#pages li", has_text="/pages/analysis.html")
-    expect(own.locator("b")).to_have_text("2")
-    ann.get_by_role("button", name="Report a visit").click()
-    expect(own.locator("b")).to_have_text("3")
 
 
 def test_returning_to_the_gallery_closes_the_frames(page: Any) -> None:

@@ -118,7 +118,7 @@ def test_a_failed_test_is_retried_only_if_a_node_stalled(
     assert done == (["run", "again"] * runs)[:-1]
     reports = [str(one.message) for one in recwarn if one.category is steady.BusyMachineWarning]
     is_skipped = outcome is pytest.skip.Exception
-    assert sum("an attempt failed" in text for text in reports) == runs - 1 + is_skipped
+    assert sum("failed in a stall" in text for text in reports) == runs - 1 + is_skipped
     assert any("NOT TESTED" in text for text in reports) == is_skipped
 
 

@@ -103,7 +103,7 @@ def steadily(again: Callable[[Any], None]) -> Callable[[Test], Test]:
                     longest = max(pulse.end() for pulse in pulses)
                     if longest < (LATE if number < TRIES - 1 else LEASE):
                         raise
-                    message = f"an attempt failed while a node stalled for {longest:.2f} s: {error}"
+                    message = f"attempt {number + 1} failed in a stall of {longest:.2f} s: {error}"
                     warnings.warn(message, BusyMachineWarning, stacklevel=1)
                 finally:
                     for pulse in pulses:
