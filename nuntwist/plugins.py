@@ -1,7 +1,7 @@
 """The classes that a plugin uses. :mod:`nuntwist.interfaces` has the interfaces that it implements.
 
 This module only gathers them, so that plugins do not depend on where they are defined.
-docs/extend.md has examples.
+docs/reference/plugins.md has examples.
 
 - Commands, validators and listeners: ``Command``, ``CommandContext``, ``ProposedWrite``,
   ``Changes``, ``Principal`` and ``Refused``.

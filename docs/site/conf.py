@@ -49,6 +49,13 @@ html_copy_source = False
 html_show_copyright = False
 
 _LINK = re.compile(r"\[([^][]+)\]\(([^)#:]+)\)")
+_ALERT = re.compile(r"(?m)^> \[!(WARNING|NOTE|TIP)\]\n((?:>.*\n)+)")
+
+
+def _admonition(alert: re.Match[str]) -> str:
+    """Turn a box in GitHub's syntax, such as ``> [!WARNING]``, into a directive of Sphinx."""
+    body = re.sub(r"(?m)^> ?", "", alert[2])
+    return f"````{{{alert[1].lower()}}}\n{body}````\n"
 
 
 def _navigation(index: str) -> str:
@@ -70,6 +77,7 @@ def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
 
     text = _LINK.sub(without_folder, source[0])
     text = re.sub(r"(?m)^```session (\w+)", r"```{code-block} text\n:caption: \1\n", text)
+    text = _ALERT.sub(_admonition, text)
     text = text.replace("```conversation", "```text")
     # TypeDoc names a binding by its file, and not by the path from which it is imported.
     text = re.sub(r"\A# types/", "# nuntwist/", text)

@@ -27,5 +27,5 @@ of each dialect that should offer it, with a function that encodes its result.
 
 ``make docs`` then writes it into the reference, and ``tests/unit/pipeline/test_declarations.py``
 checks what it declares. A command of your own needs none of this: a plugin can provide it
-(docs/extend.md).
+(docs/reference/plugins.md).
 """

@@ -1,7 +1,7 @@
 """The types of validators and listeners. Plugins import them from ``nuntwist.plugins``.
 
 Keys are ``str``. Values are what ``json.loads`` returns: dict, list, str, int, float, bool or None.
-docs/extend.md has examples.
+docs/reference/plugins.md has examples.
 """
 
 from __future__ import annotations

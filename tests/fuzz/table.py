@@ -1,4 +1,4 @@
-"""The table of all fuzz targets. See docs/testing.md."""
+"""The table of all fuzz targets. See docs/test-suite.md."""
 
 from __future__ import annotations
 

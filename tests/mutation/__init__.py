@@ -1,1 +1,1 @@
-"""Mutation testing: `make mutate`, which docs/testing.md describes."""
+"""Mutation testing: `make mutate`, which docs/test-suite.md describes."""

@@ -68,7 +68,8 @@ SOURCE_FILES = [
 
 
 @pytest.mark.parametrize(
-    "page", ["docs/architecture.md", "docs/testing.md", "benchmarks/README.md", "CONTRIBUTING.md"]
+    "page",
+    ["docs/architecture.md", "docs/test-suite.md", "benchmarks/README.md", "CONTRIBUTING.md"],
 )
 def test_files_that_are_named_without_their_folder_exist(page: str) -> None:
     names = SHORT_PATH.findall((ROOT / page).read_text())

@@ -50,7 +50,7 @@ class Command:
         against the client's rights. A visitor under access rules passes the check for ``w`` or
         ``i`` if the rules allow either creating or updating the key, so a trusted command must call
         ``context.require`` before it writes. A client with that right can also write the key
-        directly; docs/extend.md shows how to prevent that.
+        directly; docs/reference/plugins.md shows how to prevent that.
     """
 
     name: str

@@ -1,4 +1,5 @@
-"""Opens the log store that NUN_OPLOG names: NATS, PostgreSQL or a plugin (docs/extend.md)."""
+"""Opens the log store that NUN_OPLOG names: NATS, PostgreSQL or a plugin
+(docs/reference/plugins.md)."""
 
 from __future__ import annotations
 

@@ -113,7 +113,7 @@ def test_the_recipe_for_tls_without_caddy_serves_everything(tmp_path: Path) -> N
     command = f"openssl req -x509 {key} {name} -out cert.pem && cp cert.pem chain.pem"
     subprocess.run(["sh", "-c", command], cwd=tmp_path, check=True)
     (port,) = free_ports(1)
-    page = (ROOT / "docs/operations/deploy.md").read_text()
+    page = (ROOT / "docs/operations/node.md").read_text()
     (address,) = re.findall(r"NUN_HTTP_ADDR=(.*ssl:443.*)", page)
     address = address.replace(":3013", ":0").replace(":443", f":{port}:interface=127.0.0.1")
     variables = {"NUN_HTTP_ADDR": address.replace("/etc/nuntwist", str(tmp_path))}

@@ -1,4 +1,4 @@
-"""The example plugins of docs/extend.md, run in real nodes."""
+"""The example plugins of docs/reference/plugins.md, run in real nodes."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from twisted import plugins as twisted_plugins
 
 
 def install(name: str, package: Path) -> None:
-    """Copy the named plugin from docs/extend.md into a package."""
-    page = (ROOT / "docs" / "extend.md").read_text()
+    """Copy the named plugin from docs/reference/plugins.md into a package."""
+    page = (ROOT / "docs/reference/plugins.md").read_text()
     codes = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     codes = [code for code in codes if "IPlugin" in code]
     names = re.findall(r"`(\w+_plugin\.py)`", page)

@@ -1,4 +1,4 @@
-"""docs/operations/deploy.md and its files, tested without systemd and Docker.
+"""docs/operations/node.md and its files, tested without systemd and Docker.
 
 The commands and the environment come from the files. Only paths, ports and host names are replaced.
 :mod:`tests.integration.project.test_install` tests the guide's installation steps.
@@ -29,7 +29,7 @@ from tests.support.sources import SOURCES
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
-PAGE = (ROOT / "docs/operations/deploy.md").read_text()
+PAGE = (ROOT / "docs/operations/node.md").read_text()
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "compose.yaml").read_text())
 UNITS = sorted((TEMPLATES / "systemd").iterdir())

@@ -1,4 +1,4 @@
-"""The commands of docs/operations/deploy.md install a working program into a fresh environment.
+"""The commands of docs/operations/node.md install a working program into a fresh environment.
 
 The source tree is copied, and the programs run in other directories, so that no file is found only
 because it is in the repository. The dependencies come from the package index (or pip's cache), as
@@ -34,8 +34,8 @@ ROOT = Path(__file__).parents[3]
 
 
 def of_the_page() -> list[str]:
-    """The commands of docs/operations/deploy.md that install a node, and those that start it."""
-    page = (ROOT / "docs/operations/deploy.md").read_text()
+    """The commands of docs/operations/node.md that install a node, and those that start it."""
+    page = (ROOT / "docs/operations/node.md").read_text()
     section = page.partition("\n## Install with pip\n")[2].partition("\n## ")[0]
     return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 

@@ -53,7 +53,7 @@ STAGE = documented("container.md", "backup-app")
 NEED_THE_NODE = [
     STAGE,
     documented("container.md", "docker cp"),
-    documented("deploy.md", "nun-db backup"),
+    documented("node.md", "nun-db backup"),
     documented("durability.md", "nun-db backup").splitlines()[0].replace("all.", "all-$$."),
     of_unit("nuntwist-backup.service"),
 ]

@@ -2,7 +2,7 @@
 state machine on a node.
 
 ``bully`` and ``fixed`` are built in. Any other name is looked up among Twisted's plugins
-(:class:`nuntwist.interfaces.IElectionKind`, docs/extend.md).
+(:class:`nuntwist.interfaces.IElectionKind`, docs/reference/plugins.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Creates the storage that the configuration names.
 
 ``disk`` and ``s3`` are built in. Any other name is looked up among Twisted's plugins
-(:class:`nuntwist.interfaces.IStorageKind`, docs/extend.md).
+(:class:`nuntwist.interfaces.IStorageKind`, docs/reference/plugins.md).
 """
 
 from __future__ import annotations

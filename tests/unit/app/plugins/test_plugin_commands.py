@@ -204,8 +204,10 @@ def test_a_count_does_not_reveal_a_key_before_it_is_committed() -> None:
 
 
 def documented(language: str, word: str) -> str:
-    """Return the code block of docs/extend.md that contains ``word``."""
-    return next(block for block in blocks(ROOT / "docs/extend.md", language) if word in block)
+    """Return the code block of docs/reference/plugins.md that contains ``word``."""
+    return next(
+        block for block in blocks(ROOT / "docs/reference/plugins.md", language) if word in block
+    )
 
 
 def test_the_documented_ticket_cannot_be_forged() -> None:
