@@ -1,5 +1,5 @@
-"""The durable state of a database that is linked with other *sites* (independent replica sets that
-exchange writes). :mod:`nuntwist.links` uses this state, and defines the terms.
+"""The durable state of a database that is linked with other sites. :mod:`nuntwist.links` uses this
+state, and defines the terms.
 
 The state is stored in hidden keys, which are logged and snapshotted like any other key. This module
 parses those keys, and maintains indexes over them so that no lookup needs a scan.

@@ -8,10 +8,11 @@ test says so. Its clients send and receive the real bytes of all three protocols
     line.send("auth nun nun-pwd")
     assert line.received() == "valid auth\\nok \\n"
 
-Nothing sleeps: ``send`` runs the simulated reactor until no delayed call is due.
+Nothing sleeps: ``send`` runs the simulated reactor of ``clock`` until no delayed call is due.
 
 ``StorageConformance``, ``ElectionConformance`` and ``SharedLogConformance`` are the test suites for
-storage, election and engine plugins. They need pytest, so they are imported on first use.
+storage, election and engine plugins, in ``conformance/``. They need pytest, so they are imported on
+first use.
 """
 
 from __future__ import annotations

@@ -109,7 +109,7 @@ class Jobs(NodePart):
 
     def note_restore(self, index: int) -> None:
         """Record that the node has started from snapshots alone, such as those in an S3 bucket. Its
-        jobs may already have run since then, so :meth:`lead` holds them for the admin."""
+        jobs may already have run since then, so :meth:`become_primary` holds them for the admin."""
         self._restored_index = index
 
     def become_primary(self) -> None:

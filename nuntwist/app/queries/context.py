@@ -31,7 +31,7 @@ _WRITES: Final = ("set", "add", "merge", "remove", "remove_matching", "schedule"
 
 @dataclass(slots=True)
 class Recording:
-    """What one run has read, or was unable to read. ``Run`` describes the last three fields.
+    """What one run has read, or was unable to read. ``QueryRun`` describes the last three fields.
 
     :ivar is_shared: whether the result serves several principals.
     :ivar is_watched: whether the run belongs to a subscription.

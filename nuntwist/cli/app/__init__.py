@@ -9,6 +9,7 @@ In reading order:
 - ``types`` writes ``schema.d.ts``; ``typescript`` translates JSON Schema for it, and
   ``signatures`` describes the arguments and results of functions as JSON Schemas.
 - ``jobs`` lists, retries and discards stored jobs.
+- ``backup`` has ``backup-app`` and ``restore-app``.
 - ``dev`` repeats ``apply`` and ``types`` whenever a file changes; ``processes`` runs its node, the
   accounts server and Vite.
 - ``options`` has the shared parameters, and ``folder`` reads the rules.

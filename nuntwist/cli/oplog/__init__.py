@@ -3,6 +3,7 @@
 Each command is in the module of the same name, and ``common`` has their shared helpers. ``verify``
 (also called ``stat``), ``dump`` and ``recover`` only read the directory, so they are safe while the
 node is running; ``repair`` locks it. ``set_aside`` implements ``repair --set-aside``.
+``replay`` sends the writes that a failover has truncated to a running node.
 """
 
 import click

@@ -35,7 +35,7 @@ def _no_bytes(method: bytes, position: bytes, fields: bytes) -> bytes:
 
 class LocalSession:
     """A session without a socket. This object stands in for the session's connection and for the
-    encoder of its responses. Subclasses receive the results by overriding :meth:`answered` and
+    encoder of its responses. Subclasses receive the results by overriding :meth:`on_response` and
     :meth:`notified`.
 
     :param peer: the address of the client, for logs.
