@@ -43,9 +43,9 @@ fcntl.fcntl = flush_fully
 from twisted.internet import selectreactor
 selectreactor.install()
 
-from nuntwist.storage import files
+from nuntwist.storage import data_directory
 from nuntwist.server import replicas
-files._FALLOCATE = files._STATX = None
+data_directory._FALLOCATE = data_directory._STATX = None
 replicas.BOOT_ID = "/no/proc"
 """
 AS_ON_WINDOWS = """
