@@ -1,8 +1,7 @@
 """Test suites that every implementation of a plugin interface must pass.
 
 Each suite is a base class for a pytest test class (see docs/reference/plugins.md); plugins import
-it from
-:mod:`nuntwist.testing`. These modules need pytest, so a node never imports them.
+it from :mod:`nuntwist.testing`. These modules need pytest, so a node never imports them.
 
 - ``storage``: ``StorageConformance`` tests an ``IStorage``.
 - ``election``: ``ElectionConformance`` tests an ``IElectionKind``.
