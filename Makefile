@@ -128,7 +128,8 @@ bench: $(VENV)/.bench-installed
 
 # This measures all published figures again, which takes about 25 minutes.
 bench-results: $(VENV)/.bench-installed
-	$(BIN)/python -m benchmarks --rounds 3 --seconds 1 --out benchmarks/results.md $(ARGS)
+	$(BIN)/python -m benchmarks --rounds 3 --seconds 1 --out benchmarks/results.md \
+		--plot docs/images/delivery.png $(ARGS)
 
 bench-compare: $(VENV)/.bench-installed
 	@test -n "$(REV)" || { echo "specify a revision: make bench-compare REV=HEAD~1" >&2; exit 1; }

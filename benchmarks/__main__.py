@@ -138,7 +138,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--out", type=Path, metavar="FILE", help="also write the table to this file"
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to this file")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the ratios (PNG)")
+    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the group delivery (PNG)")
     options = parser.parse_args(arguments)
     if options.action == "compare" and not options.revision:
         parser.error("compare needs a git revision: make bench-compare REV=HEAD~1")
@@ -246,8 +246,7 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
         # A whole run takes long, so an interrupted one keeps what it has measured.
         _write(options, text, data)
     if options.plot:
-        draw = plot.draw_growth if options.only == {"growth"} else plot.draw
-        say(draw(rows, options.plot))
+        say(plot.draw(rows, options.plot))
     for failure in failures:
         print(f"benchmarks: {failure}", file=sys.stderr)
     return 1 if failures else 0
