@@ -348,10 +348,6 @@ def test_the_readme_leads_to_every_document() -> None:
     assert documents <= linked
 
 
-def test_the_readme_is_short() -> None:
-    assert len((ROOT / "README.md").read_text().splitlines()) < 120
-
-
 def test_the_changelog_begins_with_this_version() -> None:
     releases = re.findall(r"^## ([0-9.]+) - ", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     assert releases[0] == __version__

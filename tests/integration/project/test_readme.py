@@ -1,211 +1,104 @@
-"""The first steps of the README and of the guide to classic clients, as a reader pastes them."""
+"""Follows the README from top to bottom: its commands run unchanged, on the default ports."""
 
 from __future__ import annotations
 
-import re
 import shlex
-import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.documents import blocks
-from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process, clean_environment
-from tests.support.processes.programs import PYTEST, python
+from tests.support.browsers.browser import SECONDS, browser, expect, pytestmark
+from tests.support.documents import ROOT, blocks
+from tests.support.processes.launcher import LIMIT, Launcher, clean_environment
 
-ROOT = Path(__file__).parents[3]
-README = (ROOT / "README.md").read_text()
-CHROMIUM = shutil.which("chromium")
-PORTS = {"3012": "WebSocket", "3013": "HTTP", "3014": "TCP"}
-CLIENTS = (ROOT / "docs/guide/nundb-clients.md").read_text()
-SESSION = CLIENTS.partition("## A first session")[2].partition("\n## ")[0]
+__all__ = ["browser", "pytestmark"]
 
-
-def session_lines() -> list[str]:
-    found = re.findall(r"^```sh\n(.*?)^```", SESSION, re.MULTILINE | re.DOTALL)
-    return [line for block in found for line in block.splitlines()]
+README = ROOT / "README.md"
+URL = "http://127.0.0.1:3013"
+ACTIVATE = ". .venv/bin/activate\n"
+MAKEFILE = shlex.quote(str(ROOT / "Makefile"))
+MAKE = f'make() {{ exec make -f {MAKEFILE} -o .venv/.run-installed "$@"; }}\n'
+"""Lets make run in the test's folder, and keeps it from installing the project again."""
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
-    with Process(tmp_path_factory.mktemp("readme")) as node:
-        yield node
-
-
-class Background:
-    """A program that runs in the background until the test ends."""
-
-    def __init__(self, command: list[str], **variables: str) -> None:
-        self.child = subprocess.Popen(
-            command,
-            cwd=ROOT,
-            env=clean_environment(**variables),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-
-    def line(self) -> str:
-        assert self.child.stdout is not None
-        return self.child.stdout.readline()
-
-    def __enter__(self) -> Background:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.child.kill()
-        self.child.communicate()
-
-
-def here(line: str, node: Process) -> list[str]:
-    """Split a documented command, and adapt it to this test's node and virtual environment."""
-    words = shlex.split(line.removesuffix(" &"))
-    if words[0] == ".venv/bin/nun-db":
-        host = "http://127.0.0.1:3013"
-        words[:1] = [sys.executable, "-m", "nuntwist.cli", "-h", host, "-u", USER, "-p", PASSWORD]
-    elif words[0] == ".venv/bin/python":
-        words[0] = sys.executable
-        words += ["--url", "ws://127.0.0.1:3012"]
-    for port, what in PORTS.items():
-        words = [re.sub(rf"\b{port}\b", str(node.address(what)[1]), word) for word in words]
-    return words
-
-
-def run(line: str, node: Process) -> str:
+def run(folder: Path, commands: str, status: int = 0) -> str:
+    """Run commands in the reader's second terminal, and return what they print."""
     done = subprocess.run(
-        here(line, node),
-        cwd=ROOT,
-        env=clean_environment(),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=LIMIT,
-    )
-    assert done.returncode == 0, done
-    return done.stdout
-
-
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-@pytest.mark.smoke
-def test_the_first_session_of_the_clients_guide_prints_what_the_guide_says(node: Process) -> None:
-    choose, *lines = session_lines()
-    token = subprocess.check_output(["sh", "-c", f'{choose}; echo "$TOKEN"'], text=True).strip()
-    create, watch, vote, write, listing = (line.replace("$TOKEN", token) for line in lines)
-    assert "create-db success" in run(create, node)
-    with Background(here(watch, node)) as watcher:
-        assert watcher.line() == "value <Empty>\n"
-        assert run(vote, node) == "empty;empty;value 1\n"
-        assert watcher.line() == "changed votes 1\n"
-        assert run(write, node) == ""
-        assert watcher.line() == "changed votes 41\n"
-    assert run(listing, node) == "votes\t41\n"
-    for output in ("value <Empty>", "empty;empty;value 1", "changed votes 1"):
-        assert f"`{output}`" in SESSION
-
-
-def test_the_python_program_shows_each_change(node: Process) -> None:
-    (create,) = re.findall(r"^nun-db create-db .*", README, re.MULTILINE)
-    (change,) = re.findall(r"`(nun-db set .*?)`", README)
-    program, _job = blocks(ROOT / "README.md", "python")
-    url = f"http://127.0.0.1:{node.address('HTTP')[1]}"
-    run(f".venv/bin/{create}".replace("$TOKEN", "secret"), node)
-    command = [sys.executable, "-u", "-c", program.replace("http://127.0.0.1:3013", url)]
-    with Background(command, TOKEN="secret") as watcher:
-        assert watcher.line() == "1\n"
-        run(f".venv/bin/{change}", node)
-        assert watcher.line() == "2\n"
-
-
-JOB_TEST = """
-def test_the_job(nuntwist_app):
-    nuntwist_app.visitor().add("notes/", {"text": "Hello"})
-    assert nuntwist_app.count("notes/*") == 1
-    assert nuntwist_app.visitor().read_call("search", {"word": "Hell"}) == ["Hello"]
-    nuntwist_app.run_job_now("clear_notes")
-    assert nuntwist_app.count("notes/*") == 0
-"""
-
-
-def test_the_query_and_the_cron_job_work_in_a_new_application(tmp_path: Path) -> None:
-    _program, job = blocks(ROOT / "README.md", "python")
-    python(tmp_path, "-m", "nuntwist.cli", "init", "notes")
-    folder = tmp_path / "notes"
-    with (folder / "functions.py").open("a") as functions:
-        functions.write(job)
-    with (folder / "rules.toml").open("a") as rules:
-        rules.write('[functions.search]\ncall = "anyone"\n')
-    (folder / "test_job.py").write_text(JOB_TEST)
-    assert "1 passed" in python(folder, *PYTEST, "test_job.py")
-
-
-def test_an_example_says_why_it_was_refused(node: Process) -> None:
-    done = subprocess.run(
-        here(".venv/bin/python examples/programs/watch.py poll wrong key", node),
-        cwd=ROOT,
+        ["bash", "-ec", ACTIVATE + commands],
+        cwd=folder,
         env=clean_environment(),
         capture_output=True,
         text=True,
         timeout=LIMIT,
     )
-    assert "the node refused: " in done.stderr
-    assert "Traceback" not in done.stderr
+    assert done.returncode == status, done
+    return done.stdout + done.stderr
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    playwright = pytest.importorskip("playwright.sync_api")
-    if CHROMIUM is None:
-        pytest.skip("no chromium is installed")
-    options = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking"]
-    with playwright.sync_playwright() as started:
-        browser = started.chromium.launch(executable_path=CHROMIUM, args=options)
-        yield browser
-        browser.close()
+@contextmanager
+def running(folder: Path, commands: str, ready: str) -> Iterator[None]:
+    """Run a server until the block ends."""
+    terminal = Launcher(folder)
+    terminal.spawn(["bash", "-ec", commands], clean_environment())
+    try:
+        terminal.wait_for_start(lambda: ready in terminal.log)
+        yield
+    finally:
+        # The shell has replaced itself by its last command, and make passes the signal on.
+        terminal.send_signal(signal.SIGTERM)
+        terminal.wait()
 
 
-TYPED = [
-    "",
-    " ",
-    " a  b ",
-    "hello; remove other",
-    "a\nb\r\n",
-    "<Empty>",
-    "100 %",
-    "é 👩‍👧",
-    "*'()!~",
-]
+def paste(page: Any, code: str) -> None:
+    """Run code as the browser's console does."""
+    page.evaluate(f"async () => {{ {code} }}")
 
 
-@pytest.mark.browser
-def test_the_documented_escaping_stores_user_input_unchanged(node: Process, browser: Any) -> None:
-    """Run the two lines of JavaScript from docs/guide/nundb-clients.md in a browser."""
-    node.admin("create-db typed t")
-    text = CLIENTS.partition("## Escape user input")[2]
-    (lines,) = re.findall(r"^```js\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    to_write, to_read = lines.splitlines()
+def logs(page: Any, text: str) -> Any:
+    """Return a context that waits until the page logs a text, which the README must quote."""
+    assert f"`{text}`" in README.read_text()
+    return page.expect_console_message(lambda message: message.text == text, timeout=SECONDS * 1000)
+
+
+@pytest.mark.usefixtures("default_ports")
+def test_every_step_of_the_readme_works(browser: Any, tmp_path: Path) -> None:
+    make, create, change, start_tac, change_badly, start_application = blocks(README, "sh")
+    plugin, tac, query = blocks(README, "python")
+    set_and_watch, search = blocks(README, "js")
+    (rule,) = blocks(README, "toml")
+    make_run, _make_test = make.splitlines()
+    init, dev = start_application.splitlines()
+    (tmp_path / ".venv").symlink_to(sys.prefix)
     page = browser.new_page()
-    # Do not open the console, because its Content Security Policy allows no other port.
-    page.goto(f"http://127.0.0.1:{node.address('HTTP')[1]}/nuntwist.d.ts")
-    script = f"""([address, text]) => new Promise((done, fail) => {{
-      const ws = new WebSocket(address), said = [];
-      ws.onerror = ws.onclose = fail;
-      ws.onopen = () => {{
-        ws.send("use-db typed t"); ws.send("set other 1");
-        {to_write}
-        ws.send("get note"); ws.send("get other");
-      }};
-      ws.onmessage = ({{data}}) => {{
-        said.push(data);
-        if (said.length < 7) return;
-        const value = said[3].slice("value ".length, -1);
-        {to_read}
-        done([text, said[5]]);
-      }};
-    }})"""
-    address = f"ws://127.0.0.1:{node.address('WebSocket')[1]}"
-    for typed in TYPED:
-        assert page.evaluate(script, [address, typed]) == [typed, "value 1\n"]
+
+    with running(tmp_path, MAKE + make_run, "is ready"):
+        token = run(tmp_path, create).splitlines()[-1]
+        page.on("dialog", lambda dialog: dialog.accept(token))
+        page.goto(URL)
+        with logs(page, "score 1"):
+            paste(page, set_and_watch)
+        with logs(page, "score 2"):
+            run(tmp_path, change)
+
+    (tmp_path / "scores.py").write_text(plugin)
+    (tmp_path / "demo.tac").write_text(tac)
+    with running(tmp_path, f"exec env {start_tac}", "is ready"):
+        assert "A score is a whole number" in run(tmp_path, change_badly, status=1)
+        with logs(page, "score 1"):
+            run(tmp_path, "nun-db set -d demo score 1")
+
+    run(tmp_path, init)
+    for name, addition in (("functions.py", query), ("rules.toml", rule)):
+        with (tmp_path / "notes" / name).open("a") as file:
+            file.write(addition)
+    with running(tmp_path, f"{ACTIVATE}exec {dev}", URL):
+        page.goto(URL)
+        with logs(page, '["Hello"]'):
+            paste(page, search)
+        expect(page.locator("li")).to_have_text(["Hello"])

@@ -76,7 +76,7 @@ def test_the_first_javascript_examples_run_in_a_new_application(
     page = browser.new_page()
     with Dev(tmp_path / "notes") as dev:
         page.goto(dev.url)
-        for number, name in enumerate(["README.md", "docs/guide/javascript.md"], 1):
-            (tmp_path / f"notes/public/{number}.js").write_text(blocks(ROOT / name, "js")[0])
-            page.evaluate(f"import('/{number}.js')")
-            expect(page.locator("li")).to_have_text(["Hello"] * number)
+        example = blocks(ROOT / "docs/guide/javascript.md", "js")[0]
+        (tmp_path / "notes/public/example.js").write_text(example)
+        page.evaluate("import('/example.js')")
+        expect(page.locator("li")).to_have_text(["Hello"])
