@@ -64,7 +64,7 @@ class ReadContext:
 
     @cached_property
     def roles(self) -> tuple[str, ...]:
-        """The roles of the calling visitor."""
+        """Those roles of the calling visitor that the rules name."""
         return tuple(map(bytes.decode, self._caller("roles").roles))
 
     @cached_property
