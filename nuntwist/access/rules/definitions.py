@@ -225,7 +225,7 @@ class Rules:
     :ivar has_node_fields: whether any template has server-written fields, such as the owner.
     :ivar loopholes: the ``loopholes`` of all key rules.
     :ivar counting: the key rules whose values have a field that counts other keys.
-    :ivar roles: the roles that occur in any condition or requirement.
+    :ivar roles: the roles that a provider declares, or that a condition or requirement names.
     :ivar match: takes a key, and returns a true value if it matches a template.
     """
 
@@ -272,6 +272,7 @@ class Rules:
             self.granting += function.conditions["call"]
         self.roles = _roles_of(self.granting) | _roles_of(banned)
         self.roles.update(*(expression.roles for rule in keys for expression in rule.expressions))
+        self.roles.update(name.encode() for provider in providers for name in provider.roles)
         groups = b"|".join(b"(%b)" % rule.template.regex for rule in keys)
         self.match = re.compile(rb"(?!\$)(?:%b)" % groups).fullmatch
         # Cache the results of ``reached_by`` only for the templates' own prefixes, because nearly

@@ -82,6 +82,16 @@ def test_an_unverified_address_reaches_no_role_or_requirement(flag: Any, is_trus
     assert ("code" not in page.call("set", key="address", value=email)) == is_trusted
 
 
+def test_a_declared_role_is_kept_although_no_condition_names_it() -> None:
+    """Functions and routes can test such a role. Here a requirement counts it instead."""
+    rules = RULES.replace("role admin", "anyone").replace("claims.email", "len(roles)")
+    scene = Scene(rules)
+    scene.web.publish(SERVER, jwk("ed"))
+    page = scene.node.page()
+    page.call("login", database="d", token=account_token(email="ann@example.com"))
+    assert "code" not in page.call("set", key="address", value=1)
+
+
 def test_the_log_names_the_setting_when_the_server_is_down() -> None:
     scene = Scene(RULES)
     with capturedLogs() as events:
