@@ -113,7 +113,7 @@ def test_on_windows_no_subcommand_fails_with_a_traceback() -> None:
     )
     assert "Traceback" not in ended.stderr
     refused = (
-        "dev serve start accounts backup restore backup-app restore-app restore-server"
+        "dev serve accounts start backup restore backup-app restore-app restore-server"
         " export import oplog"
     )
     assert ended.stdout.splitlines()[-1] == refused
