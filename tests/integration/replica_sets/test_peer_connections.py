@@ -244,12 +244,8 @@ def logged() -> Any:
 
 
 def reasons(logged: list[LogEvent], level: str = "warn") -> list[str]:
-    """Return the reasons in the logged events of a level, except those of the connection policy."""
-    return [
-        str(event.get("why", ""))
-        for event in logged
-        if event["log_level"].name == level and event["log_namespace"] != "nuntwist.net.policy"
-    ]
+    """Return the reasons in the logged events of a level."""
+    return [str(event.get("why", "")) for event in logged if event["log_level"].name == level]
 
 
 def remedies(logged: list[LogEvent]) -> list[str]:
