@@ -78,8 +78,8 @@ def test_files_that_are_named_without_their_folder_exist(page: str) -> None:
 
 
 DOTTED_NAME = re.compile(r"(?:`|python -m )((?:nuntwist|tests|benchmarks|examples)(?:\.\w+)+)[` (]")
-NOT_PYTHON = {"nuntwist.js", "nuntwist.v1", "nuntwist.shop", "nuntwist.shop.append"}
-"""Dotted names that are not Python: a file, the WebSocket subprotocol, and NATS subjects."""
+NOT_PYTHON = {"nuntwist.env", "nuntwist.js", "nuntwist.v1", "nuntwist.shop", "nuntwist.shop.append"}
+"""Dotted names that are not Python: files, the WebSocket subprotocol, and NATS subjects."""
 
 
 @pages

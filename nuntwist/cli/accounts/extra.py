@@ -12,5 +12,5 @@ def require_extra() -> None:
     """Raise CliError unless the optional dependencies ``nuntwist[accounts]`` are installed."""
     if not all(map(find_spec, ("allauth", "django", "oauthlib", "requests", "waitress"))):
         raise CliError(
-            'Accounts need an extra: install nuntwist again with pip install "PATH[accounts]".'
+            'Accounts need an extra: install it with pip install "WHEEL_FILE[accounts]".'
         )

@@ -316,8 +316,8 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
     (folder / ".env").write_text("SECRET=1\n")
     (folder / "functions.py").chmod(0o600)
     run(*podman, "build", "--layers=false", f"--volume={wheels}:/mnt:ro", "--tag=notes", folder)
-    guide = (ROOT / "docs/operations/container.md").read_text()
-    _, backup, _, restore = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
+    guide = (ROOT / "docs/operations/backups.md").read_text()
+    backup, _, restore, *_ = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
     volume = tmp_path / "volume"
     (volume / "lost+found").mkdir(mode=0o700, parents=True)
     log = tmp_path / "log"

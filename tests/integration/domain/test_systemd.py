@@ -65,7 +65,7 @@ def documented(word: str, page: str = "domain.md") -> str:
     blocks = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
     block = next(block for block in blocks if word in block)
     (wheel,) = wheelhouse().glob("nuntwist-*.whl")
-    block = block.replace("PATH[", f"/wheels/{wheel.name}[")
+    block = re.sub(r"/root/nuntwist-\S+\.whl", f"/wheels/{wheel.name}", block)
     block = block.replace("nun-db domain", "nun-db domain --tls-internal")
     return re.sub(r"root@[\w.]+:", "", block)
 
@@ -190,7 +190,7 @@ def back_up(machine: Machine) -> None:
             touch -d '16 days ago' $file
             mv $file ${file/backups?2/backups/1}
         done""")
-    machine.run(documented("settings-backups"))
+    machine.run(documented("settings-backups", "backups.md"))
     assert machine.run("find backups -mtime +14") == ""
     secrets = "/var/lib/settings-backups/* /etc/nuntwist/*"
     assert machine.run(f"stat -c '%U %a' {secrets} | uniq") == "root 600"
@@ -237,7 +237,7 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
     binds |= {"/opt/nuntwist": first.written("/opt/nuntwist"), "/saved": first.written("/root")}
     with Machine(tmp_path / "second", binds) as second:
         second.run("cp -r /saved/backups /saved/cookies .")
-        second.run(documented("restore-server"))
+        second.run(documented("restore-server", "backups.md"))
         check_site(second, token)
         assert describe(second) == {"version": 1, "variables": variables}
         assert second.run(enabled_units) == units

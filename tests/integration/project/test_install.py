@@ -36,7 +36,7 @@ ROOT = Path(__file__).parents[3]
 def of_the_page() -> list[str]:
     """The commands of docs/operations/node.md that install a node, and those that start it."""
     page = (ROOT / "docs/operations/node.md").read_text()
-    section = page.partition("\n## Install with pip\n")[2].partition("\n## ")[0]
+    section = page.partition("\n## 2. Install nuntwist\n")[2].partition("\n## ")[0]
     return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
@@ -314,7 +314,7 @@ def test_an_application_with_accounts_runs_in_development_and_on_a_domain(
 ) -> None:
     early = run(programs / "nun-db", "init", "early", "--accounts", cwd=tmp_path)
     assert early.returncode == 0
-    assert 'pip install "PATH[accounts]"' in early.stderr
+    assert 'pip install "WHEEL_FILE[accounts]"' in early.stderr
 
     commands = blocks(ROOT / "docs/guide/accounts.md", "sh")[0]
     install, init, develop = map(shlex.split, commands.splitlines())

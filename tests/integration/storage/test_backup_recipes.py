@@ -34,8 +34,8 @@ docker() {{
 """
 
 
-def documented(page: str, part: str) -> str:
-    text = (ROOT / "docs/operations" / page).read_text()
+def documented(part: str) -> str:
+    text = (ROOT / "docs/operations/backups.md").read_text()
     blocks: list[str] = re.findall(r"```\w*\n(.*?)```", text, re.DOTALL)
     block = next(block for block in blocks if part in block)
     return block.replace("/data/", "$NUN_DBS_DIR/")
@@ -49,12 +49,12 @@ def of_unit(name: str) -> str:
     return script.replace("$$", "$").replace("%%", "%")
 
 
-STAGE = documented("container.md", "backup-app")
+STAGE = documented("backup-app")
 NEED_THE_NODE = [
     STAGE,
-    documented("container.md", "docker cp"),
-    documented("node.md", "nun-db backup"),
-    documented("durability.md", "nun-db backup").splitlines()[0].replace("all.", "all-$$."),
+    documented("docker cp"),
+    documented("nun-db backup -"),
+    documented("nun-db backup all").splitlines()[0].replace("all.", "all-$$."),
     of_unit("nuntwist-backup.service"),
 ]
 RECIPES = [*NEED_THE_NODE, of_unit("accounts-backup.service")]
@@ -138,6 +138,6 @@ def test_a_half_full_volume_is_backed_up_and_restored(node: Process) -> None:
         assert "has all keys" in shell(node, "nun-db backup copied.nun", status=1)
         db.upload("f/2", bytes(5 * MIB))
     shell(node, "rm -r $NUN_DBS_DIR/files/d")
-    shell(node, documented("container.md", "restore-app"))
+    shell(node, documented("restore-app"))
     with connect(url(node), "d", token="tok", timeout=LIMIT) as db, db.open_file("f/1") as file:
         assert file.read() == content

@@ -39,6 +39,7 @@ PAGE = (ROOT / "docs/operations/runbooks.md").read_text()
 RUNBOOKS = {
     section.partition("\n")[0]: "".join(re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S))
     for section in PAGE.split("\n## ")[1:]
+    if "```sh" in section
 }
 EXAMPLE_TIME = "2026-12-27T10:41:00Z"
 ORDERS = {f"orders/{number}": {"total": number} for number in range(20)}
