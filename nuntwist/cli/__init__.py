@@ -191,6 +191,8 @@ def nun_db(
     """
     from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode
 
+    if context.get_parameter_source("host") is click.core.ParameterSource.DEFAULT:
+        host = _url_of_serve() or host
     first, *others = (url.strip(" ") for url in host.split(","))
     # Refuse --ca-file unless a URL uses TLS. The subcommand ``import`` does this check itself,
     # because the URL of its source server may be the one that uses TLS.
@@ -207,6 +209,15 @@ def nun_db(
         tuple(others),
         STEP_SECONDS if is_default else timeout,
     )
+
+
+def _url_of_serve() -> str | None:
+    """Return the URL of ``nun-db serve``, if the environment is that of one on ``$PORT``."""
+    port = os.environ.get("PORT")
+    # PORT alone may belong to another program, which must not get the admin's password.
+    if port and os.environ.get("NUN_DBS_DIR") and not os.environ.get("NUN_HTTP_ADDR"):
+        return f"http://127.0.0.1:{port}"
+    return None
 
 
 @nun_db.command("completion")

@@ -10,6 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from nuntwist.base.time_limit import STUCK_STATUS
+from nuntwist.cli import nun_db
 from nuntwist.cli.app import entrypoint, init
 from nuntwist.cli.output import CliError
 from nuntwist.cli.serve import accounts, restart_loop
@@ -119,3 +120,21 @@ def test_each_template_has_the_files_for_an_image(template: str, accounts: bool)
     assert b"**/.env*" in files[".dockerignore"].splitlines()
     for step in (b"npm run build", b"COPY --from=pages"):
         assert files["Dockerfile"].count(step) == (template == "react")
+
+
+@pytest.mark.parametrize(
+    ("variables", "port"),
+    [
+        ({"NUN_DBS_DIR": "/data"}, 8080),
+        ({}, 3013),
+        ({"NUN_DBS_DIR": "/data", "NUN_HTTP_ADDR": "0.0.0.0:3013"}, 3013),
+        ({"NUN_DBS_DIR": "/data", "NUN_URL": "http://127.0.0.1:9000"}, 9000),
+    ],
+)
+def test_subcommands_use_port_only_in_the_environment_of_serve(
+    variables: dict[str, str], port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "environ", {"PORT": "8080", **variables})
+    with nun_db.make_context("nun-db", ["help"]) as context:
+        nun_db.invoke(context)
+    assert context.obj.host == f"http://127.0.0.1:{port}"
