@@ -51,7 +51,7 @@ def token_of(uid: str) -> str:
 def test_the_calls_print_what_their_comments_say(
     browser: Any, node: Process, tmp_path: Path
 ) -> None:
-    create_with_rules(node, "chat", (tmp_path / "rules.toml").read_text())
+    create_with_rules(node, "app", (tmp_path / "rules.toml").read_text())
     id_token = token_of("Xy9")
     script = f"""window.printed = []; document.body.textContent = "";
         console.log = (value) => {{ printed.push(value); console.info(JSON.stringify(value)); }};
@@ -70,9 +70,7 @@ def test_the_calls_print_what_their_comments_say(
         page.add_script_tag(content=script, type="module")
         expect(page).to_have_title("done")
         assert page.evaluate("printed") == expected
-        (encoding,) = re.findall(
-            r"`(name\.replace.*)`", (ROOT / "docs/reference/firebase.md").read_text()
-        )
+        (encoding,) = re.findall(r"`(name\.replace.*)`", GUIDE.read_text())
         name = "new york\u00a0100% c++ *{é}\\/"
         assert page.evaluate(f"(name) => {encoding}", name) == escaped(name)
         page.evaluate("db.signOut()")
@@ -92,6 +90,7 @@ def test_users_keep_their_data_through_the_import(node: Process, tmp_path: Path)
         "online": {"Xy9": True},
     }
     (tmp_path / "export.json").write_text(json.dumps(export))
+    create_with_rules(node, "app", (tmp_path / "rules.toml").read_text())
     program = blocks(GUIDE, "python")[-1]
     (commands,) = blocks(GUIDE, "sh")
     (tmp_path / "rename.py").write_text(program)
@@ -104,7 +103,7 @@ def test_users_keep_their_data_through_the_import(node: Process, tmp_path: Path)
         check=True,
         timeout=120,
     )
-    with connect(url, "chat", token=token_of("Xy9")) as ann:
+    with connect(url, "app", token=token_of("Xy9")) as ann:
         assert ann.get(f"users/{ann.user}") == {"name": "Ann"}
         assert (ann.get("seats/1"), ann.increment("visits")) == (ann.user, 8)
         assert ann.count("online/*") == 0

@@ -40,9 +40,8 @@ def check(*steps: tuple[PageConnection, str, dict[str, Any], str]) -> None:
         )
 
 
-def test_every_term_in_the_reference_table_occurs_in_the_rules_of_the_guide() -> None:
-    reference = (ROOT / "docs/reference/firebase.md").read_text()
-    table = reference.partition("| in Firebase | here | note |")[2].partition("\n\n")[0]
+def test_every_term_in_the_translation_table_occurs_in_the_rules_of_the_guide() -> None:
+    table = GUIDE.read_text().partition("| in Firebase | here | note |")[2].partition("\n\n")[0]
     cells = [row.split("|")[2] for row in table.strip().splitlines()]
     terms = re.findall(r"`(.+?)`", "".join(cells))
     assert len(terms) > 20
