@@ -28,6 +28,7 @@ CHOOSE = """
 const chosen = new DataTransfer();
 chosen.items.add(photo);
 document.querySelector("input").files = chosen.files;
+document.querySelector("input").dispatchEvent(new Event("change"));
 """
 WITH_FAILURES = """
 const send = fetch;
@@ -125,7 +126,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 @pytest.fixture
 def tab(any_browser: Browser, node: Process) -> Tab:
     files = {
-        "page.html": "<!doctype html><input type=file><img>",
+        "page.html": "<!doctype html><input type=file><progress></progress><img>",
         "watching.js": (ROOT / "nuntwist/web/bindings/watching.js").read_text(),
         "nuntwist.js": module_response(b"/nuntwist.js")[0].decode(),
     }
@@ -135,7 +136,8 @@ def tab(any_browser: Browser, node: Process) -> Tab:
 
 
 def test_the_guide_uploads_and_shows_a_file(tab: Tab) -> None:
-    tab.run(CHOOSE + "".join(blocks(GUIDE, "js")[:2]))
+    script = "".join(blocks(GUIDE, "js"))
+    tab.run(script[script.index("const input") :] + CHOOSE)  # The tab is already connected.
     assert tab.run("return isEqual(args[0])", tab.wait_for("document.querySelector('img').src"))
 
 

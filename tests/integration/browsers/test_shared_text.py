@@ -37,7 +37,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     link_packages(project)
     add_nuntwist(project)
     addresses = "location.search.slice(1).split(',')"
-    source = blocks(GUIDE, "ts")[0].replace('"http://127.0.0.1:3013"', addresses)
+    source = blocks(GUIDE, "ts")[0].replace('"app"', f'"notes", url: {addresses}')
     (project / "note.ts").write_text(source)
     (project / "index.html").write_text(PAGE)
     run(project, "node_modules/.bin/vite", "build", "--assetsDir=.")

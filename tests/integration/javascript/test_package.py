@@ -24,6 +24,7 @@ from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.command_line import nun_db
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
+from tests.support.processes.programs import python
 from tests.support.processes.spending import spending_node
 from tests.support.processes.wire import create_with_rules
 
@@ -67,10 +68,12 @@ import { Board } from "./Board";
 import { db } from "./db";
 import { Owners } from "./Owners";
 import { Summary } from "./Summary";
+import { Title } from "./Title";
 await db.ready;
 await db.set(`users/${db.user}`, { name: "Ann" });
 await db.set("cards/1", { text: "milk" });
 const parts = [element(Board), element(Summary, { selected: "cards/1" }), element(Owners)];
+parts.push(element(Title, { cardKey: "cards/1" }));
 createRoot(document.getElementById("root")).render(element(StrictMode, null, ...parts));
 </script>
 """
@@ -144,8 +147,8 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     project = tmp_path_factory.mktemp("package") / "project"
     assert nun_db("init", "--template", "react", str(project)).returncode == 0
     link_packages(project)
-    packed = add_nuntwist(project)
-    assert f"npm install ./{packed}" in (ROOT / "docs/guide/react.md").read_text()
+    # The guide to the client passes this output to npm install.
+    assert python(project, "-m", "nuntwist.cli", "pack").strip() == add_nuntwist(project)
     run(project, "npm", "run", "build")
     return project
 
@@ -191,7 +194,8 @@ def guide(project: Path, node: Process) -> Path:
     guide.mkdir()
     for block in blocks(ROOT / "docs/guide/react.md", "tsx"):
         name = block.partition("\n")[0].removeprefix("// ")
-        (guide / name).write_text(block.replace("http://127.0.0.1:3013", url_of(node)))
+        settings = f'{{ url: "{url_of(node)}", database: "shopping" }}'
+        (guide / name).write_text(block.replace('{ database: "app" }', settings))
     (guide / "index.html").write_text(GUIDE_PAGE)
     return guide
 
@@ -318,7 +322,10 @@ def test_the_guide_runs_on_the_dev_server(node: Process, dev_server: str, open_p
     expect(page.locator("p")).to_have_text(["online: 1 of 1 cards. milk"])
     page.get_by_role("button", name="milk: 0").click()
     expect(page.get_by_role("button")).to_have_text(["milk: 1", "Ann has bought milk"])
-    page.get_by_role("button", name="Ann has bought milk").click()
+    page.get_by_role("textbox").fill("tea")
+    stored = page.evaluate("import('/guide/db.ts').then(({ db }) => db.get('cards/1'))")
+    assert stored["text"] == "tea"
+    page.get_by_role("button", name="Ann has bought tea").click()
     expect(page.locator("#root")).to_have_text("online: 0 of 0 cards.")
 
 

@@ -18,6 +18,7 @@ import pytest
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.guides import expect_printed
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.documents import blocks
 from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT, TUTORIAL
@@ -162,18 +163,10 @@ def test_the_examples_of_the_queries_guide_print_what_their_comments_say(
 ) -> None:
     """The scripts of the guide run one after another in one page."""
     guide = ROOT / "docs/guide/queries.md"
-    page = open_page(browser, node, "nuntwist.d.ts", "board-token")
-    script = "window.printed = []; console.log = (value) => printed.push(value);"
-    expected = []
-    for block in blocks(guide, "js"):
-        expected += [json.loads(text) for text in re.findall(r"// → (.*)", block)]
-        script += f"{block} while (printed.length < {len(expected)}) "
-        script += "await new Promise(requestAnimationFrame);"
-    page.add_script_tag(content=f"{script} document.title = 'done';", type="module")
-    expect(page).to_have_title("done")
-    assert page.evaluate("printed") == expected
+    create_with_rules(node, "app", 'auth.anonymous = "9/hour"\n' + blocks(guide, "toml")[0])
+    expect_printed(open_page(browser, node, "nuntwist.d.ts", "app-token"), blocks(guide, "js"))
     (line,) = blocks(guide, "sh")
-    line = line.replace("\\\n", "").replace("$TOKEN", "board-token")
+    line = line.replace("\\\n", "").replace("$TOKEN", "app-token")
     command = shlex.split(line.replace("127.0.0.1:3013", node.variables["NUN_HTTP_ADDR"]))
     done = subprocess.run([*command, "-sS"], capture_output=True, check=True, timeout=60)
     assert [one["key"] for one in json.loads(done.stdout)["entries"]] == ["questions/c"]
@@ -182,13 +175,13 @@ def test_the_examples_of_the_queries_guide_print_what_their_comments_say(
 def test_the_guide_to_rules_moves_a_cart_and_deletes_an_account(
     browser: Any, node: Process
 ) -> None:
-    create_with_rules(node, "shop", RECIPES)
-    node.admin("use-db shop shop-token", f"set-signing-keys keep {SECRET}")
+    create_with_rules(node, "app", RECIPES)
+    node.admin("use-db app app-token", f"set-signing-keys keep {SECRET}")
     functions = [one for one in blocks(RULES_GUIDE, "js") if one.startswith("async function")]
     script = """async (token) => {
         const { connect } = await import("/nuntwist.js");
-        const db = connect({ database: "shop" });
-        const backEnd = connect({ database: "shop", token: "shop-token" });
+        const db = connect({ database: "app" });
+        const backEnd = connect({ database: "app", token: "app-token" });
         const keys = async () => [...(await backEnd.query("*")).entries.keys()];
         FUNCTIONS
         await db.ready;
@@ -200,7 +193,7 @@ def test_the_guide_to_rules_moves_a_cart_and_deletes_an_account(
         await deleteAccount();
         return [moved, await keys()];
     }""".replace("FUNCTIONS", "".join(functions))
-    token = signed(db="shop", sub="ann", permissions=None, exp=time.time() + 600)
+    token = signed(db="app", sub="ann", permissions=None, exp=time.time() + 600)
     moved, left = open_page(browser, node, "nuntwist.d.ts").evaluate(script, token)
     assert moved == ["carts/signed:ann/milk", "carts/signed:ann/tea"]
     assert left == ["posts/3"]
@@ -214,25 +207,23 @@ def test_the_chat_of_the_offline_guide_keeps_its_messages_when_reloaded_offline(
     (rules,) = blocks(guide, "toml")
     for template in ("cards/{id}", "newest"):
         rules += f'[keys."{template}"]\nread = "anyone"\nwrite = "anyone"\n'
-    create_with_rules(node, "chat", rules)
+    create_with_rules(node, "app", rules)
     public = Path(node.variables["NUN_PUBLIC_DIR"])
-    files = 'FILES = ["guide.html", "/nuntwist.js", "/nuntwist-cache.js"]'
-    worker = (ROOT / "examples/pages/board-worker.js").read_text()
-    (public / "worker.js").write_text(re.sub(r"FILES = \[.*\]", files, worker))
-    (public / "guide.html").write_text(f"""<pre id="list"></pre><ul id="alerts"></ul>
-        <script type="module">
-        import {{ connect }} from "/nuntwist.js";
+    scripts = blocks(guide, "js")
+    (public / "worker.js").write_text(scripts.pop(3))
+    (public / "chat.js").write_text("".join(scripts) + "window.db = db;")
+    (public / "index.html").write_text(f"""{blocks(guide, "html")[0]}<ul id="alerts"></ul>
+        <script>
         window.alert = (text) => alerts.appendChild(document.createElement("li")).append(text);
-        window.db = connect({{ database: "chat", persist: true }});
-        {"".join(blocks(guide, "js"))}
         </script>""")
-    page = open_page(browser, node, "guide.html")
+    page = open_page(browser, node, "")
     assert page.evaluate("db.get('newest').then((key) => db.get(key))") == {"text": "Milk"}
     wait_until(
         lambda: page.evaluate("navigator.serviceWorker.getRegistration().then((r) => !!r?.active)"),
         "the service worker",
     )
-    page.evaluate("db.add('messages/', { text: 'one' })")
+    page.get_by_placeholder("A message").fill("one")
+    page.keyboard.press("Enter")
     assert page.evaluate("db.set('own', 1).catch((error) => error.kind)") == "forbidden"
     expect(page.locator("li")).to_have_count(0)
     wait_until_stored(page, "cache", '"one"')

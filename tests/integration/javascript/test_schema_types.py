@@ -221,4 +221,5 @@ def test_the_guide_compiles(tmp_path: Path) -> None:
         assert blocks
         return "".join(blocks)
 
-    compile_page(tmp_path, rules=code("toml"), functions=code("python"), page=code("ts"))
+    page = code("ts").replace("../schema.js", "./schema.js")
+    compile_page(tmp_path, rules=code("toml"), functions=code("python"), page=page)

@@ -36,6 +36,7 @@ PAGE = """
 <script type="module">
 import * as note from "./note.ts";
 Object.assign(window, note, { text: note.doc.getText("text") });
+text.observe(() => (document.body.textContent = text.toString()));
 </script>
 """
 
@@ -93,7 +94,8 @@ def test_the_guides_page_survives_a_killed_node_and_a_reload(
     project: Path, tmp_path: Path, browser: Any
 ) -> None:
     (port,) = free_ports(1)
-    (project / "note.ts").write_text(blocks(GUIDE, "ts")[0].replace("3013", str(port)))
+    settings = f'"notes", url: "http://127.0.0.1:{port}"'
+    (project / "note.ts").write_text(blocks(GUIDE, "ts")[0].replace('"app"', settings))
     (project / "index.html").write_text(PAGE)
     run(project, "node_modules/.bin/vite", "build", "--assetsDir=.")
     files = {file.name: file.read_text() for file in (project / "dist").iterdir()}

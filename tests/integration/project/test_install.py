@@ -319,7 +319,7 @@ def test_an_application_with_accounts_runs_in_development_and_on_a_domain(
     commands = blocks(ROOT / "docs/guide/accounts.md", "sh")[0]
     install, init, develop = map(shlex.split, commands.splitlines())
     (wheel,) = programs.parents[1].glob("*.whl")
-    extra = install[2].replace("PATH", str(wheel))
+    extra = install[2].replace("WHEEL", str(wheel))
     pins = f"--constraint={ROOT / 'constraints.txt'}"
     installed = run(programs / "pip", "install", "--no-compile", pins, extra, cwd=tmp_path)
     assert installed.returncode == 0, installed.stderr

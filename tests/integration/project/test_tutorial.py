@@ -10,6 +10,7 @@ from typing import Any
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.guides import expect_printed
 from tests.support.documents import ROOT, blocks
 from tests.support.inputs.board import TUTORIAL, files_before
 from tests.support.processes.dev import Dev
@@ -74,9 +75,11 @@ def test_the_first_javascript_examples_run_in_a_new_application(
 ) -> None:
     python(tmp_path, "-m", "nuntwist.cli", "init", "notes")
     page = browser.new_page()
+    guide = ROOT / "docs/guide/javascript.md"
+    with (tmp_path / "notes/rules.toml").open("a") as rules:
+        rules.write(blocks(guide, "toml")[0])
+    (tmp_path / "notes/public/app.js").write_text("")
     with Dev(tmp_path / "notes") as dev:
         page.goto(dev.url)
-        example = blocks(ROOT / "docs/guide/javascript.md", "js")[0]
-        (tmp_path / "notes/public/example.js").write_text(example)
-        page.evaluate("import('/example.js')")
-        expect(page.locator("li")).to_have_text(["Hello"])
+        *in_browser, _in_node_js = blocks(guide, "js")
+        expect_printed(page, in_browser)
