@@ -69,7 +69,7 @@ test-long: $(VENV)/.test-installed
 	@$(MAKE) $(PARTS) types-macos coverage test-many-cases
 
 test-system: $(VENV)/.test-installed
-	$(PYTEST) $(INTEGRATION) -m "not smoke" $(ARGS)
+	$(PYTEST) $(INTEGRATION) -m "not smoke" --durations=20 $(ARGS)
 
 .PHONY: lint types types-macos test-smoke test-unit coverage test-many-cases
 

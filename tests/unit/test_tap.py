@@ -132,6 +132,32 @@ def test_a_bad_setting_is_reported_in_one_sentence(made: list[FakeNode]) -> None
     assert made == []
 
 
+@pytest.mark.parametrize(
+    ("variable", "value", "expected"),
+    [
+        ("NUN_TCP_ADDR", "127.0.0.1:70000", "NUN_TCP_ADDR is '127.0.0.1:70000': "),
+        ("NUN_HTTP_ADDR", "3014:", "NUN_HTTP_ADDR is '3014:': "),
+        ("NUN_WS_ADDR", "999.0.0.1:1", "NUN_WS_ADDR is '999.0.0.1:1': "),
+        ("NUN_LOG_LEVEL", "loud", "NUN_LOG_LEVEL is 'loud': "),
+        ("NUN_MAX_LINE", "-1", "NUN_MAX_LINE is '-1': "),
+        ("NUN_PWD", "", "NUN_USER is set but no password"),
+        ("NUN_CLIENT_MEMORY", "1KiB", "The environment variable NUN_CLIENT_MEMORY is not a "),
+    ],
+)
+def test_an_invalid_variable_is_reported_in_one_sentence(
+    made: list[FakeNode], monkeypatch: pytest.MonkeyPatch, variable: str, value: str, expected: str
+) -> None:
+    monkeypatch.setenv("NUN_USER", "admin")
+    monkeypatch.setenv("NUN_PWD", "s3cr3t-pwd")
+    monkeypatch.setenv(variable, value)
+    with pytest.raises(SystemExit) as caught:
+        tap.makeService(options())
+    (sentence,) = str(caught.value.code).splitlines()
+    assert sentence.startswith(expected)
+    assert "s3cr3t-pwd" not in sentence
+    assert made == []
+
+
 def test_the_version_option_prints_the_version_and_exits(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

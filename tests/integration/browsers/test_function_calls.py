@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.browsers.webdriver import Browser, Tab, in_one_browser
 from tests.support.processes.command_line import is_refused, nun_db, url
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.wire import create_with_rules
@@ -113,6 +113,7 @@ def test_the_calls_of_a_closed_tab_run_once_and_in_order(
     assert second.evaluate("db.call('append', { word: 1 }).catch((e) => e.data.path)") == "/word"
 
 
+@in_one_browser
 def test_a_pending_write_shows_the_time_of_the_node(open_tab: Callable[[], Tab]) -> None:
     tab = open_tab()
     tab.run(

@@ -10,7 +10,7 @@ import pytest
 
 from nuntwist.client import connect
 from nuntwist.net.http.nuntwist_js import module_response
-from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.browsers.webdriver import Browser, Tab, in_one_browser
 from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
@@ -155,6 +155,7 @@ def test_the_user_is_kept_when_node_addresses_are_added_reordered_or_removed(
     assert visit(tab, "read", [first], host=host) == (user, 2)
 
 
+@in_one_browser
 def test_users_that_version_1_1_stored_for_different_url_lists_stay_separate(
     tab: Tab, network: FaultProxy
 ) -> None:
@@ -182,6 +183,7 @@ def test_stored_writes_are_sent_when_local_storage_is_cleared_or_unavailable(
 
 
 @pytest.mark.parametrize("host", ["page", "worker"])
+@in_one_browser
 def test_signing_out_before_connecting_clears_data_stored_under_another_url_list(
     tab: Tab, network: FaultProxy, host: str
 ) -> None:
@@ -220,6 +222,7 @@ def test_writes_are_not_durable_if_their_user_cannot_be_stored(
     assert tab.run(script, network.url) == [False, False]
 
 
+@in_one_browser
 def test_the_token_of_another_anonymous_visitor_logs_in_and_is_not_stored(
     tab: Tab, network: FaultProxy
 ) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import Admin
-from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.browsers.webdriver import Browser, Tab, in_one_browser
 from tests.support.processes.command_line import nun_db, url
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
@@ -56,6 +56,7 @@ def tab(any_browser: Browser, node: Process) -> Tab:
     return tab
 
 
+@in_one_browser
 def test_a_page_recovers_when_the_rules_are_corrected(node: Process, tab: Tab) -> None:
     user = tab.evaluate("db.user")
     for rules, kind in ((AUTH + TYPO, "forbidden"), (None, "unauthorized"), (TYPO, "forbidden")):
@@ -74,6 +75,7 @@ def test_a_page_recovers_when_the_rules_are_corrected(node: Process, tab: Tab) -
     )
 
 
+@in_one_browser
 def test_a_page_recovers_when_its_database_is_restored_on_an_empty_node(
     node: Process, tab: Tab, tmp_path: Path
 ) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import Admin
-from tests.support.browsers.webdriver import Browser, Tab
+from tests.support.browsers.webdriver import Browser, Tab, in_one_browser
 from tests.support.documents import ROOT, blocks
 from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.command_line import nun_db, url
@@ -62,6 +62,7 @@ def expect_loss(tab: Tab) -> None:
     assert not tab.evaluate("provider.synced")
 
 
+@in_one_browser
 def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
 ) -> None:
@@ -103,6 +104,7 @@ def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
             expect_synced(tab, "one two three")
 
 
+@in_one_browser
 def test_a_failover_during_typing_loses_no_text(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
 ) -> None:
@@ -167,6 +169,7 @@ def test_stored_edits_that_build_on_lost_updates_are_reported_without_a_cache(
         assert ann.wait_for("errors.join()") == "invalid"
 
 
+@in_one_browser
 def test_a_provider_waits_while_the_rules_have_no_anonymous_users(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
 ) -> None:

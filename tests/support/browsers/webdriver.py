@@ -35,6 +35,7 @@ from selenium.webdriver.support.wait import WebDriverWait
 
 from tests.support.browsers.browser import BROWSER_OPTIONS, SECONDS
 from tests.support.browsers.network import serving
+from tests.support.cases import CAMPAIGN
 from tests.support.processes.ports import free_ports
 
 # The code runs through the page's own eval, because in Firefox a WebDriver script does not see the
@@ -198,6 +199,12 @@ def _start_firefox() -> WebDriver:
     options = webdriver.FirefoxOptions()
     options.binary_location = _program("firefox-esr", "firefox")
     options.add_argument("-headless")
+    # Starting new processes for each tab would take much of the CPU time of a test. So Firefox
+    # keeps four processes, and still gives each tab of a test its own.
+    options.set_preference("fission.webContentIsolationStrategy", 0)
+    options.set_preference("dom.ipc.processCount", 4)
+    options.set_preference("dom.ipc.keepProcessesAlive.web", 4)
+    options.set_preference("dom.ipc.processPrelaunch.enabled", False)
     service = webdriver.FirefoxService(_program("geckodriver"), port=free_ports(1)[0])
     return webdriver.Firefox(options=options, service=service)
 
@@ -245,14 +252,22 @@ def start_browser() -> Iterator[Callable[[str], WebDriver]]:
         yield start
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(name, marks=pytest.mark.browser) for name in ("chromium", "firefox", "webkit")
-    ]
-)
+BROWSERS = [
+    pytest.param(name, marks=pytest.mark.browser) for name in ("chromium", "firefox", "webkit")
+]
+
+
+@pytest.fixture(params=BROWSERS)
 def any_browser(
     request: pytest.FixtureRequest, start_browser: Callable[[str], WebDriver]
 ) -> Iterator[Browser]:
     """Run the test once in each of Chromium, Firefox and WebKit."""
     with closing(Browser(request.param, start_browser(request.param))) as browser:
         yield browser
+
+
+in_one_browser = pytest.mark.parametrize(
+    "any_browser", BROWSERS if CAMPAIGN else BROWSERS[:1], indirect=True
+)
+"""Marks a test of the client's own logic, which uses nothing of a browser that other tests leave
+out. It runs in Chromium, and in all browsers only in ``make campaign``."""

@@ -113,8 +113,12 @@ def fork_node(
     directory: Path,
     log: Path,
     setup: str,
+    errors: Path | None = None,
 ) -> Forked:
-    """Fork a node that runs the Python code ``setup`` and then ``twistd``, writing to ``log``."""
+    """Fork a node that runs the Python code ``setup`` and then ``twistd``, writing to ``log``.
+
+    :param errors: a separate file for standard error. Both files must exist.
+    """
     global _server
     with _making:
         if _server is None:
@@ -124,6 +128,7 @@ def fork_node(
         "environment": dict(environment),
         "directory": str(directory),
         "log": str(log),
+        "errors": str(errors or log),
         "setup": setup,
     }
     return Forked(_server, _server.ask(request))
@@ -151,10 +156,10 @@ def _serve(control: socket.socket) -> None:
 
 def _become(request: Mapping[str, Any]) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    log = os.open(request["log"], os.O_WRONLY)
-    os.dup2(log, 1)
-    os.dup2(log, 2)
-    os.close(log)
+    for descriptor, path in ((1, request["log"]), (2, request["errors"])):
+        opened = os.open(path, os.O_WRONLY | os.O_APPEND)
+        os.dup2(opened, descriptor)
+        os.close(opened)
     os.environ.clear()
     os.environ.update(request["environment"])
     time.tzset()

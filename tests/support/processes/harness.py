@@ -23,11 +23,12 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from types import TracebackType
 from typing import Self
 
 from tests.support.log_formats import FORMAT_FAILURES
-from tests.support.processes.forkserver import CAN_FORK, fork_node
+from tests.support.processes.forkserver import CAN_FORK, Forked, fork_node
 from tests.support.processes.forkserver import ROOT as ROOT
 from tests.support.processes.launcher import (
     LIMIT,
@@ -80,17 +81,34 @@ def run_to_end(
     *options: str, cwd: Path, before: Sequence[str] = (), **variables: str
 ) -> tuple[int, str, str]:
     """Run a node that is expected to exit by itself. Return its exit status, stdout and stderr."""
-    done = subprocess.run(
-        [*before, *TWISTD, *NODE_ARGUMENTS, *options],
-        cwd=cwd,
-        env=clean_environment(**variables),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=LIMIT,
-    )
-    FORMAT_FAILURES.scan(done.stdout + done.stderr)
-    return done.returncode, done.stdout, done.stderr
+    arguments = [*NODE_ARGUMENTS, *options]
+    environment = clean_environment(**variables)
+    child: Forked | subprocess.Popen[bytes]
+    with NamedTemporaryFile("w+") as stdout, NamedTemporaryFile("w+") as stderr:
+        if _can_fork(before, variables):
+            child = fork_node(arguments, environment, cwd, Path(stdout.name), "", Path(stderr.name))
+        else:
+            child = subprocess.Popen(
+                [*before, *TWISTD, *arguments],
+                cwd=cwd,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=stdout,
+                stderr=stderr,
+            )
+        try:
+            status = child.wait(LIMIT)
+        finally:
+            child.send_signal(signal.SIGKILL)
+        output = Path(stdout.name).read_text()
+        errors = Path(stderr.name).read_text()
+    FORMAT_FAILURES.scan(output + errors)
+    return status, output, errors
+
+
+def _can_fork(wrapper: Sequence[str], variables: Iterable[str]) -> bool:
+    """Whether the fork server can start a node, which saves the time of its imports."""
+    return CAN_FORK and not wrapper and all(name.startswith("NUN_") for name in variables)
 
 
 class Process(Launcher):
@@ -150,7 +168,7 @@ class Process(Launcher):
         given = {k: v for k, v in self.variables.items() if v is not None}
         environment = clean_environment(**given)
         arguments = [*NODE_ARGUMENTS, *self.options]
-        if self._before or not CAN_FORK or not all(name.startswith("NUN_") for name in given):
+        if not _can_fork(self._before, given):
             self.spawn([*self._before, *twistd(self.setup), *arguments], environment)
             code = Path(environment["PYTHONPATH"])
             if code != ROOT and (code / "nuntwist").is_dir():
