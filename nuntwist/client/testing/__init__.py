@@ -43,7 +43,7 @@ case the node keeps logging."""
 ROUTINE_LINE: Final = re.compile(
     r"\S+ (info +(nuntwist|twisted|log_legacy)[.:]"
     r"|(debug|info|warn) +(autobahn|nuntwist\.audit)[.:]"
-    r"|warn +nuntwist\.server\.(application|\w+: No credentials))"
+    r"|warn +nuntwist\.server\.(app_folder|\w+: No credentials))"
 )
 """The lines of the server log that are of no use to the developer of an application."""
 _USER: Final = "admin"

@@ -171,6 +171,7 @@ def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder:
             as_admin.call("fail", {})
         dev.wait_for("(?s)stdout: here.*ZeroDivisionError")
         assert "Refused" not in dev.printed()
+        assert "does not have the rules" not in dev.printed()
         with client.connect(dev.url, "app") as visitor, pytest.raises(client.Forbidden):
             visitor.call("fail", {})
         dev.wait_for("Refused call.*fail")
