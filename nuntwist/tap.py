@@ -105,6 +105,18 @@ class Options(usage.Options):
         raise SystemExit(0)
 
 
+class StartFailed(SystemExit, StartError):
+    """Ends the process with status 1 and without a traceback.
+
+    It is also an ordinary exception, because twistd reports only those to the command that started
+    a daemon. After a plain ``SystemExit``, that command would wait forever.
+    """
+
+    def __init__(self, sentence: str) -> None:
+        super().__init__(sentence)
+        self.code = 1
+
+
 class TwistdNode(MultiService):
     """Wraps a node for twistd: sets up logging, and reports a failed start in one sentence.
 
@@ -165,7 +177,7 @@ class TwistdNode(MultiService):
             self._logger.critical("{sentence}", sentence=str(error))
             if self._file is not None:
                 print(error, file=sys.__stderr__)
-            raise SystemExit(1) from None
+            raise StartFailed(str(error)) from None
 
 
 def makeService(options: Options) -> IService:

@@ -19,6 +19,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from tests.support.processes.harness import wait_until
 from tests.support.processes.ports import free_ports
 
 ROOT = Path(__file__).parents[3]
@@ -176,6 +177,13 @@ def test_a_daemon_logs_to_a_file_in_the_usual_format_and_rotates_it(tmp_path: Pa
         time.sleep(0.05)
     assert not (tmp_path / "twistd.pid").exists()
     assert "stopping on SIGTERM" in log.read_text()
+
+
+def test_a_daemon_that_cannot_start_says_why_and_leaves_no_pidfile(tmp_path: Path) -> None:
+    status, _, errors = ended("nundb", cwd=tmp_path, NUN_PLUGINS="missing")
+    assert status == 1
+    assert "There is no plugin 'missing'" in errors
+    wait_until(lambda: not (tmp_path / "twistd.pid").exists(), "the removal of the pidfile")
 
 
 NEIGHBOUR = """
