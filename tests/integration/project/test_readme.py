@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import shlex
-import signal
-import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -15,44 +11,15 @@ import pytest
 
 from tests.support.browsers.browser import SECONDS, browser, expect, pytestmark
 from tests.support.documents import ROOT, blocks
-from tests.support.processes.launcher import LIMIT, Launcher, clean_environment
+from tests.support.processes.terminals import ACTIVATE, run, running
 
 __all__ = ["browser", "pytestmark"]
 
 README = ROOT / "README.md"
 URL = "http://127.0.0.1:3013"
-ACTIVATE = ". .venv/bin/activate\n"
 MAKEFILE = shlex.quote(str(ROOT / "Makefile"))
 MAKE = f'make() {{ exec make -f {MAKEFILE} -o .venv/.run-installed "$@"; }}\n'
 """Lets make run in the test's folder, and keeps it from installing the project again."""
-
-
-def run(folder: Path, commands: str, status: int = 0) -> str:
-    """Run commands in the reader's second terminal, and return what they print."""
-    done = subprocess.run(
-        ["bash", "-ec", ACTIVATE + commands],
-        cwd=folder,
-        env=clean_environment(),
-        capture_output=True,
-        text=True,
-        timeout=LIMIT,
-    )
-    assert done.returncode == status, done
-    return done.stdout + done.stderr
-
-
-@contextmanager
-def running(folder: Path, commands: str, ready: str) -> Iterator[None]:
-    """Run a server until the block ends."""
-    terminal = Launcher(folder)
-    terminal.spawn(["bash", "-ec", commands], clean_environment())
-    try:
-        terminal.wait_for_start(lambda: ready in terminal.log)
-        yield
-    finally:
-        # The shell has replaced itself by its last command, and make passes the signal on.
-        terminal.send_signal(signal.SIGTERM)
-        terminal.wait()
 
 
 def paste(page: Any, code: str) -> None:
