@@ -60,7 +60,7 @@ def test_explicit_settings_win_with_a_warning_if_they_do_not_fit() -> None:
 
 
 def test_the_manual_has_the_limits_of_the_code() -> None:
-    manual = (ROOT / "docs/operations/scale.md").read_text()
+    manual = (ROOT / "docs/operations/limits.md").read_text()
     budgets = [of_serve(mebibytes) for mebibytes in (256, 512, 2048)]
     for pool in ("data", "indexes", "sessions", "buffers"):
         assert " | ".join(f"{getattr(budget, pool) // MIB} MiB" for budget in budgets) in manual
