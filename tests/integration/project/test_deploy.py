@@ -243,7 +243,7 @@ def test_the_guide_names_the_services_and_ports_of_the_compose_file() -> None:
 
 def test_the_documented_command_starts_a_replica_set_on_one_machine(tmp_path: Path) -> None:
     page = (ROOT / "docs/operations/replication.md").read_text().replace("\\\n", "")
-    (line,) = re.findall(r"^  \.venv/bin/(nun-db start .*) &$", page, re.MULTILINE)
+    (line,) = re.findall(r"^  (nun-db start .*) &$", page, re.MULTILINE)
     names = [f"40{kind}{node}" for kind in "123" for node in "123"]
     ports = dict(zip(names, free_ports(9), strict=True))
     with ExitStack() as running:
