@@ -50,7 +50,8 @@ PYTEST := $(BIN)/python -m pytest
 # one file share those processes.
 ALL_CORES := -n auto --dist worksteal
 IN_MEMORY := $(ALL_CORES) tests/unit tests/fuzz tests/simulation
-INTEGRATION := -n 3 --dist loadfile tests/integration
+# The files run in alphabetical order. Otherwise those with few tests, which are slow, come last.
+INTEGRATION := -n 3 --dist loadfile --no-loadscope-reorder tests/integration
 # Naming the files saves importing all other integration tests.
 SMOKE = $(sort $(shell grep -rlF --include='test_*.py' mark.smoke tests/integration))
 # ARGS may select no test in one part of the suite. Pytest then exits with 5, which is not a failure.

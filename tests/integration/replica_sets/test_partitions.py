@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -124,7 +125,10 @@ def test_an_isolated_primary_is_replaced_and_saves_its_unreplicated_writes(nodes
     (tail,) = tails(nodes, before) - saved
     held = tail.read_bytes()
     assert [key for key in lone if key.encode() not in held] == []
-    assert f"{len(lone)} entries after" in nodes.processes[before].log
+    # The file also has a write that was logged as the lease ended, and whose outcome is unknown.
+    unknown = sum(b"outcome unknown" in response[-1] for response in responses)
+    counts = re.findall(r"(\d+) entries after", nodes.processes[before].log)
+    assert len(lone) <= int(counts[-1]) <= len(lone) + unknown
 
 
 def others_of(*places: int) -> int:
