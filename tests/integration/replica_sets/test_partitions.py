@@ -100,8 +100,11 @@ def test_an_isolated_primary_is_replaced_and_saves_its_unreplicated_writes(nodes
     with nodes.admin(before, "use-db n t", "write-concern primary") as client:
         assert written(client, "both", "1")
         nodes.wait_until_equal()
-        nodes.network.isolate(before)
+        # The lease is short, so write as soon as nothing leaves the node, and cut its input later.
+        for other in {0, 1, 2} - {before}:
+            nodes.network.cut(before, other)
         client.send(b"".join(b"set lone%d lone%d\n" % (n, n) for n in range(50)))
+        nodes.network.isolate(before)
         responses = [client.response() for _ in range(50)]
         # All 50 writes succeed, unless isolating the node took so long that it has stepped down.
         lone = [f"lone{number}" for number, response in enumerate(responses) if response == [OK]]
