@@ -23,7 +23,7 @@ from tests.support.processes.dev import Dev
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 from tests.support.processes.ports import free_ports
 
-GUIDE = Path(__file__).parents[3] / "docs/guide/applications.md"
+GUIDE = Path(__file__).parents[3] / "docs/guide/testing.md"
 READS_A_KEY = """
 import os
 import logging
@@ -88,7 +88,7 @@ def test_apply_explains_a_host_that_is_not_a_url(folder: Path) -> None:
 
 
 def test_the_tests_of_the_template_and_the_guide_pass(folder: Path) -> None:
-    example, functions, of_jobs = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    example, functions, of_jobs, _ = blocks(GUIDE, "python")
     (folder / "test_guide.py").write_text(example)
     (folder / "mail").mkdir()
     (folder / "mail/rules.toml").touch()

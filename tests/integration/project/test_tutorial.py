@@ -25,7 +25,7 @@ def add_card(page: Any, text: str) -> None:
 def test_each_step_of_the_tutorial_works_as_described(browser: Any, tmp_path: Path) -> None:
     folder = tmp_path / "board"
     (folder / "public").mkdir(parents=True)
-    for name, text in files_before("## Let visitors write").items():
+    for name, text in files_before("## 3. Let visitors write").items():
         (folder / name).write_text(text)
     ann = browser.new_page()
     ben = browser.new_page()
@@ -42,7 +42,7 @@ def test_each_step_of_the_tutorial_works_as_described(browser: Any, tmp_path: Pa
             page.goto(dev.url)
 
     with Dev(folder) as dev:
-        read_until("## Let visitors write")
+        read_until("## 3. Let visitors write")
         (command,) = re.findall(r"(?m)^nun-db (set .*)", TUTORIAL)
         python(folder, "-m", "nuntwist.cli", *shlex.split(command), NUN_URL=dev.url)
         expect(ann.locator("li")).to_have_text("Picnic")
@@ -50,19 +50,19 @@ def test_each_step_of_the_tutorial_works_as_described(browser: Any, tmp_path: Pa
         add_card(ann, "Cinema")
         dev.wait_for("Refused set cards/")
         expect(ann.locator("li")).to_have_count(1)
-        read_until("## Count votes")
+        read_until("## 4. Count votes")
         add_card(ann, "Bowling")
         expect(ben.get_by_text("Bowling")).to_be_visible()
-        read_until("## Show who is online")
+        read_until("## 5. Show who is online")
         ben.get_by_text("Bowling").click()
         expect(ann.locator("li")).to_have_text(["Bowling: 1 votes", "Picnic: 0 votes"])
-        read_until("## Go offline")
+        read_until("## 6. Go offline")
         expect(ann.locator("#here")).to_contain_text("Ben")
     add_card(ann, "Hiking")
     expect(ann.get_by_text("Hiking")).to_be_visible()
     with Dev(folder, port=dev.port) as dev:
         expect(ben.get_by_text("Hiking")).to_have_count(1)
-        read_until("## Deploy it on a domain")
+        read_until("## 10. Deploy it")
         ben.get_by_role("button").click()
         expect(ann.locator("output")).to_have_text("Bowling")
         ben.close()

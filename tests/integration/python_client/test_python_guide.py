@@ -12,12 +12,31 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import connect, requests, state
+from tests.support.documents import blocks
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
 from tests.support.processes.programs import PYTEST, environment, python
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
 GUIDE = (ROOT / "docs/guide/python.md").read_text()
+TEST_OF_A_BACK_END = blocks(ROOT / "docs/guide/testing.md", "python")[-1]
+TEST_OF_THE_VIEWS = """
+import django.test
+from django.conf import settings
+from fastapi.testclient import TestClient
+from service import app
+
+def test_each_view_adds_a_card(nuntwist_db, monkeypatch):
+    monkeypatch.setenv("BOARD_URL", nuntwist_db.url)
+    monkeypatch.setenv("BOARD_DATABASE", nuntwist_db.name)
+    monkeypatch.setenv("BOARD_TOKEN", nuntwist_db.token)
+    settings.configure(ROOT_URLCONF="urls")
+    django.setup()
+    with TestClient(app) as fastapi_client:
+        for client in (fastapi_client, django.test.Client()):
+            key = client.post("/cards?text=Picnic").json()["key"]
+            assert nuntwist_db.get(key) == {"text": "Picnic"}
+"""
 
 
 def programs() -> dict[str, str]:
@@ -38,21 +57,26 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"http://127.0.0.1:{node.address('HTTP')[1]}"
 
 
-@pytest.mark.parametrize("name", [name for name in programs() if name != "test_app.py"])
+@pytest.mark.parametrize("name", programs())
 def test_a_program_prints_what_the_guide_says(name: str, url: str, tmp_path: Path) -> None:
     text = programs()[name].replace("http://127.0.0.1:3013", url)
     (tmp_path / name).write_text(text.replace('"nun", "nun-pwd"', f"{USER!r}, {PASSWORD!r}"))
     assert python(tmp_path, name, TOKEN="board-token").splitlines() == re.findall(r"# → (.*)", text)
 
 
-def test_the_test_of_the_guide_passes(tmp_path: Path) -> None:
-    (tmp_path / "test_app.py").write_text(programs()["test_app.py"])
-    assert "1 passed" in python(tmp_path, *PYTEST)
+def test_the_guides_to_testing_and_web_frameworks_work(tmp_path: Path) -> None:
+    service, urls = blocks(ROOT / "docs/guide/web-frameworks.md", "python")
+    (tmp_path / "service.py").write_text(service)
+    (tmp_path / "urls.py").write_text(urls)
+    (tmp_path / "test_views.py").write_text(TEST_OF_THE_VIEWS)
+    (tmp_path / "test_service.py").write_text(TEST_OF_A_BACK_END)
+    assert "2 passed" in python(tmp_path, *PYTEST)
 
 
 def test_the_code_of_a_user_passes_mypy_strict(tmp_path: Path) -> None:
     for name, text in programs().items():
         (tmp_path / name).write_text(text)
+    (tmp_path / "test_app.py").write_text(TEST_OF_A_BACK_END)
     # In strict mode, mypy reports an unnecessary `type: ignore`. These wrong calls therefore fail
     # the check if the client's types are Any.
     (tmp_path / "wrong.py").write_text(

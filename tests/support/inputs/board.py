@@ -24,7 +24,7 @@ def files_before(text: str) -> dict[str, str]:
     return files
 
 
-_FILES = files_before("## Add a server function")
+_FILES = files_before("## 7. Add a server function")
 BOARD_RULES = _FILES["rules.toml"]
 """The tutorial's ``rules.toml`` before the section that adds a server function. Tests use this
 earlier version because older releases accept it too."""

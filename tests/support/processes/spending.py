@@ -12,7 +12,6 @@ from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/query-functions.md"
 RULES = """
-auth.anonymous = "600/hour"
 keys."receipts/{id}" = { list = "anyone", write = "anyone", file.max_bytes = 100 }
 keys."members/{group}/{user}".write = "{user}"
 keys."expenses/{group}/{id}".write = "anyone"
@@ -39,7 +38,8 @@ def spending_node(directory: Path) -> Iterator[Process]:
     """Start the node. Its database is ``app``, and only the back end may use the query ``echo``."""
     folder = directory / "app"
     folder.mkdir(parents=True)
-    rules = RULES + blocks(GUIDE, "toml")[0]
+    auth, function = blocks(GUIDE, "toml")[0].split("\n\n")
+    rules = auth + RULES + function
     (folder / "rules.toml").write_text(rules)
     (folder / "functions.py").write_text(blocks(GUIDE, "python")[0] + ECHO)
     with Process(directory / "node", variables={"NUN_APP": str(folder)}) as node:
