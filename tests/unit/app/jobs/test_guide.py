@@ -1,4 +1,4 @@
-"""The jobs of docs/guide/functions.md, run on an in-memory node."""
+"""The functions of docs/guide/functions.md, run on an in-memory node."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT, blocks
 from tests.support.memory_nodes.jobs import ask, jobs, start
+from tests.support.memory_nodes.rules import site_with_functions
 
 
 def node_with(function: str) -> MemoryNode:
@@ -21,6 +22,18 @@ def node_with(function: str) -> MemoryNode:
     exec(compile(source, "functions.py", "exec", dont_inherit=True), names)
     names["app"].database = "shop"
     return start(names["app"])
+
+
+def test_a_table_seats_four_players_once_each() -> None:
+    guide = ROOT / "docs/guide/functions.md"
+    site = site_with_functions(rules=blocks(guide, "toml")[0], code=blocks(guide, "python")[0])
+    *seated, again, fifth = [
+        site.visitor(name).call("call", name="take_seat", args={"table": "7"})
+        for name in ("ann", "ben", "cy", "di", "ann", "eve")
+    ]
+    assert [response["value"] for response in seated] == [1, 2, 3, 4]
+    assert "You already have a seat." in str(again)
+    assert "This table is full." in str(fifth)
 
 
 def test_an_order_gets_a_receipt(monkeypatch: pytest.MonkeyPatch) -> None:
