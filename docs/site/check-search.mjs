@@ -13,6 +13,8 @@ const FIRST_RESULTS = {
   "environment variables": "docs/guide/environment",
   migration: "docs/guide/migrations",
   authentication: "docs/guide/accounts",
+  troubleshooting: "docs/troubleshooting",
+  twistd: "docs/guide/twistd",
   "replica set": "docs/operations/replication",
 };
 const SCRIPTS = ["_static/language_data.js", "_static/searchtools.js", "searchindex.js"];

@@ -4,6 +4,7 @@ The documents are plain Markdown, so that they stay readable in the repository. 
 derive what Sphinx needs from them.
 """
 
+import html
 import re
 from pathlib import Path
 
@@ -27,10 +28,8 @@ extensions = [
     "myst_parser",
     "repoze.sphinx.autointerface",
     "sphinx.ext.autodoc",
-    "sphinxcontrib.mermaid",
 ]
 myst_heading_anchors = 6
-myst_fence_as_directive = ["mermaid"]
 autodoc_member_order = "bysource"
 # Inherited docstrings of Twisted are not reStructuredText.
 autodoc_inherit_docstrings = False
@@ -44,12 +43,28 @@ smartquotes = False
 html_theme = "furo"
 html_title = f"nuntwist {release}"
 html_extra_path = ["root"]
+# The site has its own copy of Mermaid, so its diagrams need no network.
+html_static_path = ["../../build/typedoc/node_modules/@mermaid-js/tiny/dist/mermaid.tiny.js"]
 html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_copy_source = False
 html_show_copyright = False
 
 _LINK = re.compile(r"\[([^][]+)\]\(([^)#:]+)\)")
 _ALERT = re.compile(r"(?m)^> \[!(WARNING|NOTE|TIP)\]\n((?:>.*\n)+)")
+_DIAGRAM = re.compile(r"(?ms)^```mermaid\n(.*?)^```")
+
+
+def _diagram(block: re.Match[str]) -> str:
+    """Return the element that Mermaid draws into. Its lines are dark in both themes of the site."""
+    style = "background: white; text-align: center"
+    return f'<pre class="mermaid" style="{style}">{html.escape(block[1])}</pre>'
+
+
+def _load_mermaid(
+    app: Sphinx, name: str, template: str, context: dict[str, str], tree: object
+) -> None:
+    if 'class="mermaid"' in context.get("body", ""):
+        app.add_js_file("mermaid.tiny.js")
 
 
 def _admonition(alert: re.Match[str]) -> str:
@@ -77,6 +92,7 @@ def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
 
     text = _LINK.sub(without_folder, source[0])
     text = re.sub(r"(?m)^```session (\w+)", r"```{code-block} text\n:caption: \1\n", text)
+    text = _DIAGRAM.sub(_diagram, text)
     text = _ALERT.sub(_admonition, text)
     text = text.replace("```conversation", "```text")
     # TypeDoc names a binding by its file, and not by the path from which it is imported.
@@ -89,5 +105,6 @@ def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
 
 
 def setup(app: Sphinx) -> None:
-    """Register the hook."""
+    """Register the hooks."""
+    app.connect("html-page-context", _load_mermaid)
     app.connect("source-read", _adapt)
