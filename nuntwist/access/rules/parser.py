@@ -41,6 +41,7 @@ from nuntwist.access.rules.lookups import MAX_STRING, FieldTest, as_state
 from nuntwist.access.rules.schema_keywords import find_mistakes
 from nuntwist.access.rules.schemas import Schema, compile_schema
 from nuntwist.access.rules.templates import ME, NO_VARIABLES, KeyForm, Template
+from nuntwist.database.catalogue import STAGED
 from nuntwist.database.database import RULES_KEY, StoredDatabase
 from nuntwist.database.json_values import is_json, parsed
 from nuntwist.database.queries.array_index import check_paths
@@ -87,7 +88,7 @@ def rules_of(database: StoredDatabase) -> Rules | None:
         _logger.error(
             "the rules of the database {name} cannot be read ({error}), so visitors may do nothing"
             " and only the admin may write: upgrade this node, or set the rules again",
-            name=database.name.decode(),
+            name=_name_in_log(database),
             error=str(error),
         )
     for rule in rules.keys:
@@ -96,7 +97,7 @@ def rules_of(database: StoredDatabase) -> Rules | None:
                 'visitors cannot write to "{template}" in the database {name}: its schema could'
                 " take too long to check, because {why}; simplify it, and set the rules again",
                 template=rule.template.text,
-                name=database.name.decode(),
+                name=_name_in_log(database),
                 why=rule.schema.unbounded,
             )
         if rule.schema is not None and rule.schema.ignored:
@@ -104,18 +105,23 @@ def rules_of(database: StoredDatabase) -> Rules | None:
                 'the schema for "{template}" in the database {name} checks less than it seems to:'
                 " {why}. Correct it, and set the rules again",
                 template=rule.template.text,
-                name=database.name.decode(),
+                name=_name_in_log(database),
                 why=rule.schema.ignored,
             )
     if rules.loopholes:
         _logger.warn(
             "the rules of the database {name} allow more than they seem to: {loophole}. Correct"
             " them, and set them again",
-            name=database.name.decode(),
+            name=_name_in_log(database),
             loophole=rules.loopholes[0],
         )
     database.rules = rules
     return rules
+
+
+def _name_in_log(database: StoredDatabase) -> str:
+    name = database.name.removeprefix(STAGED).decode()
+    return f"{name} (being restored)" if database.name.startswith(STAGED) else name
 
 
 def text_of(database: StoredDatabase) -> str | None:

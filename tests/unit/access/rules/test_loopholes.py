@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.access.rules.parser import parse, stored_form
+from nuntwist.access.rules.parser import parse, rules_of, stored_form
 from nuntwist.base.log_entry import SET
+from nuntwist.database.catalogue import STAGED
 from nuntwist.database.database import RULES_KEY
 from nuntwist.errors import CommandError
 from tests.support.memory_nodes.rules import Site
@@ -59,3 +60,13 @@ def test_stored_rules_work_with_a_warning_until_they_change(settings: str, advic
     assert sum(advice in formatEvent(event) for event in events) == 1
     assert advice in site.admin.call("get_rules")["warnings"][0]
     assert advice in site.admin.call("set_rules", text=text + "\n")["message"]
+
+
+def test_a_warning_during_a_restore_has_the_name_that_the_user_knows() -> None:
+    database = Site("").node.node.catalogue.by_name[b"d"]
+    database.name = STAGED + b"d"
+    database.rules = stored_form(OPEN + 'schema.required = ["text"]')
+    with capturedLogs() as events:
+        rules_of(database)
+    (warning,) = events
+    assert "the database d (being restored) allow more" in formatEvent(warning)
