@@ -432,9 +432,7 @@ class Site:
             merged_entries = crdt.merged(
                 held.entries, known, row.entries, theirs[row.context_number]
             )
-            if any(
-                entry.kind is CrdtKind.VALUE and entry.value is None for entry in merged_entries
-            ):
+            if any(map(_lacks_value, merged_entries)):
                 raise malformed("a value is missing")
             if len(merged_entries) > 1 and _size_of(merged_entries) > MAX_CHUNK:
                 raise too_long(row.key)
@@ -568,6 +566,10 @@ def _next_version(old: LogEntry | None) -> int:
     keeps the special version that marks the lock."""
     version = version_of(old)
     return version + (version != IN_RESOLUTION)
+
+
+def _lacks_value(entry: CrdtEntry) -> bool:
+    return entry.kind is CrdtKind.VALUE and entry.value is None
 
 
 def _has_new_sibling(held: Entries, merged_entries: Entries) -> bool:
