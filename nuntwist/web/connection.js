@@ -203,6 +203,8 @@ export class Connection {
       throw failure("too_large", `the limit is ${limit} bytes`);
     }
     if ("id" in message) this.#watchdog?.sent();
+    // A closing socket would drop the message too, but log an error. Its `close` event follows.
+    if (this.socket && this.socket.readyState >= this.socket.CLOSING) return;
     this.socket?.send(text);
   }
 

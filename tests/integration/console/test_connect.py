@@ -58,3 +58,19 @@ def test_the_examples_work_when_pasted(console: Console, rules: str | None, show
     page.set_content(script.replace("</script>", 'document.title = "done";</script>'))
     expect(page).to_have_title("done")
     expect(page.locator("pre")).to_contain_text(shown)
+
+
+def test_a_request_on_a_closing_socket_waits_and_logs_no_error(console: Console) -> None:
+    console.node.create("closing", "t")
+    script = """async () => {
+        let socket;
+        window.WebSocket = class extends WebSocket {
+            constructor(...args) { socket = super(...args); }
+        };
+        const db = (await import("/nuntwist.js")).connect({ database: "closing", token: "t" });
+        await db.set("key", 1);
+        socket.close();
+        return db.get("key");
+    }"""
+    assert console.open().evaluate(script) == 1
+    assert console.complaints == []
