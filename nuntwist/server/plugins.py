@@ -47,23 +47,34 @@ def check_plugins(plugins: Sequence[Any]) -> None:
     for plugin in plugins:
         about = f"The plugin {getattr(plugin, 'name', type(plugin).__name__)}"
         provided = [interface for interface in INTERFACES if interface.providedBy(plugin)]
+        if not provided and inspect.isclass(plugin):
+            raise StartError(f"{about} is a class; pass an instance, as in {plugin.__name__}().")
         if not provided:
             raise StartError(
                 f"{about} is not an object that provides ICommandProvider, IWriteValidator or"
-                " IChangeListener, nor an App."
+                " IChangeListener, nor an App. Declare its interfaces with @implementer."
             )
         needed = {name for interface in provided for name in interface.names()}
         if missing := sorted(name for name in needed if not hasattr(plugin, name)):
             raise StartError(f"{about} lacks these attributes: {', '.join(missing)}.")
-        if not isinstance(plugin.name, str) or plugin.name in names:
-            raise StartError(f"{about} needs a name that is a text, and that no other plugin has.")
+        if not isinstance(plugin.name, str):
+            raise StartError(f"{about} needs a string as its name.")
+        if plugin.name in names:
+            raise StartError(
+                f"{about} is loaded twice, or another plugin has the same name. If you pass a"
+                " plugin as an object, leave it out of NUN_PLUGINS."
+            )
         names.add(plugin.name)
         if IApplication in provided and plugin.name[:1] in "$":
             raise StartError(f"{about} needs the name of a database, which does not begin with $.")
         if "patterns" in needed:
             _check_keys(plugin, about)
         _check_functions(plugin, about)
-        _logger.info("the plugin {name} is on", name=plugin.name)
+        _logger.info(
+            "the plugin {name} is on, and provides {interfaces}",
+            name=plugin.name,
+            interfaces=", ".join(interface.__name__ for interface in provided),
+        )
 
 
 def _check_functions(plugin: Any, about: str) -> None:

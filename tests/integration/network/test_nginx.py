@@ -55,11 +55,12 @@ def is_listening(port: int) -> bool:
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[str]:
     """Run a node behind nginx as the guide says, but on free ports, and yield the site's URL."""
-    front, http, websocket = free_ports(3)
+    front, http, websocket, tcp = free_ports(4)
     ports = {
         "listen 80": f"listen 127.0.0.1:{front}",
         ":3013": f":{http}",
         ":3012": f":{websocket}",
+        ":3014": f":{tcp}",
     }
 
     def moved(text: str) -> str:

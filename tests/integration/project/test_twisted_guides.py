@@ -61,7 +61,8 @@ def test_the_guide_to_plugins(tmp_path: Path) -> None:
     start_tac, create, low_bid, outbid, test, _install, start_installed, bid_again = commands
     with serving(tmp_path, start_tac):
         assert_shows(run(tmp_path, f"{create}! {low_bid}{outbid}"), refused + raised)
-    assert_shows(run(tmp_path, test), passed)
+    # The listener's test is already saved, so this run has one test more than that of step 4.
+    assert_shows(run(tmp_path, test), passed.replace("1 passed", "2 passed"))
 
     # A build is slow, so compare the package with the example that test_webhooks.py installs.
     package = tomllib.loads((tmp_path / "pyproject.toml").read_text())

@@ -39,9 +39,12 @@ def without_validate() -> Validator:
     ("given", "said"),
     [
         ([object()], "The plugin object is not an object that provides"),
-        ([Commands], "The plugin commands is not an object that provides"),
+        ([object()], "Declare its interfaces with @implementer"),
+        ([Commands], r"The plugin commands is a class; pass an instance, as in Commands\(\)"),
+        ([Commands(), Commands()], "is loaded twice.* NUN_PLUGINS"),
         ([without_validate()], "lacks these attributes: validate."),
-        ([Validator(), Listener(name="validator")], "that no other plugin has"),
+        ([Validator(), Listener(name="validator")], "another plugin has the same name"),
+        ([Listener(name=None)], "needs a string as its name"),
         ([Validator(patterns="a*")], "needs a list of patterns"),
         ([Validator(patterns=["a/*/b"])], "needs a list of patterns"),
         ([Listener(patterns=["$connections"])], "needs a list of patterns"),
@@ -52,6 +55,12 @@ def without_validate() -> Validator:
 def test_an_invalid_plugin_stops_the_start(given: list[Any], said: str) -> None:
     with pytest.raises(StartError, match=said):
         MemoryNode(plugins=given)
+
+
+def test_the_log_names_the_interfaces_of_a_plugin() -> None:
+    with capturedLogs() as events:
+        plugins.check_plugins([Commands()])
+    assert formatEvent(events[0]) == "the plugin commands is on, and provides ICommandProvider"
 
 
 def test_one_plugin_may_provide_all_interfaces() -> None:
