@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from nuntwist import client
+from nuntwist.cli.app.options import database_option
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import say, say_json, say_table
 from nuntwist.cli.python_client import (
@@ -21,9 +22,6 @@ from nuntwist.cli.python_client import (
 )
 from nuntwist.errors import counted
 
-_database_option: Final = click.option(
-    "--db", "-d", "name", default="app", metavar="NAME", help="Name of the database  [default: app]"
-)
 _state_option: Final = click.option(
     "--state",
     type=click.Choice(["scheduled", "running", "failed", "held", "missing"]),
@@ -37,7 +35,7 @@ def jobs() -> None:
 
 
 @jobs.command("list")
-@_database_option
+@database_option
 @_state_option
 @json_option
 @click.pass_obj
@@ -57,7 +55,7 @@ def list_jobs(node: RemoteNode, name: str, state: str | None, as_json: bool) -> 
 
 
 @jobs.command()
-@_database_option
+@database_option
 @_state_option
 @click.argument("ids", nargs=-1)
 @click.pass_obj
@@ -72,7 +70,7 @@ def retry(node: RemoteNode, name: str, state: str | None, ids: Sequence[str]) ->
 
 
 @jobs.command()
-@_database_option
+@database_option
 @_state_option
 @yes_option
 @click.argument("ids", nargs=-1)

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from nuntwist import __version__
 from nuntwist.cli import main
+from nuntwist.cli.app.jobs import jobs
 from nuntwist.cli.exec import parts_of, quoted
 from nuntwist.testing import EPOCH_2026, MemoryNode
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
@@ -248,6 +249,14 @@ def test_the_help_subcommand_and_the_help_option_print_the_same_text(run: Run, t
     assert (explained.status, explained.err) == (0, "")
     assert explained.out.startswith(f"Usage: nun-db {topic} ")
     assert run(*topic.split(), "--help") == explained
+
+
+@pytest.mark.parametrize("name", ["list", "retry", "discard"])
+def test_jobs_are_those_of_the_applications_database(
+    monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setenv("NUN_APP_DB", "shop")
+    assert jobs.commands[name].make_context(name, []).params["name"] == "shop"
 
 
 def test_help_begins_with_what_a_new_user_needs(run: Run) -> None:

@@ -118,6 +118,9 @@ def test_each_template_has_the_files_for_an_image(template: str, accounts: bool)
     requirement = b"nuntwist[accounts]" if accounts else b"nuntwist"
     assert requirement in files["requirements.txt"].splitlines()
     assert b"**/.env*" in files[".dockerignore"].splitlines()
+    for backup in (b"*.nun", b"*.incomplete", b"nun-backup-files", b"accounts.zip"):
+        assert b"**/" + backup in files[".dockerignore"].splitlines()
+        assert backup in files[".gitignore"].splitlines()
     for step in (b"npm run build", b"COPY --from=pages"):
         assert files["Dockerfile"].count(step) == (template == "react")
 
