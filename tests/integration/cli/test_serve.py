@@ -317,7 +317,7 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
     (folder / "functions.py").chmod(0o600)
     run(*podman, "build", "--layers=false", f"--volume={wheels}:/mnt:ro", "--tag=notes", folder)
     guide = (ROOT / "docs/operations/backups.md").read_text()
-    backup, _, restore, *_ = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
+    backup, _, _, restore, *_ = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
     volume = tmp_path / "volume"
     (volume / "lost+found").mkdir(mode=0o700, parents=True)
     log = tmp_path / "log"
