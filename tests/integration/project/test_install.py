@@ -119,6 +119,7 @@ def test_twistd_explains_the_options(programs: Path, tmp_path: Path) -> None:
     assert "NUN_TCP_ADDR" in explained.stdout
 
 
+@pytest.mark.usefixtures("default_ports")
 def test_a_node_starts_with_the_commands_of_the_guide(programs: Path, tmp_path: Path) -> None:
     _, commands = of_the_page()
     commands = commands.replace("/opt/nuntwist/bin", str(programs))
