@@ -149,6 +149,7 @@ def test_dev_serves_routes_through_vite_and_tunnels_and_stops_its_children(folde
     assert [child.is_running() for child in children] == [False, False]
 
 
+@pytest.mark.usefixtures("default_ports")
 def test_dev_and_the_node_of_a_test_look_for_the_plugins_in_env(
     folder: Path, tmp_path: Path
 ) -> None:
