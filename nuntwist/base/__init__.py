@@ -8,6 +8,7 @@ In reading order:
 - ``lifecycle``: the base classes of the parts and timers that start and stop with a node.
 - ``heap``: hides the data from the garbage collector.
 - ``limits``: quotas, and the limits that parts of a node share.
+- ``client_memory``: the pool of memory for the watches and buffers of clients.
 - ``recent``: a cache with a limited number of entries.
 - ``log_throttle``: limits how often a repeated event is written to the server log.
 - ``metrics``: the counters and the identity of a node.

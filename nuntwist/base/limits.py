@@ -190,12 +190,13 @@ class Limits:
     :ivar output_high_water: bytes of replies that one session may produce in a reactor iteration.
         Its next commands wait until a later one, and until those replies were read.
     :ivar output_limit: bytes of unsent output of one session, above which it is closed.
-    :ivar output_total: bytes of unsent output of all sessions, above which some are closed
-        (:mod:`nuntwist.sessions.eviction`).
+    :ivar output_total: bytes that are guaranteed for the unsent output of all sessions.
+    :ivar client_loan: the most bytes that clients may borrow from data and indexes, beyond what is
+        guaranteed (:mod:`nuntwist.base.client_memory`).
     :ivar watches: keys that one session may watch.
     :ivar visitor_watches: keys that one visitor may watch. The limit is lower, because a visitor
         can make the node remove all of them in one uninterrupted step.
-    :ivar watch_total: bytes of all subscriptions, above which some sessions are closed.
+    :ivar watch_total: bytes that are guaranteed for all subscriptions.
     :ivar windows: live queries of one session.
     :ivar visitor_windows: live queries of one signed-in visitor, over all of its sessions.
     :ivar indexes: cached indexes for queries with ``order_by``, in all databases together.
@@ -243,6 +244,7 @@ class Limits:
     output_high_water: int = 256 << 10
     output_limit: int = OUTPUT_LIMIT
     output_total: int = 256 << 20
+    client_loan: int = 0
     watches: int = 100_000
     visitor_watches: int = 5_000
     watch_total: int = 256 << 20

@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
+from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import OTHER_REASONS, LogThrottle
 from nuntwist.base.metrics import Counters
@@ -96,15 +97,24 @@ class BufferMemory:
     end of a long one. When the total exceeds the limit, :mod:`nuntwist.sessions.eviction` selects
     connections to close. Small buffers are not counted.
 
-    :param limit: the maximum total size of the buffers of all connections, in bytes.
+    :param minimum: the bytes that are guaranteed for these buffers; ``pool`` may lend more.
     :param closed: called with a description of each connection that was closed.
     """
 
-    def __init__(self, limit: int, closed: Callable[[str], object]) -> None:
-        self._limit = limit
+    def __init__(
+        self, minimum: int, closed: Callable[[str], object], pool: ClientMemory | None = None
+    ) -> None:
+        self.minimum = minimum
         self._closed = closed
         self._sizes: dict[Any, int] = {}
         self.total = 0
+        self._pool = pool or ClientMemory()
+        self._pool.add(self)
+
+    @property
+    def limit(self) -> int:
+        """The bytes that these buffers may hold now."""
+        return self._pool.limit_of(self)
 
     def set_size(self, connection: Any, size: int) -> None:
         """Record the buffer size of a connection; pass 0 when it has closed."""
@@ -112,12 +122,14 @@ class BufferMemory:
         if size > COUNTED_BYTES:
             self._sizes[connection] = size
             self.total += size
-            if self.total > self._limit:
-                self._close_largest()
+            self.take_back()
 
-    def _close_largest(self) -> None:
+    def take_back(self) -> None:
+        """Close connections until the buffers are within their limit."""
+        if self.total <= self.limit:
+            return
         sizes = self._sizes.copy()
-        for connection in victims(sizes, self.total, self._limit, _holder):
+        for connection in victims(sizes, self.total, self.limit, _holder):
             self.set_size(connection, 0)
             self._closed(f"{_peer_of(connection)}, which held {sizes[connection]} bytes")
             connection.abort("the buffers of all connections take too much memory")
@@ -150,8 +162,8 @@ class PolicySettings:
     :ivar ping: seconds between two pings to a WebSocket; 0 for none.
     :ivar rate: the maximum number of commands per second on one connection; 0 for no limit.
     :ivar proxies: addresses and networks of trusted proxies.
-    :ivar input_total: the limit in bytes of the input buffers of all connections together. The same
-        limit applies separately to their output buffers.
+    :ivar input_total: the bytes that are guaranteed for the input buffers of all connections. The
+        same amount is guaranteed for their output buffers.
     :ivar socket_unsent: the unsent bytes that the kernel accepts for a socket; 0 for its default.
     :ivar socket_receive: the bytes of the kernel's receive buffer of a socket; 0 for its default.
     :ivar has_credentials: False if no admin credentials are configured, so that the well-known
@@ -182,7 +194,11 @@ class ConnectionPolicy:
     """
 
     def __init__(
-        self, counters: Counters, clock: IClock, settings: PolicySettings | None = None
+        self,
+        counters: Counters,
+        clock: IClock,
+        settings: PolicySettings | None = None,
+        pool: ClientMemory | None = None,
     ) -> None:
         settings = settings or PolicySettings()
         self._counters = counters
@@ -198,10 +214,10 @@ class ConnectionPolicy:
             trusted=self.trusted,
         )
         self.input_memory = BufferMemory(
-            settings.input_total, partial(self.report, "unfinished_closed")
+            settings.input_total, partial(self.report, "unfinished_closed"), pool
         )
         self.output_memory = BufferMemory(
-            settings.input_total, partial(self.report, "unread_closed")
+            settings.input_total, partial(self.report, "unread_closed"), pool
         )
         self._has_warned_of_proxy = False
         self.handshakes = ConnectionTimeout(settings.handshake, clock, self._late_handshake)

@@ -280,7 +280,7 @@ class Watches:
 
         :raise CommandError: if this session was the one that was closed to free memory.
         """
-        self.subscriptions.make_room()
+        self.subscriptions.take_back()
         if session.status.revoked:
             text = b"too many watches of all connections together: they may take %d bytes"
             raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Set
 from typing import Final
 
+from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
@@ -56,6 +57,7 @@ class Pipeline:
         journal: Journal,
         registry: Registry,
         limits: Limits,
+        client_memory: ClientMemory,
         counters: Counters,
         clock: IClock,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
@@ -64,6 +66,7 @@ class Pipeline:
         self.catalogue = catalogue
         self.journal = journal
         self.limits = limits
+        self._client_memory = client_memory
         self.counters = counters
         self.validated = validated
         scheduler = self.scheduler = Scheduler(
@@ -75,8 +78,10 @@ class Pipeline:
             lambda: self.batches.commit(),
             self._resume,
         )
-        delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue)
-        watches = self.subscriptions = Subscriptions(limits, counters, delivery)
+        delivery = self.delivery = Delivery(
+            limits, counters, scheduler.enqueue, client_memory, clock.seconds
+        )
+        watches = self.subscriptions = Subscriptions(limits, counters, delivery, client_memory)
         changes = self.changes = ChangeSender(
             journal, scheduler, delivery, watches, limits, counters
         )
@@ -260,6 +265,7 @@ class Pipeline:
             )
 
     def _end_turn(self) -> bool:
+        self._client_memory.reclaim()
         self.changes.notifications.end_turn()
         self.batches.commit()
         if self.journal.log.forwarder.pending:

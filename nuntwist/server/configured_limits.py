@@ -87,6 +87,7 @@ def node_limits(config: NodeConfig, budget: MemoryBudget) -> Limits:
         output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),
         output_total=budget.sessions,
         watch_total=budget.sessions,
+        client_loan=budget.loan,
         index_total=budget.indexes,
         all_forward_bytes=budget.queue,
         queued_writes=budget.queue,

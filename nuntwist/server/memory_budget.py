@@ -3,7 +3,8 @@
 The *free* memory is what remains beside the empty processes. A quarter of it is for indexes. The
 pools for clients, queues and caches have their full sizes from ``FULL_SIZE_FROM``, and shrink in
 proportion below it. An eighth is kept for snapshots, socket buffers and the fragmentation of the
-heap. The data gets the rest, up to a half.
+heap. The data gets the rest, up to a half. Clients borrow some of the room that data and indexes do
+not use (:mod:`nuntwist.base.client_memory`).
 
 An explicit setting replaces only the limits that follow from it, so the sum may then not fit.
 """
@@ -20,6 +21,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.client_memory import LOAN_DIVISOR
 from nuntwist.base.limits import Limits
 from nuntwist.config import NodeConfig
 from nuntwist.settings import GIB, KIB, MIB
@@ -108,6 +110,15 @@ class MemoryBudget:
         caches = self.resume_cache + self.rate_buckets * BUCKET_MEMORY
         needed = self.data + self.indexes + clients + self.queue + caches
         return max(0, needed - MINIMUM_POOLS - self.free)
+
+    @property
+    def loan(self) -> int:
+        """The most that clients may borrow, which doubles their memory. Nothing is lent if the
+        unused room is unknown, or if the machine does not have it."""
+        if not self.data:
+            return 0
+        lendable = max(0, self.data + self.indexes - self.excess) // LOAN_DIVISOR
+        return min(lendable, max(0, 2 * (self.sessions + self.buffers) - self.excess))
 
     def log(self) -> None:
         """Log the limits, and warn if their sum does not fit."""

@@ -26,6 +26,7 @@ from nuntwist.app.plugins.commands import PluginCommands
 from nuntwist.app.queries.calls import Queries
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.transactions.calls import Functions
+from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
@@ -179,7 +180,9 @@ class Node:
         self.plugin_calls = PluginCalls(counters, clock, time_limit or TimeLimit())
         validators = Validators(filter(IWriteValidator.providedBy, plugins), self.plugin_calls)
         journal = self.journal = Journal(oplog, stamps, fatal)
+        self.client_memory = ClientMemory(limits.client_loan, self._unused_memory)
         pipeline = self.pipeline = Pipeline(
+            client_memory=self.client_memory,
             catalogue=catalogue,
             journal=journal,
             registry=self.registry,
@@ -205,6 +208,10 @@ class Node:
         self._add_operations()
         self._add_local_access(call_from_thread, executors or {})
         self.parts = self._list_parts(is_worker)
+
+    def _unused_memory(self) -> int:
+        """Return the bytes by which data and indexes may still grow."""
+        return self.catalogue.memory.room + self.indexes.room
 
     def _list_parts(self, is_worker: bool) -> list[NodePart]:
         return [

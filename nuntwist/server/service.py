@@ -421,7 +421,9 @@ class NodeService(MultiService):
             config, self._budget, self._reactor, may_raise=self._owns_process
         )
         settings = policy_settings(config, self._budget, connections)
-        policy = self._policy = ConnectionPolicy(self.node.counters, self._clock, settings)
+        policy = self._policy = ConnectionPolicy(
+            self.node.counters, self._clock, settings, self.node.client_memory
+        )
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._add(listeners)
         # The ports must also be closed if the start fails.

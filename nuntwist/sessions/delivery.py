@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.sessions.input import Reason
@@ -27,13 +28,19 @@ class Delivery:
     """Sends the output of all sessions of a node.
 
     :param resume: is called with a session whose connection may be read again.
+    :param seconds: returns the current time.
     :ivar dirty: the sessions that have output in the current batch of requests.
     """
 
     _logger = Logger()
 
     def __init__(
-        self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
+        self,
+        limits: Limits,
+        counters: Counters,
+        resume: Callable[[Session], None],
+        pool: ClientMemory | None = None,
+        seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._limits = limits
         self._resume = resume
@@ -41,7 +48,7 @@ class Delivery:
         self._queue: deque[Session] = deque()
         self._held: dict[Session, None] = {}
         self._drained: dict[Session, Deferred[None]] = {}
-        self._slow_readers = SlowReaders(limits, counters)
+        self._slow_readers = SlowReaders(limits, counters, pool or ClientMemory(), seconds)
         self.dirty: list[Session] = []
 
     @property

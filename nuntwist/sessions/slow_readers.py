@@ -1,19 +1,26 @@
 """Closes the sessions whose clients read too slowly.
 
 The bytes that wait for one connection (held, ready or in a full transport) never exceed
-``Limits.output_limit``; ``Limits.output_total`` limits their sum. A slow watcher of the JSON
+``Limits.output_limit``; the pool for clients limits their sum. A slow watcher of the JSON
 dialect first skips intermediate states, and :mod:`nuntwist.watches.catch_up` closes it if too many
 changed keys wait for it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Final
+
 from twisted.logger import Logger
 
+from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.session import Session
+
+RECOUNT_SECONDS: Final = 0.25
+"""How long output that has been sent may still count as borrowed from the pool."""
 
 
 class SlowReaders:
@@ -21,12 +28,28 @@ class SlowReaders:
 
     _logger = Logger()
 
-    def __init__(self, limits: Limits, counters: Counters) -> None:
+    def __init__(
+        self, limits: Limits, counters: Counters, pool: ClientMemory, seconds: Callable[[], float]
+    ) -> None:
         self._limits = limits
         self._counters = counters
         self._waiting_for: dict[Session, None] = {}
         self._grown = 0
         self._check_above = limits.output_total >> 7
+        self._seconds = seconds
+        self._counted = 0
+        self._counted_at = 0.0
+        self.minimum = limits.output_total
+        self._pool = pool
+        pool.add(self)
+
+    @property
+    def total(self) -> int:
+        """A recent value of ``pending``, which is cheap to read."""
+        if self._counted > self.minimum and self._seconds() > self._counted_at + RECOUNT_SECONDS:
+            self._counted = self.pending
+            self._counted_at = self._seconds()
+        return self._counted
 
     @property
     def pending(self) -> int:
@@ -49,10 +72,10 @@ class SlowReaders:
             self._waiting_for[session] = None
             self._grown += size
             if self._grown > self._check_above:
-                self._limit_total()
+                self.take_back()
         return not output.discarded
 
-    def _limit_total(self) -> None:
+    def take_back(self) -> None:
         """If the unsent output of all sessions together exceeds its limit, close some of them.
 
         The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
@@ -65,11 +88,12 @@ class SlowReaders:
             if session.output.unsent and not session.output.discarded
         }
         self._waiting_for = dict.fromkeys(sizes)
-        limit = self._limits.output_total
-        waits = sum(sizes.values())
-        if waits <= limit:
+        limit = self._pool.limit_of(self)
+        self._counted = sum(sizes.values())
+        if self._counted <= limit:
             return
-        for session in victims(sizes, waits, limit, holder_of):
+        for session in victims(sizes, self._counted, limit, holder_of):
+            self._counted -= sizes[session]
             del self._waiting_for[session]
             self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
 

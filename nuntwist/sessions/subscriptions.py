@@ -30,6 +30,7 @@ from twisted.logger import Logger
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.rules.lookups import Lookup
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
 from nuntwist.base.metrics import Counters
@@ -119,8 +120,12 @@ class Subscriptions:
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
 
-    def __init__(self, limits: Limits, counters: Counters, delivery: Delivery) -> None:
-        self._limit = limits.watch_total
+    def __init__(
+        self, limits: Limits, counters: Counters, delivery: Delivery, pool: ClientMemory
+    ) -> None:
+        self.minimum = limits.watch_total
+        self._pool = pool
+        pool.add(self, has_priority=True)
         self._most = limits.watches
         self._most_of_visitor_session = limits.visitor_watches
         self._counters = counters
@@ -144,6 +149,11 @@ class Subscriptions:
         self._partial_lengths: dict[tuple[StoredDatabase, str], dict[int, int]] = {}
         self.total = self.count = self.watchers = 0
         self._has_logged_limit = self._has_logged_eviction = False
+
+    @property
+    def limit(self) -> int:
+        """The bytes that all subscriptions may hold now."""
+        return self._pool.limit_of(self)
 
     def notify(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Notify the watchers of the key that a log entry has changed, in the current batch."""
@@ -491,9 +501,9 @@ class Subscriptions:
         else:
             self._holders.pop(session, None)
 
-    def make_room(self) -> None:
+    def take_back(self) -> None:
         """Close sessions until the memory of all subscriptions is within its limit."""
-        if self.total <= self._limit:
+        if self.total <= self.minimum or self.total <= self.limit:
             return
         sizes = {session: _held_by(session) for session in self._holders}
         # Sessions that are already closed or revoked are about to release their memory, so do not
@@ -503,8 +513,8 @@ class Subscriptions:
             for session in self._holders
             if session.status.revoked or session.status.closed
         ]
-        if (total := self.total - sum(closed)) > self._limit:
-            for session in victims(sizes, total, self._limit, holder_of):
+        if (total := self.total - sum(closed)) > self.limit:
+            for session in victims(sizes, total, self.limit, holder_of):
                 self._close(session, sizes[session])
 
     def end_watches_of(self, sorted_index: SortedIndex) -> None:
@@ -542,7 +552,7 @@ class Subscriptions:
                 peer=session.identity.peer,
                 count=session.watches.count,
                 size=size,
-                limit=self._limit,
+                limit=self.limit,
             )
         self._abort(session)
 

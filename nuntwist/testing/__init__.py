@@ -375,7 +375,7 @@ class MemoryNode:
     def _make_transports(self, policy: PolicySettings | None, public: str | None) -> None:
         pipeline = self.node.pipeline
         clock = self.clock
-        self.policy = ConnectionPolicy(self.node.counters, clock, policy)
+        self.policy = ConnectionPolicy(self.node.counters, clock, policy, self.node.client_memory)
         self.lines = TcpFactory(pipeline, self.policy)
         self.frames = WebSocketFactory(pipeline, self.policy, clock)
         self.monitoring = Monitoring(

@@ -152,6 +152,11 @@ class IndexCache(NodePart):
     _has_logged_refusal: bool = False
     _timer: Any = None
 
+    @property
+    def room(self) -> int:
+        """The bytes by which the indexes may still grow."""
+        return self._limits.index_total - self._size
+
     def sort_all(self, catalogue: Catalogue) -> None:
         """Begin to sort the keys of each database, after a start or a full sync."""
         for database in catalogue.by_id.values():

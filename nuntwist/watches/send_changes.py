@@ -233,7 +233,7 @@ class ChangeSender:
             self._release_responses()
         # The memory of the watches may have grown beyond its limit. It is safe to close sessions
         # here, because no delivery is iterating over them.
-        subscriptions.make_room()
+        subscriptions.take_back()
         return bool(due or long_passes or subscriptions.closed_results)
 
     def _release_responses(self) -> None:
