@@ -85,6 +85,7 @@ class Counters:
     unfinished_closed: int = _event("connections_closed", reason="input_limit")
     unread_closed: int = _event("connections_closed", reason="output_limit")
     evicted: int = _event("connections_closed", reason="connection_limit")
+    idle_http_closed: int = _event("connections_closed", reason="idle_http")
     late_handshakes: int = _event("connections_closed", reason="handshake_timeout")
     late_commands: int = _event("connections_closed", reason="command_timeout")
     idle_closed: int = _event("connections_closed", reason="idle_timeout")

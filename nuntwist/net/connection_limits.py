@@ -34,7 +34,9 @@ from nuntwist.net.timeouts import (
     PONG_SECONDS,
     Closing,
     ConnectionTimeout,
+    below_tls,
     has_unread_input,
+    is_quiet,
 )
 from nuntwist.net.tls import failed_tls
 from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
@@ -212,6 +214,7 @@ class ConnectionPolicy:
             per_address=settings.per_address,
             report=self.report,
             trusted=self.trusted,
+            seconds=clock.seconds,
         )
         self.input_memory = BufferMemory(
             settings.input_total, partial(self.report, "unfinished_closed"), pool
@@ -308,6 +311,20 @@ class ConnectionPolicy:
             self.commands.start(connection)
         self.input_memory.set_size(connection, size + waiting)
         return size > 0
+
+    def close_if_quiet(self, connection: Any) -> bool:
+        """Close an HTTP connection that has no request, unless its transport still has input or
+        output. Return whether it was closed. Its client loses nothing, so nothing is logged."""
+        transport = connection.transport
+        if not is_quiet(transport):
+            return False
+        self._counters.idle_http_closed += 1
+        self.forget(connection)
+        # Do not abort, because a reset would discard the output that the kernel still holds.
+        connection.loseConnection()
+        # Do not wait for the client's part of the TLS shutdown.
+        below_tls(transport).loseConnection()
+        return True
 
     def connection_lost(self, connection: Any, reason: Failure, port: str) -> None:
         """Release a closed connection's timeouts and memory, and report a failed TLS handshake.

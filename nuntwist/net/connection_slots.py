@@ -1,10 +1,12 @@
 """Limits the number of connections, and shares them between addresses when the limit is reached.
 
 Each accepted socket has a :class:`Slot`, from before its TLS handshake until it is closed. While
-slots are free, any address may take them. When none is free, a new connection *evicts* a connection
-of the address that has the most slots, provided that its own address has fewer. Connections of back
-ends, the admin and other nodes are *protected*: they are not evicted, and do not count in that
-comparison.
+slots are free, any address may take them. At a limit, a new connection takes the slot of an *idle*
+HTTP connection, whose client loses nothing and connects again for its next request.
+
+If none is idle, the new connection *evicts* a connection of the address that has the most slots,
+provided that its own address has fewer. Connections of back ends, the admin and other nodes are
+*protected*: they are never closed to make room, and do not count in that comparison.
 
 A few *spare* slots exist beyond the limit, and are shared by the same rule. They serve monitoring,
 other nodes, and connections that cannot be classified before their first bytes arrive: a connection
@@ -19,7 +21,7 @@ from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import UNIX
@@ -29,6 +31,27 @@ from nuntwist.sessions.identity import SessionIdentity
 SPARE: Final = 64
 """The number of extra connections allowed beyond the connection limit. They serve monitoring, other
 nodes, and connections whose client is not known yet."""
+GRACE_SECONDS: Final = 1.0
+"""For this long after a connection has opened or sent a response, a request may well be on its way.
+Clients do not retry the first request of a connection, so a new one is not idle before then."""
+FEW_CONNECTIONS: Final = 8
+"""The connections of one browser. An address with more must leave the connections of other clients
+their ``GRACE_SECONDS``, so that a flood cannot close them between two consecutive requests."""
+MAX_IDLE_CHECKS: Final = 64
+"""How many connections of one queue are examined to find one that can be closed."""
+
+
+class IdleState(NamedTuple):
+    """The state of an HTTP connection that waits for a request.
+
+    :ivar since: when it began to wait, in seconds.
+    :ivar was_used: whether it has served a request.
+    :ivar close: closes it unless that would lose input or output, and returns whether it did.
+    """
+
+    since: float
+    was_used: bool
+    close: Callable[[], bool]
 
 
 class SlotPriority(IntEnum):
@@ -52,6 +75,7 @@ class Slot:
     :ivar pool: the pool (regular or spare) that holds the slot; None if the connection is closed or
         evicted.
     :ivar transport: the socket's transport, below any TLS.
+    :ivar idle: None unless this is an HTTP connection that waits for a request.
     """
 
     address: str
@@ -60,6 +84,14 @@ class Slot:
     rank: SlotPriority = SlotPriority.NO_LOGIN
     pool: _Pool | None = None
     transport: Any = None
+    idle: IdleState | None = None
+
+    def set_idle(self, idle: IdleState | None) -> None:
+        """Offer the slot to new connections, or withdraw the offer with None."""
+        if self.pool is not None:
+            self.pool.dequeue_idle(self)
+            self.idle = idle
+            self.pool.enqueue_idle(self)
 
     def attach(self, transport: Any) -> None:
         """Set the transport to abort if this connection is closed to make room for another."""
@@ -108,6 +140,8 @@ class _Pool:
         )
         self._by_weight = defaultdict[int, OrderedDict[str, None]](OrderedDict)
         self._top_weight = 0
+        # The idle slots, oldest first, by address (None for all) and by ``was_used``.
+        self._idle = defaultdict[tuple[str | None, bool], OrderedDict[Slot, IdleState]](OrderedDict)
 
     @property
     def is_full(self) -> bool:
@@ -116,6 +150,7 @@ class _Pool:
     def add(self, slot: Slot) -> None:
         slot.pool = self
         self.count += 1
+        self.enqueue_idle(slot)
         if slot.is_limited:
             self.by_address[slot.address] += 1
         if slot.rank is not SlotPriority.PROTECTED:
@@ -126,6 +161,7 @@ class _Pool:
     def remove(self, slot: Slot) -> None:
         slot.pool = None
         self.count -= 1
+        self.dequeue_idle(slot)
         if slot.is_limited:
             self.by_address[slot.address] -= 1
             if not self.by_address[slot.address]:
@@ -134,6 +170,36 @@ class _Pool:
             before = self._weight(slot.address)
             _remove_from(self._evictable, (slot.address, slot.rank), slot)
             self._reorder(slot.address, before)
+
+    def enqueue_idle(self, slot: Slot) -> None:
+        if slot.idle is not None and slot.rank is not SlotPriority.PROTECTED:
+            for address in (None, slot.address):
+                self._idle[address, slot.idle.was_used][slot] = slot.idle
+
+    def dequeue_idle(self, slot: Slot) -> None:
+        if slot.idle is not None and slot.rank is not SlotPriority.PROTECTED:
+            for address in (None, slot.address):
+                _remove_from(self._idle, (address, slot.idle.was_used), slot)
+
+    def close_idle(self, owner: str | None, now: float, *, is_greedy: bool = False) -> bool:
+        """Close the connection that has been idle the longest, and prefer one that was never used.
+        Return whether a slot was freed.
+
+        :param owner: the address whose connections may be closed; None for all.
+        :param is_greedy: whether the slot is for an address with over ``FEW_CONNECTIONS``.
+        """
+        for was_used in (False, True):
+            queue = (owner, was_used)
+            for _ in range(min(MAX_IDLE_CHECKS, len(self._idle.get(queue, ())))):
+                slot, idle = next(iter(self._idle[queue].items()))
+                has_grace = not was_used or (is_greedy and slot.is_limited)
+                if has_grace and now < idle.since + GRACE_SECONDS:
+                    break
+                if idle.close():
+                    self.remove(slot)
+                    return True
+                slot.set_idle(idle._replace(since=now))
+        return False
 
     def held_by(self, address: str) -> int:
         """Return the number of connections from an address that may be evicted."""
@@ -188,6 +254,7 @@ class ConnectionLimit:
     :param per_address: the maximum number of connections from one address; 0 for no limit.
     :param report: called with the name of a counter, and a description of the connection.
     :param trusted: the trusted proxies, which are exempt from the per-address limit.
+    :param seconds: returns the time of the clock that ``IdleState.since`` refers to.
     :ivar evictions: how many connections have been closed to make room for new ones.
     """
 
@@ -197,7 +264,9 @@ class ConnectionLimit:
         per_address: int,
         report: Callable[[str, str], object],
         trusted: TrustedProxies,
+        seconds: Callable[[], float],
     ) -> None:
+        self._seconds = seconds
         self._per_address = per_address
         self._report = report
         self._trusted = trusted
@@ -213,7 +282,7 @@ class ConnectionLimit:
         """
         slot = Slot("", may_stay_spare=may_stay_spare)
         self._set_host(slot, host)
-        if self._regular.is_full and self._trusted.includes(host):
+        if self._trusted.includes(host) and not self._find_room(self._regular, slot):
             # The proxy has not reported its client's address yet. Use a spare slot until then,
             # instead of evicting a regular connection for an unknown client.
             is_placed = self._take(self._spare, slot, held=0)
@@ -229,6 +298,7 @@ class ConnectionLimit:
         if slot.pool is not None:
             slot.pool.remove(slot)
         slot.transport = None
+        slot.idle = None
 
     def is_spare(self, transport: Any) -> bool:
         """Whether a connection uses one of the spare slots beyond the connection limit."""
@@ -283,13 +353,30 @@ class ConnectionLimit:
         regular = self._regular
         address = slot.address
         is_over = slot.is_limited and 0 < self._per_address <= regular.by_address[address]
+        if is_over and self._close_idle(regular, address):
+            is_over = False
         if not is_over and self._take(regular, slot, held=regular.held_by(address)):
             return True
         return may_be_spare and self._take(self._spare, slot, held=self._spare.held_by(address))
 
+    def _find_room(self, pool: _Pool, slot: Slot) -> bool:
+        """Return whether a pool has room for a slot, after closing an idle connection if needed."""
+        if not pool.is_full:
+            return True
+        is_greedy = pool.by_address[slot.address] > FEW_CONNECTIONS
+        if self._close_idle(pool, None, is_greedy=is_greedy):
+            return True
+        return is_greedy and self._close_idle(pool, slot.address)
+
+    def _close_idle(self, pool: _Pool, owner: str | None, *, is_greedy: bool = False) -> bool:
+        is_closed = pool.close_idle(owner, self._seconds(), is_greedy=is_greedy)
+        if is_closed:
+            self.evictions += 1
+        return is_closed
+
     def _take(self, pool: _Pool, slot: Slot, *, held: int) -> bool:
         """Add a slot to a pool, with an eviction if necessary; return False if there is no room."""
-        if pool.is_full:
+        if not self._find_room(pool, slot):
             victim = pool.victim(held)
             if victim is None:
                 return False

@@ -21,6 +21,7 @@ TCP keep-alive detects clients that vanish without closing (:func:`set_socket_op
 from __future__ import annotations
 
 import contextlib
+import select
 import socket
 from collections.abc import Callable
 from typing import Any, Final
@@ -200,6 +201,21 @@ def has_unread_input(transport: Any) -> bool:
         return bool(below.getHandle().recv(1, socket.MSG_PEEK))
     except OSError:
         return False
+
+
+def is_quiet(transport: Any) -> bool:
+    """Whether a transport can close at once, without losing input, output or a TLS handshake."""
+    if getattr(transport, "is_handshaking", False):
+        return False
+    if unsent_bytes(transport) or has_unread_input(transport):
+        return False
+    below = below_tls(transport)
+    if not (hasattr(below, "getHandle") and below.connected and hasattr(select, "poll")):
+        return True
+    # Twisted closes a socket only when it is writable, which a client can prevent by not reading.
+    poller = select.poll()
+    poller.register(below.getHandle(), select.POLLOUT)
+    return bool(poller.poll(0))
 
 
 def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:

@@ -75,6 +75,11 @@ class TlsTransport(TLSMemoryBIOProtocol):
         self._is_proxy = self._policy.trusted.includes(getattr(transport.getPeer(), "host", None))
         super().makeConnection(transport)
 
+    @property
+    def is_handshaking(self) -> bool:
+        """Whether the client has begun the TLS handshake, and has not finished it."""
+        return self._begun and not self._handshakeDone
+
     def dataReceived(self, data: bytes) -> None:
         """Decrypt input now if the scheduler allows it; otherwise queue it."""
         is_first = not self._begun

@@ -33,6 +33,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.connection_slots import IdleState, slot_of
 from nuntwist.net.http import heads
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
 from nuntwist.net.http.responses import SERVER, plain_response
@@ -236,6 +237,17 @@ class HttpConnection(HTTPChannel):
         self.limiter = RateLimiter(self._policy)
         self._policy.handshakes.start(self)
         super().connectionMade()
+        self._slot = slot_of(self.transport)
+        self._offer_slot()
+
+    def _offer_slot(self) -> None:
+        """Let a new connection take this one's slot, until more input arrives."""
+        if self._slot is not None and not (self._input or self.is_closing):
+            idle = IdleState(self._policy.seconds(), self._has_begun, self._close_if_quiet)
+            self._slot.set_idle(idle)
+
+    def _close_if_quiet(self) -> bool:
+        return not self.is_closing and self._policy.close_if_quiet(self)
 
     @cached_property
     def _endpoints(self) -> _Endpoints:
@@ -269,6 +281,8 @@ class HttpConnection(HTTPChannel):
     def dataReceived(self, data: bytes) -> None:
         if self.is_closing:
             return
+        if self._slot is not None:
+            self._slot.set_idle(None)
         # Accept a WebSocket upgrade between any two requests, not only as the first request,
         # because a proxy may reuse a connection for it.
         is_idle = not (self.requests or self._input or self._buffer)
@@ -490,6 +504,7 @@ class HttpConnection(HTTPChannel):
         if self.persistent:
             self._is_responding = False
         super().requestDone(request)
+        self._offer_slot()
         self.count_input()
         if self._input:
             self.callLater(0.0, self._resume)
@@ -500,6 +515,9 @@ class HttpConnection(HTTPChannel):
             self._policy.commands.start(self)
             return None
         if not self._has_begun:
+            # Browsers open connections in advance, and never use some of them.
+            if self._close_if_quiet():
+                return None
             # Abort without a response, because a TLS handshake may still be incomplete.
             self.abort("handshake")
         elif self.requests and self.requests[0].startedWriting:

@@ -72,7 +72,7 @@ def test_a_tls_handshake_that_does_not_complete_times_out(start: Start, tmp_path
     for connection in slow:
         # Send the header of a TLS record, but never the rest of it.
         connection.sendall(b"\x16\x03\x01\x02\x00\x01")
-    late, good = 6, None
+    late, good = 5, None
     while good is None:
         try:
             good = Lines(over_tls(socket.create_connection(node.address("TCP"), LIMIT)))
@@ -88,6 +88,8 @@ def test_a_tls_handshake_that_does_not_complete_times_out(start: Start, tmp_path
     good.ask(f"auth {USER} {PASSWORD}")
     reported = json.loads(good.ask("cluster-state json")[0].partition(b" ")[2])
     assert reported["counters"]["late_handshakes"] == late
+    # The silent HTTP connection may be one that a browser has opened in advance.
+    assert reported["counters"]["idle_http_closed"] == 1
     good.close()
     wait_until(lambda: node.log.count("as their handshake took over") == 1, "a line in the log")
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
+import ssl
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -72,7 +73,12 @@ def test_silent_connections_are_evicted_to_admit_other_addresses(
     admin.ask("create-db d tok")
     back_end = Lines(connect(node.address("TCP"), CROWD))
     back_end.ask("use-db d tok")
-    silent = [connect(node.address(kind), CROWD) for _ in range(MOST - 1)]
+    silent = []
+    for _ in range(MOST - 1):
+        silent.append(connect(node.address(kind), CROWD))
+        if kind == "HTTP":
+            # Without the start of a request, the connection would be idle.
+            silent[-1].sendall(b"G")
     wait_for_close(silent[-1])
 
     probe = connect(node.address("HTTP"), OTHER)
@@ -81,7 +87,9 @@ def test_silent_connections_are_evicted_to_admit_other_addresses(
     for client in (admin, back_end, Lines(connect(node.address("TCP"), OTHER))):
         assert client.ask("ping")[0] == b"pong\n"
     state = json.loads(admin.ask("cluster-state json")[0].partition(b" ")[2])
-    assert state["counters"]["evicted"] == 2
+    assert state["counters"]["evicted"] == 1
+    assert state["counters"]["idle_http_closed"] == 1
+    wait_for_close(probe)
     assert node.log.count("closed to make room") == 1
     assert f"{CROWD}, which had 4" in node.log
     no_trace_of_trouble(node.log)
@@ -123,4 +131,24 @@ def test_a_websocket_without_a_login_is_evicted_before_event_streams(
             assert any(b"fresh" in line for line in lines)
     admin.close()
     rules.close()
+    no_trace_of_trouble(node.log)
+
+
+def test_idle_tls_connections_make_room_without_a_warning(
+    start: Start, connect: Connect, tmp_path: Path
+) -> None:
+    key, cert = Authority(tmp_path / "ca").issue(tmp_path / "files")
+    secured = f"ssl:0:interface=127.0.0.1:privateKey={key}:certKey={cert}"
+    node = start(variables=LIMITED | {"NUN_HTTP_ADDR": secured})
+    context = ssl.create_default_context()
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    with contextlib.ExitStack() as stack:
+        clients = []
+        for _ in range(3 * MOST):
+            client = stack.enter_context(context.wrap_socket(connect(node.address("HTTP"), CROWD)))
+            assert status_of(client, b"GET /healthz HTTP/1.1\r\n\r\n") == b"200"
+            clients.append(client)
+        read_to_end(clients[0])
+        assert CROWD not in node.log
     no_trace_of_trouble(node.log)

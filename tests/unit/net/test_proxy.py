@@ -481,7 +481,7 @@ def test_failed_logins_count_for_the_client_and_not_for_the_proxy() -> None:
 
 
 def test_direct_clients_are_limited_per_address_and_proxies_are_not() -> None:
-    gate = ConnectionLimit(100, 1, lambda *_: None, TrustedProxies((PROXY,)))
+    gate = ConnectionLimit(100, 1, lambda *_: None, TrustedProxies((PROXY,)), lambda: 0.0)
     slots = [gate.add(host) for host in ("a", *[PROXY] * 5)]
     assert gate.add("a") is None
     for slot in slots:
