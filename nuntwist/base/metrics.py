@@ -142,6 +142,7 @@ class Counters:
     application_crashes: int = _event(
         "application_crashes", "Unexpected exits of the application process."
     )
+    watches_refused: int = _event("watches_refused", "Watches refused for lack of memory.")
     orders_refused: int = _event("orders_refused", "Queries refused at a limit on indexes.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
     growth_refusals: int = _event("growth_refusals", "Writes refused because of [auth] growth.")

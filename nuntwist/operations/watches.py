@@ -143,9 +143,9 @@ class Watches:
         selection = self.indexes.select(session, database, query)
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self._watch(session, query, ""))
-        self.subscriptions.open_window(session, database, selection)
-        self.subscriptions.guard(session, query.name, query.pattern)
-        self._check_memory(session)
+        with self.subscriptions.adding(session, database, [query.name]):
+            self.subscriptions.open_window(session, database, selection)
+            self.subscriptions.guard(session, query.name, query.pattern)
         return self._send_window(session, query.name, [query.pattern], is_reset=True)
 
     def open_result(
@@ -161,15 +161,16 @@ class Watches:
         database = selected(session)
         self._check_current()
         self._send_pending(session)
-        topic = self.subscriptions.open_result(session, database, result)
-        self.subscriptions.guard(session, result.name, shared, result.function)
-        index_built = self.changes.reruns.run_for_subscriber(session, topic)
-        if index_built is not None:
-            self.unwatch(session, result.name)
-        elif session not in self.changes.catch_up.sessions:
-            # The run has changed nothing but this result, which `send_result` sends.
-            session.watches.advance(max(session.watches.known, self.subscriptions.tracker.sequence))
-        self._check_memory(session)
+        subscriptions = self.subscriptions
+        with subscriptions.adding(session, database, [result.name]):
+            topic = subscriptions.open_result(session, database, result)
+            subscriptions.guard(session, result.name, shared, result.function)
+            index_built = self.changes.reruns.run_for_subscriber(session, topic)
+            if index_built is not None:
+                self.unwatch(session, result.name)
+            elif session not in self.changes.catch_up.sessions:
+                # The run has changed nothing but this result, which `send_result` sends.
+                session.watches.advance(max(session.watches.known, subscriptions.tracker.sequence))
         return index_built
 
     def send_result(
@@ -182,7 +183,7 @@ class Watches:
         if digest != result.digest or session in self.changes.catch_up.sessions:
             return self._send_window(session, name, [], is_reset)
         watching = self._respond(True, session, is_reset, [], name)
-        unchanged = result.encode(watching.position, has_body=False)
+        unchanged = b"{%b}" % result.head(watching.position)
         notifications = self.changes.notifications
         text = notifications.changes(scope, (), [unchanged], has_position=False)
         notifications.write((session,), text)
@@ -261,29 +262,10 @@ class Watches:
         :raise CommandError: if there are too many watches.
         """
         database = selected(session)
-        new = [
-            pattern
-            for pattern in patterns
-            if pattern not in session.watches.watching.get(database, ())
-        ]
-        try:
+        with self.subscriptions.adding(session, database, patterns) as new:
             for pattern in new:
                 self.subscriptions.subscribe(session, database, pattern)
                 self.subscriptions.guard(session, pattern, pattern)
-        except CommandError:
-            self.unwatch(session, *new)
-            raise
-        self._check_memory(session)
-
-    def _check_memory(self, session: Session) -> None:
-        """Enforce the node's memory limit for watches after a session has added some.
-
-        :raise CommandError: if this session was the one that was closed to free memory.
-        """
-        self.subscriptions.take_back()
-        if session.status.revoked:
-            text = b"too many watches of all connections together: they may take %d bytes"
-            raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
 
     @operation(Needs.DATABASE, reads=False)
     def unwatch(self, session: Session, *patterns: bytes) -> None:

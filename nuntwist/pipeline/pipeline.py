@@ -81,7 +81,9 @@ class Pipeline:
         delivery = self.delivery = Delivery(
             limits, counters, scheduler.enqueue, client_memory, clock.seconds
         )
-        watches = self.subscriptions = Subscriptions(limits, counters, delivery, client_memory)
+        watches = self.subscriptions = Subscriptions(
+            limits, counters, delivery, client_memory, clock.seconds
+        )
         changes = self.changes = ChangeSender(
             journal, scheduler, delivery, watches, limits, counters
         )

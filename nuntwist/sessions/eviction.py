@@ -8,6 +8,7 @@ So an attacker gains nothing by spreading its memory over many small connections
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple, TypeVar
@@ -16,6 +17,9 @@ from nuntwist.sessions.session import Session
 
 T = TypeVar("T")
 VISITOR, TOKEN, ADMIN = range(3)
+ORDINARY_BYTES = 1 << 20
+"""An address or a user that holds up to this much, and up to 1/64 of the limit, is never closed for
+a newcomer of the same rank."""
 
 
 class Holder(NamedTuple):
@@ -32,6 +36,56 @@ def holder_of(session: Session) -> Holder:
     has_token = session.identity.database is not None and not principal.is_visitor
     rank = ADMIN if principal.admin else TOKEN if has_token else VISITOR
     return Holder(rank, session.identity.address, principal.user)
+
+
+def user_of(session: Session) -> Holder:
+    """Like :func:`holder_of`, but a session without a user counts as a user of its own."""
+    rank, address, user = holder_of(session)
+    return Holder(rank, address, user or id(session))
+
+
+def displaced_by(
+    newcomer: Session, sizes: Mapping[Session, int], needed: int, limit: int
+) -> list[Session]:
+    """Return the sessions to close to free ``needed`` bytes; none if that much cannot be freed.
+
+    A session gives way if its rank is lower, or if its address holds over twice as much as the
+    newcomer's. At the same address, their users are compared. The factor keeps two clients from
+    displacing each other in turn.
+
+    :param sizes: the bytes that each session holds, including what the newcomer asks for.
+    """
+    own = user_of(newcomer)
+    holders = {session: user_of(session) for session in sizes}
+    by_address = Counter[str]()
+    by_user = Counter[Holder]()
+    for session, holder in holders.items():
+        if holder.rank == own.rank:
+            by_address[holder.address] += sizes[session]
+            by_user[holder] += sizes[session]
+    ordinary = min(limit >> 6, ORDINARY_BYTES)
+
+    def gives_way(holder: Holder) -> bool:
+        if holder.rank != own.rank:
+            return holder.rank < own.rank
+        if holder.address != own.address:
+            return by_address[holder.address] > max(2 * by_address[own.address], ordinary)
+        return by_user[holder] > max(2 * by_user[own], ordinary)
+
+    candidates = {session: size for session, size in sizes.items() if gives_way(holders[session])}
+    chosen = []
+    for session in victims(candidates, sum(candidates.values()), 0, holders.__getitem__):
+        holder = holders[session]
+        if not gives_way(holder):
+            continue
+        chosen.append(session)
+        needed -= sizes[session]
+        if needed <= 0:
+            return chosen
+        if holder.rank == own.rank:
+            by_address[holder.address] -= sizes[session]
+            by_user[holder] -= sizes[session]
+    return []
 
 
 def victims(

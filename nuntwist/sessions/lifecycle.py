@@ -80,7 +80,7 @@ class Connections:
 
     def set_paused(self, session: Session, paused: bool) -> None:
         """Pause a session when its transport's buffer is full, or resume it when that is empty."""
-        session.output.set_paused(paused)
+        self.delivery.set_paused(session, paused)
         if paused:
             session.input.block(Reason.TRANSPORT_FULL)
             if session.status.revoked:

@@ -23,7 +23,7 @@ from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import FunctionTotals
 from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.window import Difference
-from nuntwist.database.ranges import Range, Ranges, overlaps, union
+from nuntwist.database.ranges import NEXT, Range, Ranges, overlaps, union
 from nuntwist.errors import Error
 from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
 
@@ -34,10 +34,14 @@ ReadScope: TypeAlias = Any
 MAX_GROUPS: Final = 256
 """A larger read set joins fewer groups with shorter prefixes, because each group takes time and
 memory. Its ranges remain exact, so this causes no additional runs."""
-_BASE: Final = 2_500
-_GROUP: Final = 900
-_RANGE: Final = 150
-"""The estimated bytes of a result itself, of each group that it joins, and of each range."""
+_BASE: Final = 2_000
+_TOPIC: Final = 500
+_GROUP: Final = 950
+_READ: Final = 160
+_RANGE: Final = 180
+"""The estimated bytes of a result itself, of a topic, of a group, of joining a group, and of a
+range. Results share their groups, so a group is charged only to its *owner*: the result that joined
+it first."""
 
 ReadSet: TypeAlias = dict[tuple[SortedIndex, bytes, bool], list[Range]]
 """The ranges that a run has read, by the arguments of :meth:`WindowGroups.open`."""
@@ -63,19 +67,23 @@ class QueryRun(NamedTuple):
 class ReadRange:
     """The part of a result's read set that lies in one group.
 
+    :ivar ranges: None if only the group's whole key was read, which is common and saves memory.
     :ivar matched: the sequence number of the last write that :meth:`match` has examined.
     """
 
     result: QueryResult
     group: WindowGroup
-    ranges: Ranges = ()
+    ranges: Ranges | None = ()
     matched: int = 0
 
     def match(self) -> None:
         """Mark the result as stale if one of the group's new writes lies in the ranges."""
         group = self.group
         if self.matched < group.last and not self.result.is_stale:
-            if overlaps(self.ranges, group.items_since(self.matched)):
+            ranges = self.ranges
+            if ranges is None:
+                ranges = ((group.prefix, group.prefix + NEXT),)
+            if overlaps(ranges, group.items_since(self.matched)):
                 self.result.invalidate()
             self.matched = group.last
 
@@ -85,21 +93,23 @@ class ResultWindow:
     """A result in the shape of a ``Window`` that has no keys, and always changes as a whole.
 
     :ivar pattern: describes the subscription to the admin.
-    :ivar text: the element of ``windows`` in a notification.
+    :ivar head: the fields that identify the result in a notification.
+    :ivar body: the result's ``body`` itself, not a copy.
     :ivar size: its share of the result's memory, in bytes.
     """
 
     pattern: bytes
-    text: bytes = b""
+    head: bytes = b""
+    body: bytes = b""
     size: int = 0
 
     def whole(self) -> bytes:
         """Return the result as a JSON object."""
-        return self.text
+        return b"{%b,%b}" % (self.head, self.body)
 
     def difference(self, known: int) -> Difference:
         """Return the whole result, whichever earlier result a session has."""
-        return Difference(self.text, [])
+        return Difference(self.whole(), [])
 
     def entries(self, keys: Iterable[bytes]) -> Iterator[LogEntry]:
         """Yield nothing, because subscribers may have no right to the keys that were read."""
@@ -107,7 +117,7 @@ class ResultWindow:
 
     def encoded_entries(self, most: int) -> bytes | None:
         """Return no entries; None if the result is longer than ``most`` bytes."""
-        return b"" if len(self.text) <= most else None
+        return b"" if len(self.head) + len(self.body) <= most else None
 
 
 class ResultTopic(LiveTopic):
@@ -207,44 +217,68 @@ class QueryResult:
                 self.reads[group].match()
         return self.is_stale
 
-    def follow(self, reads: ReadSet, groups: WindowGroups) -> None:
-        """Replace the read set by that of a run which has seen all writes so far."""
+    def follow(self, reads: ReadSet, groups: WindowGroups) -> set[QueryResult]:
+        """Replace the read set by that of a run which has seen all writes so far.
+
+        :return: the results that have become owners of its former groups, and must be resized.
+        """
         by_group: dict[WindowGroup, list[Range]] = {}
         for location, ranges in _with_few_groups(reads).items():
             by_group.setdefault(groups.open(*location), []).extend(ranges)
         previous = self.reads
         self.reads = {}
-        size = _GROUP * len(by_group)
+        size = _READ * len(by_group)
         for group, ranges in by_group.items():
             read = previous.pop(group, None) or ReadRange(self, group)
-            read.ranges = union(ranges) if len(ranges) > 1 else tuple(ranges)
             read.matched = group.last
             group.reads[read] = None
             self.reads[group] = read
+            if _owner(group) is self:
+                size += _GROUP + len(group.prefix)
+            if group.is_whole_key:
+                read.ranges = None
+                continue
+            read.ranges = union(ranges) if len(ranges) > 1 else tuple(ranges)
             for low, high in read.ranges:
                 size += _RANGE + len(low) + len(high)
+        new_owners = set()
         for group, read in previous.items():
             # A pass in progress may still visit this object.
             read.ranges = ()
+            was_owner = _owner(group) is self
             del group.reads[read]
+            if was_owner and group.reads:
+                owner = _owner(group)
+                owner._read_bytes += _GROUP + len(group.prefix)
+                new_owners.add(owner)
             groups.close_if_unused(group)
         self.indexes = tuple({group.sorted_index: None for group in by_group})
         self._read_bytes = size
+        return new_owners
 
     def resize(self) -> int:
         """Update ``size``, and return by how many bytes it has grown."""
         before = self.size
-        copies = 1 + len(self.topics)
-        size = _BASE + self.argument_bytes + self._read_bytes + copies * len(self.body)
+        size = (
+            _BASE
+            + _TOPIC * len(self.topics)
+            + self.argument_bytes
+            + self._read_bytes
+            + len(self.body)
+        )
         self.size = size if self.topics else 0
         for topic in self.topics.values():
             topic.window.size = size // len(self.topics)
         return self.size - before
 
-    def encode(self, position: bytes, has_body: bool = True) -> bytes:
-        """Return the element of ``windows`` in a notification."""
-        head = b'"id":"%b","position":"%b","digest":"%b"' % (self.name, position, self.digest)
-        return b"{%b,%b}" % (head, self.body) if has_body else b"{%b}" % head
+    def head(self, position: bytes) -> bytes:
+        """Return the fields that identify the result in ``windows`` of a notification."""
+        return b'"id":"%b","position":"%b","digest":"%b"' % (self.name, position, self.digest)
+
+
+def _owner(group: WindowGroup) -> QueryResult:
+    first: ReadRange = next(iter(group.reads))
+    return first.result
 
 
 def _with_few_groups(reads: ReadSet) -> ReadSet:

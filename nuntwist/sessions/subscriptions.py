@@ -12,7 +12,8 @@ append to the output of the current batch.
 The memory that the subscriptions of all sessions take together is limited. The number of keys that
 a session may watch is limited, too, but a key can be thousands of bytes long, and keys that do not
 exist can be watched. Without a common limit, a few visitors of a public application could fill the
-memory. Above the limit, sessions are closed (:mod:`nuntwist.sessions.eviction`).
+memory. Near the limit a new watch is refused, unless a client that holds far more can make room.
+If existing watches outgrow the limit, sessions are closed (:mod:`nuntwist.sessions.eviction`).
 
 One write, such as a change of the access rules, can revoke the watches of thousands of visitors.
 One reactor iteration removes only about ``AT_ONCE`` of these subscriptions. The other sessions are
@@ -22,7 +23,8 @@ later iteration, or before they log in or watch again.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.logger import Logger
@@ -33,6 +35,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
+from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase, is_secret
 from nuntwist.database.json_values import HIDDEN
@@ -44,8 +47,8 @@ from nuntwist.database.ranges import END, common_prefix
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.eviction import holder_of, victims
-from nuntwist.sessions.query_results import QueryResult, ResultTopic
+from nuntwist.sessions.eviction import Holder, displaced_by, holder_of, user_of, victims
+from nuntwist.sessions.query_results import QueryResult, ReadSet, ResultTopic
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.topics import (
     ChangeTracker,
@@ -69,6 +72,12 @@ EACH: Final = 300
 GUARD: Final = 1_000
 """The estimated memory of one :class:`Guard` (the monitor of a key on which the permission for a
 watch depends), in bytes."""
+ADMITTED_PERCENT: Final = 90
+"""The part of the memory limit that new watches may fill. The rest lets existing ones grow."""
+SEARCH_SECONDS: Final = 1.0
+"""How often the node searches for room for a user whom it has refused. A search visits all
+sessions."""
+_FULL: Final = b"the node's memory for watches is full: end other watches, or try again later"
 _logger = Logger()
 
 Watchers: TypeAlias = dict[Any, dict[Session, None]]
@@ -121,9 +130,18 @@ class Subscriptions:
     """
 
     def __init__(
-        self, limits: Limits, counters: Counters, delivery: Delivery, pool: ClientMemory
+        self,
+        limits: Limits,
+        counters: Counters,
+        delivery: Delivery,
+        pool: ClientMemory,
+        seconds: Callable[[], float],
     ) -> None:
         self.minimum = limits.watch_total
+        self._seconds = seconds
+        self._refusal_log = LogThrottle()
+        self._refused: set[Holder] = set()
+        self._refused_until = 0.0
         self._pool = pool
         pool.add(self, has_priority=True)
         self._most = limits.watches
@@ -435,6 +453,11 @@ class Subscriptions:
         """Bring the result of a live query up to date, and count the memory that it has gained."""
         self.total += topic.refresh()
 
+    def follow(self, result: QueryResult, reads: ReadSet) -> None:
+        """Replace the read set of a query function's result."""
+        for new_owner in result.follow(reads, self.groups):
+            self.resize(new_owner)
+
     def resize(self, result: QueryResult) -> None:
         """Count the memory of a query function's result again, after it has changed."""
         self.total += result.resize()
@@ -501,21 +524,77 @@ class Subscriptions:
         else:
             self._holders.pop(session, None)
 
+    @contextmanager
+    def adding(
+        self, session: Session, database: StoredDatabase, names: list[bytes]
+    ) -> Iterator[list[bytes]]:
+        """Keep all subscriptions that a ``with`` block adds, or none. Yield the new ``names``.
+
+        :raise CommandError: if there is no memory for them.
+        """
+        watched = session.watches.watching.get(database, ())
+        new = [name for name in names if name not in watched]
+        before = self.total
+        try:
+            yield new
+            if new and not self._find_room(session, self.total - before):
+                self._report_refusal(session)
+                raise CommandError(_FULL, ErrorKind.TOO_LARGE)
+        except CommandError:
+            for name in new:
+                self.unsubscribe(session, database, name)
+            raise
+
+    def _find_room(self, session: Session, added: int) -> bool:
+        """Return whether the bytes that a session has added fit, perhaps after closing others."""
+        admitted = self.limit * ADMITTED_PERCENT // 100
+        if added <= 0 or self.total <= admitted:
+            return True
+        if self._seconds() >= self._refused_until:
+            self._refused.clear()
+            self._refused_until = self._seconds() + SEARCH_SECONDS
+        if user_of(session) in self._refused:
+            return False
+        sizes, total = self._open_sizes()
+        if total <= admitted:
+            return True
+        displaced = displaced_by(session, sizes, min(added, total - admitted), self.limit)
+        for other in displaced:
+            self._close(other, sizes[other])
+        if not displaced:
+            self._refused.add(user_of(session))
+        return bool(displaced)
+
+    def _report_refusal(self, session: Session) -> None:
+        self._counters.watches_refused += 1
+        if count := self._refusal_log.add(self._seconds()):
+            _logger.warn(
+                "watches refused as all together may take {limit} bytes (watch less, or add memory"
+                " or nodes): {count}, the last one from {peer}",
+                limit=self.limit,
+                count=count,
+                peer=session.identity.peer,
+            )
+
     def take_back(self) -> None:
         """Close sessions until the memory of all subscriptions is within its limit."""
         if self.total <= self.minimum or self.total <= self.limit:
             return
+        sizes, total = self._open_sizes()
+        if total > self.limit:
+            for session in victims(sizes, total, self.limit, holder_of):
+                self._close(session, sizes[session])
+
+    def _open_sizes(self) -> tuple[dict[Session, int], int]:
+        """Return the bytes of each session and their total, without the sessions that are closed or
+        revoked, because those are about to release their memory."""
         sizes = {session: _held_by(session) for session in self._holders}
-        # Sessions that are already closed or revoked are about to release their memory, so do not
-        # count it.
         closed = [
             sizes.pop(session)
             for session in self._holders
             if session.status.revoked or session.status.closed
         ]
-        if (total := self.total - sum(closed)) > self.limit:
-            for session in victims(sizes, total, self.limit, holder_of):
-                self._close(session, sizes[session])
+        return sizes, self.total - sum(closed)
 
     def end_watches_of(self, sorted_index: SortedIndex) -> None:
         """End the watches of the sessions that use an index which can no longer be read, before

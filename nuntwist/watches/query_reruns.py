@@ -215,7 +215,7 @@ class Reruns:
     def _store(self, result: QueryResult, run: QueryRun, session: Session) -> None:
         result.refused_address = session.identity.address if run.is_temporary else None
         self._dequeue(result)
-        result.follow(run.reads, self._subscriptions.groups)
+        self._subscriptions.follow(result, run.reads)
         if isinstance(run.outcome, Error):
             body = b'"error":' + error_object(run.outcome)
             result.is_unavailable = run.is_temporary or run.is_slow
@@ -243,7 +243,8 @@ class Reruns:
 
     def _encode(self, topic: ResultTopic) -> None:
         position = position_of(self._journal, topic.scope, self._journal.index)
-        topic.window.text = topic.result.encode(position)
+        topic.window.head = topic.result.head(position)
+        topic.window.body = topic.result.body
 
     # -- the queue ---------------------------------------------------------------------------
 
@@ -271,7 +272,7 @@ class Reruns:
         deadline = self._scheduler.seconds() + self._scheduler.turn_seconds
         while closed and self._scheduler.seconds() <= deadline:
             result = closed.pop()
-            result.follow({}, self._subscriptions.groups)
+            self._subscriptions.follow(result, {})
             self._dequeue(result)
             self._wake_waiters(result)
 

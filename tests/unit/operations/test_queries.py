@@ -353,7 +353,7 @@ def test_removing_a_pattern_needs_the_right_on_every_key_it_could_match(
     assert (page.call("get", key="a/b") == {}) == is_allowed
 
 
-def test_the_session_that_fills_the_memory_with_windows_is_closed() -> None:
+def test_the_session_that_fills_the_memory_with_windows_gives_way() -> None:
     node = MemoryNode(limits=Limits(watch_total=1 << 20))
     node.admin("create-db board tok")
     fill(node.page("board"), 1_000)
@@ -361,8 +361,10 @@ def test_the_session_that_fills_the_memory_with_windows_is_closed() -> None:
     assert all("window" in page.call("watch", query=TOP | {"limit": 1000}) for page in sharing)
     for limit in range(990, 1000):
         greedy.call("watch", query=TOP | {"limit": limit})
-    assert node.node.counters.watches_closed == 1
+    assert node.node.counters.watches_refused
+    assert not greedy.closed
     assert "window" in sharing[0].call("watch", query=TOP | {"limit": 999})
+    assert node.node.counters.watches_closed == 1
 
 
 def test_a_secondary_keeps_windows_and_forwards_the_removal_of_a_pattern() -> None:

@@ -42,9 +42,10 @@ def test_many_small_connections_of_one_address_do_not_block_other_watchers() -> 
     attackers = [visitor_at(site.node, "10.0.1.1", f"eve{n % 6}") for n in range(80)]
     for n, page in enumerate(attackers):
         page.call("watch", query={"pattern": "cards/*", "count": True, "from": f"{n:x<2000}"})
-    assert any(page.closed for page in attackers)
+    assert site.node.node.counters.watches_refused
     for page in (site.admin, site.back_end, visitor_at(site.node, "10.0.2.1", "ann")):
         assert "window" in call(page, "watch", query={"pattern": "cards/*", "from": "x" * 3_000})
+    assert any(page.closed for page in attackers)
     assert not any(page.closed for page in crowd)
 
 

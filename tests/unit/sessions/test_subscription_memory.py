@@ -1,4 +1,4 @@
-"""Watches share one memory limit. At the limit, the connections that watch most are closed."""
+"""Watches share one memory limit. At the limit, new ones are refused or the largest give way."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.logger import LogEvent, formatEvent, globalLogPublisher
+from twisted.logger import LogEvent, capturedLogs, formatEvent, globalLogPublisher
 
 from nuntwist.base.limits import Limits
 from nuntwist.sessions.subscriptions import EACH
@@ -69,15 +69,15 @@ def test_the_connection_that_watches_most_is_closed_at_the_limit(log_lines: list
     assert original.received() == "changed a 1\nchanged-version a 0 1\n"
 
 
-def test_a_connection_closed_for_its_watches_adds_no_more_of_them(log_lines: list[str]) -> None:
+def test_a_connection_that_fills_the_memory_is_refused_further_watches() -> None:
     node = node_with()
     client = using(node)
-    # The commands arrive in one chunk, so many are still queued when the connection is closed.
-    watch(client, "k", 3 * LIMIT)
-    assert client.closed
-    assert len(log_lines) == 1
-    assert node.node.pipeline.subscriptions.total == 0
-    assert not node.node.catalogue.by_name[b"d"].watchers
+    with capturedLogs() as events:
+        responses = watch(client, "k", 3 * LIMIT)
+    assert responses.count("memory for watches is full") == node.node.counters.watches_refused > 0
+    assert sum("watches refused" in formatEvent(event) for event in events) == 1
+    assert not client.closed
+    assert node.node.pipeline.subscriptions.total == responses.count(OK) * (EACH + LONG) < LIMIT
 
 
 def test_many_small_connections_make_room_for_a_new_one() -> None:

@@ -327,7 +327,7 @@ def test_a_query_cannot_pin_more_indexes_than_an_address_may_have() -> None:
 def test_a_result_counts_as_memory_of_watches() -> None:
     site = QuerySite(lambda context: "x" * context.get("size", 1), watch_total=100_000)
     site.watcher()
-    site.set({"size": 90_000})
+    site.set({"size": 100_000})
     assert site.node.node.counters.watches_closed == 1
     assert site.node.node.pipeline.subscriptions.total == 0
 
