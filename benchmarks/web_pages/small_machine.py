@@ -130,6 +130,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     if earlier is None:
         for machine in MACHINES:
             yield _peak(bench, machine)
+            yield _peak(bench, machine, floods_first=True)
 
 
 def run_larger(bench: Bench) -> Iterator[Row]:
@@ -194,18 +195,22 @@ def _outage(server: _Server, tree: Path) -> float:
     return float(statistics.median(json.loads(output)))
 
 
-def _peak(bench: Bench, machine: Machine) -> Row:
+def _peak(bench: Bench, machine: Machine, floods_first: bool = False) -> Row:
     title = (
         f"Peak on {machine.mebibytes:,} MiB: {machine.keys:,} keys, three indexes,"
         f" {machine.clients:,} clients and floods"
     )
+    name = f"small-peak-{machine.mebibytes}"
+    if floods_first:
+        name += "-floods-first"
+        title = f"Peak on {machine.mebibytes:,} MiB: the same, with floods before the data too"
     bench.say(title)
     samples = []
     with (
         _serving(bench, bench.tree, NUN_TOTAL_MEMORY=f"{machine.mebibytes}MiB") as server,
         ThreadPoolExecutor(1) as thread,
     ):
-        load = thread.submit(_load, server, machine)
+        load = thread.submit(_load, server, machine, floods_first)
         while not load.done():
             sockets = server.socket_memory()
             samples.append((server.anonymous_memory() + sockets, sockets))
@@ -214,11 +219,14 @@ def _peak(bench: Bench, machine: Machine) -> Row:
         load.result()
     peak, sockets = max(samples)
     side = Side([peak / MIB], notes={"sockets": sockets / MIB})
-    return Row(f"small-peak-{machine.mebibytes}", title, "MiB", side)
+    return Row(name, title, "MiB", side)
 
 
-def _load(server: _Server, machine: Machine) -> None:
-    """Fill every pool at once, and check that the honest clients are still served."""
+def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
+    """Fill every pool at once, and check that the honest clients are still served.
+
+    :param floods_first: whether attackers first borrow the room that the data will need.
+    """
     with contextlib.ExitStack() as stack:
         idle: list[Caller] = []
 
@@ -226,6 +234,12 @@ def _load(server: _Server, machine: Machine) -> None:
             return stack.enter_context(Caller(server.http_address, "app", source, **login))
 
         admin = connect(HONEST, user=USER, token=PASSWORD)
+        admin.result("set", key="large", value="x" * 60_000)
+        if floods_first:
+            with attacks.reading([admin]):
+                borrowers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 8)
+                stack.enter_context(attacks.reading(borrowers))
+                _flood(connect, max(60, machine.mebibytes // 4))
         _put_cards(admin, machine.keys)
         for field in "abc":
             admin.result("watch", query={"pattern": "cards/*", "order_by": field, "limit": 20})
@@ -246,12 +260,14 @@ def _load(server: _Server, machine: Machine) -> None:
                     with contextlib.suppress(OSError):
                         connect(HOSTILE, token=f"wrong-{number}")
                 server.responds()
+                connect(HONEST).result(
+                    "watch", query={"pattern": "cards/*", "order_by": "b", "limit": 20}
+                )
         for client in idle[:: len(idle) // 100]:
             client.result("get", key="cards/0000000")
 
 
 def _put_cards(admin: Caller, count: int) -> None:
-    admin.result("set", key="large", value="x" * 60_000)
     for first in range(0, count, 500):
         operations = []
         for number in range(first, first + 500):
