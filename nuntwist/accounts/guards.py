@@ -71,7 +71,7 @@ DELETIONS = RateLimit(
     advice="A client has deleted too many users. If this repeats, block it in the proxy.",
 )
 REQUESTS = RateLimit(
-    {10: 300},
+    {20: 600},
     refusal="Too many requests have come from your network. Try again in a few seconds.",
     advice="A client sends too many requests. If this repeats, block it in the firewall.",
 )

@@ -32,7 +32,7 @@ RESERVED: Final = (
 )
 """The first segments of the paths that the node itself serves."""
 DEFAULT_TIMEOUT: Final = 30.0
-DEFAULT_RATE: Final = "600/minute"
+DEFAULT_RATE: Final = "3000/minute"
 DEFAULT_MAX_BYTES: Final = 1 << 20
 HIGHEST_MAX_BYTES: Final = 8 << 20
 _STATUSES: Final = {"forbidden": 403, "not_found": 404, "conflict": 409, "rate_limited": 429}
@@ -49,7 +49,7 @@ class RouteOptions(TypedDict, total=False):
         ``HEAD``.
     :ivar timeout: the seconds after which the client gets 504; 30 by default.
     :ivar max_bytes: the size limit of a request's body, up to 8 MiB; 1 MiB by default.
-    :ivar rate: the rate limit for the requests of one IP address; ``600/minute`` by default.
+    :ivar rate: the rate limit for the requests of one IP address; ``3000/minute`` by default.
     """
 
     methods: Sequence[str]

@@ -39,7 +39,8 @@ from nuntwist.operations.writes.validators import PluginCalls
 
 MAX_WAITING: Final = 2_000
 """The maximum number of requests that may wait for a thread, in one process."""
-MAX_WAITING_OF_ADDRESS: Final = 100
+MAX_WAITING_OF_ADDRESS: Final = 500
+"""Enough for an office whose pages all request a route at the same moment."""
 WAIT_SECONDS: Final = 10.0
 """How long a request may wait for a thread."""
 GRACE_SECONDS: Final = 2.0

@@ -31,7 +31,8 @@ MAX_CONNECTIONS: Final = 48
 """The connections to the accounts server: more than its threads, but few of the node's files."""
 MAX_PENDING: Final = 1000
 """How many requests may use or wait for those connections."""
-MAX_PENDING_PER_ADDRESS: Final = 100
+MAX_PENDING_PER_ADDRESS: Final = 300
+"""Enough for an office whose pages all ask for a token at the same moment."""
 TIMEOUT_SECONDS: Final = 60
 _REQUEST_HEADERS: Final = (
     b"accept",
@@ -61,6 +62,9 @@ class AccountsProxy:
         self._clock = clock
         self._connections = DeferredSemaphore(MAX_CONNECTIONS)
         self._pending: Counter[str] = Counter()
+        # A request first waits behind those of its own address, so that the backlog of one address
+        # never stands in the common queue.
+        self._turns: dict[str, DeferredSemaphore] = {}
 
     def render(self, request: HttpRequest, peer: str) -> int:
         """Forward a request from the client address ``peer``, and send the response later."""
@@ -77,7 +81,9 @@ class AccountsProxy:
         policy = request.channel.site.policy
         # A request stays pending when its client leaves, because the server still works on it.
         closed = request.notifyFinish().addErrback(lambda _: None)
-        exchange = self._connections.run(self._exchange, _encode_request(request, peer))
+        message = _encode_request(request, peer)
+        turns = self._turns.setdefault(address, DeferredSemaphore(MAX_CONNECTIONS))
+        exchange = turns.run(lambda: self._connections.run(self._exchange, message))
         self._pending[address] += 1
         try:
             data = await exchange.addTimeout(TIMEOUT_SECONDS, self._clock)
@@ -93,6 +99,7 @@ class AccountsProxy:
             self._pending[address] -= 1
             if not self._pending[address]:
                 del self._pending[address]
+                del self._turns[address]
 
     async def _exchange(self, message: bytes) -> bytes:
         reader = _ResponseReader()

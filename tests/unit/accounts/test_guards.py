@@ -202,16 +202,16 @@ def test_a_flood_of_one_client_does_not_reach_django(server: Server) -> None:
     def body(ip_address: str, path: str) -> bytes:
         return b"".join(limited({"REMOTE_ADDR": ip_address, "PATH_INFO": path}, start_response))
 
-    for number in range(400):
+    for number in range(700):
         body(f"2001:db8::{number}", f"/accounts/{number}")
-    assert django.call_count == 300
+    assert django.call_count == 600
     status, headers = start_response.call_args.args
     assert status.startswith("429")
-    assert ("Retry-After", "10") in headers
+    assert ("Retry-After", "20") in headers
     assert body("10.0.0.1", LOGIN) == b"served"
 
-    tokens = [body("2001:db8::1", "/accounts/token") for _ in range(301)]
-    assert tokens.count(b"served") == 300
+    tokens = [body("2001:db8::1", "/accounts/token") for _ in range(601)]
+    assert tokens.count(b"served") == 600
     assert "Too many requests" in json.loads(tokens[-1])["error"]
     server.advance(minutes=1)
     assert body("2001:db8::1", "/accounts/token") == b"served"

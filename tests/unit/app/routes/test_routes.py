@@ -243,6 +243,18 @@ def test_a_flood_from_one_address_leaves_threads_for_others_and_for_jobs(
     assert ask(node, "get", key="done")["value"] == 16
 
 
+def test_an_office_may_open_a_page_that_requests_a_route_several_times(
+    gate: threading.Event,
+) -> None:
+    node = start(blocking_app(gate))
+    for _ in range(2):
+        gate.clear()
+        requests = [Client(node, "GET /slow") for _ in range(400)]
+        gate.set()
+        node.run_threads()
+        assert {request.status for request in requests} == {200}
+
+
 def test_a_request_whose_client_has_left_runs_only_if_it_has_started(gate: threading.Event) -> None:
     node = start(blocking_app(gate))
     for request in [Client(node, "GET /slow") for _ in range(12)]:

@@ -95,6 +95,17 @@ def test_an_invalid_response_becomes_502(site: Site, response: bytes) -> None:
     assert site.node.node.counters.accounts_failed == 1
 
 
+def test_an_office_gets_its_tokens_at_once_and_does_not_delay_another_address(site: Site) -> None:
+    site.node.policy.trusted = TrustedProxies([SENDER])
+    office = [site.post("X-Forwarded-For: 10.0.0.1") for _ in range(200)]
+    other = site.post("X-Forwarded-For: 10.0.0.2")
+    site.respond(OK)
+    assert b"x-forwarded-for: 10.0.0.2" in site.upstream[-1].taken()
+    while site.upstream:
+        site.respond(OK)
+    assert all(b" 200 " in client.taken() for client in [*office, other])
+
+
 def test_requests_count_until_they_time_out_even_if_their_clients_leave(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,6 +113,7 @@ def test_requests_count_until_they_time_out_even_if_their_clients_leave(
     site.node.policy.trusted = TrustedProxies([SENDER])
     for _ in range(proxy.MAX_PENDING_PER_ADDRESS):
         site.post().close()
+        site.node.clock.advance(0.001)
     assert b" 429 " in site.post().taken()
     waiting = site.post("X-Forwarded-For: 10.0.0.1")
     assert b" 503 " in site.post("X-Forwarded-For: 10.0.0.2").taken()
