@@ -19,6 +19,8 @@ websocket_frames   reads small frames in bulk, and inflates compressed messages
 http               REST, classic commands in a POST, files for browsers, monitoring
 listeners          opens the ports of a node
 connection_limits  limits on the number, buffer memory and time of all connections
+buffer_memory      counts the input and output that connections hold
+large_requests     makes a large request wait until there is memory for it
 connection_slots   which connection is refused or closed when there are too many
 timeouts           one timer for many connections; lingering close; TCP keep-alive
 tls                reloading and expiry of certificates; explanations of failed handshakes

@@ -17,6 +17,7 @@ from zope.interface import implementer
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.fast_reactor import FastTransport
+from nuntwist.net.large_requests import NO_ROOM
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import ClassicEncoding
@@ -92,6 +93,7 @@ class ClientConnection:
     """
 
     transport: Any
+    factory: Any
     session: Session | None = None
     _policy: ConnectionPolicy
     _receive: Callable[[Session, Chunk], object]
@@ -187,6 +189,25 @@ class ClientConnection:
             or bool(session.input.backlog)
             or session.input.queued
         )
+
+    # -- large requests ------------------------------------------------------------------------
+
+    def wait_for_memory(self, is_waiting: bool) -> None:
+        """Pause or resume reading in the middle of a large request."""
+        session = self.session
+        if session is None or session.status.closed:
+            return
+        if is_waiting:
+            session.input.block(Reason.MEMORY)
+        else:
+            session.input.unblock(Reason.MEMORY)
+            self.factory.pipeline.scheduler.enqueue(session)
+
+    def refuse_request(self) -> None:
+        """Close the connection, because a request cannot be skipped before it has been parsed."""
+        assert self.session is not None
+        self.session.status.set_reason(NO_ROOM)
+        self.end()
 
     # -- the connection interface that the session calls ---------------------------------------
 

@@ -19,18 +19,20 @@ from typing import Any, Final
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import OTHER_REASONS, LogThrottle
 from nuntwist.base.metrics import Counters
+from nuntwist.net.buffer_memory import BufferMemory, OutputMemory
 from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.http.heads import MAX_HEAD
+from nuntwist.net.large_requests import LargeRequests
 from nuntwist.net.origins import names_this_machine
 from nuntwist.net.proxy import FORWARDING, TrustedProxies, headers_in
 from nuntwist.net.timeouts import (
     CLOSING_SECONDS,
+    PAUSED_DOWNLOAD_SECONDS,
     PONG_SECONDS,
     Closing,
     ConnectionTimeout,
@@ -39,10 +41,7 @@ from nuntwist.net.timeouts import (
     is_quiet,
 )
 from nuntwist.net.tls import failed_tls
-from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
 
-COUNTED_BYTES: Final = 16 << 10
-""":class:`BufferMemory` does not count buffers of up to this many bytes."""
 EVENTS: Final = {
     "refused_connections": (
         "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
@@ -70,11 +69,17 @@ EVENTS: Final = {
         "POST requests cut short as they sent many commands without a login (check the client's"
         " token, or block the address)"
     ),
+    "requests_refused": (
+        "large requests or responses refused as the memory for clients is full (block the address,"
+        " or add memory)"
+    ),
     "unfinished_closed": (
-        "connections closed as unfinished commands had over {input_total:,} bytes in total"
+        "connections closed as unfinished commands had filled their memory (block the address, or"
+        " add memory)"
     ),
     "unread_closed": (
-        "connections closed as unread responses had over {input_total:,} bytes in total"
+        "connections closed as unread responses had filled their memory (block the address, or add"
+        " memory)"
     ),
     "late_handshakes": "connections closed as their handshake took over {handshake:g} s",
     "late_commands": "connections closed as a command was incomplete after {command:g} s",
@@ -89,68 +94,6 @@ EVENTS: Final = {
 """The message that is logged for each event, by the name of the event's counter."""
 
 _logger = Logger()
-
-
-class BufferMemory:
-    """Limits the total size of one kind of buffer across all connections: either input that has not
-    run yet, or output that clients have not read yet.
-
-    The size of a single command is limited, but thousands of connections could each withhold the
-    end of a long one. When the total exceeds the limit, :mod:`nuntwist.sessions.eviction` selects
-    connections to close. Small buffers are not counted.
-
-    :param minimum: the bytes that are guaranteed for these buffers; ``pool`` may lend more.
-    :param closed: called with a description of each connection that was closed.
-    """
-
-    def __init__(
-        self, minimum: int, closed: Callable[[str], object], pool: ClientMemory | None = None
-    ) -> None:
-        self.minimum = minimum
-        self._closed = closed
-        self._sizes: dict[Any, int] = {}
-        self.total = 0
-        self._pool = pool or ClientMemory()
-        self._pool.add(self)
-
-    @property
-    def limit(self) -> int:
-        """The bytes that these buffers may hold now."""
-        return self._pool.limit_of(self)
-
-    def set_size(self, connection: Any, size: int) -> None:
-        """Record the buffer size of a connection; pass 0 when it has closed."""
-        self.total -= self._sizes.pop(connection, 0)
-        if size > COUNTED_BYTES:
-            self._sizes[connection] = size
-            self.total += size
-            self.take_back()
-
-    def take_back(self) -> None:
-        """Close connections until the buffers are within their limit."""
-        if self.total <= self.limit:
-            return
-        sizes = self._sizes.copy()
-        for connection in victims(sizes, self.total, self.limit, _holder):
-            self.set_size(connection, 0)
-            self._closed(f"{_peer_of(connection)}, which held {sizes[connection]} bytes")
-            connection.abort("the buffers of all connections take too much memory")
-
-
-def _peer_of(connection: Any) -> str:
-    """Return the client's address. Prefer the session's, as the transport's may be a proxy's."""
-    session = getattr(connection, "session", None)
-    if session is not None:
-        return str(session.identity.peer)
-    return getattr(connection, "client_address", "") or peer_name(connection.transport)
-
-
-def _holder(connection: Any) -> Holder:
-    """Return the client to which a connection's buffers are attributed when choosing connections to
-    close for lack of memory. A connection without a session, such as an incomplete HTTP request, is
-    attributed to an unprivileged client at its address."""
-    session = getattr(connection, "session", None)
-    return holder_of(session) if session else Holder(VISITOR, address_of(_peer_of(connection)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -219,14 +162,16 @@ class ConnectionPolicy:
         self.input_memory = BufferMemory(
             settings.input_total, partial(self.report, "unfinished_closed"), pool
         )
-        self.output_memory = BufferMemory(
-            settings.input_total, partial(self.report, "unread_closed"), pool
+        self.output_memory = OutputMemory(
+            settings.input_total, partial(self.report, "unread_closed"), pool, clock
         )
         self._has_warned_of_proxy = False
         self.handshakes = ConnectionTimeout(settings.handshake, clock, self._late_handshake)
         self.commands = ConnectionTimeout(
             settings.command, clock, partial(self._late, "late_commands")
         )
+        self.downloads = ConnectionTimeout(PAUSED_DOWNLOAD_SECONDS, clock, self.end_download)
+        self.large_requests = LargeRequests(self.input_memory, self.commands, clock, self.report)
         self.pings = ConnectionTimeout(settings.ping, clock, lambda websocket: websocket.ping())
         self.pongs = ConnectionTimeout(
             PONG_SECONDS, clock, lambda websocket: websocket.pong_is_due()
@@ -305,6 +250,8 @@ class ConnectionPolicy:
         :param waiting: bytes of earlier commands that have not run yet.
         :return: whether a command is incomplete.
         """
+        if is_new or not size:
+            self.large_requests.forget(connection)
         if not size:
             self.commands.cancel(connection)
         elif is_new or connection not in self.commands:
@@ -333,6 +280,7 @@ class ConnectionPolicy:
         :param port: the kind of the port: TCP, WebSocket or HTTP.
         """
         self.forget(connection)
+        self.downloads.cancel(connection)
         self.output_memory.set_size(connection, 0)
         self.closing.gone(connection.transport)
         failed = failed_tls(connection.transport, reason)
@@ -345,12 +293,22 @@ class ConnectionPolicy:
         """Cancel the timeouts of a connection from which no more input is expected."""
         for timeout in (self.handshakes, self.commands, self.pings, self.pongs):
             timeout.cancel(connection)
+        self.large_requests.forget(connection)
         self.input_memory.set_size(connection, 0)
 
     def stop(self) -> None:
         """The node has stopped: cancel all timeouts."""
         for timeout in (self.handshakes, self.commands, self.pings, self.pongs, self.closing):
             timeout.stop()
+        self.downloads.stop()
+        self.large_requests.stop()
+
+    def end_download(self, connection: Any) -> bool:
+        """Close the connection of a paused download, and return True. Nothing is logged, because
+        this is how a paused video ends: its player requests the rest later."""
+        self._counters.paused_downloads_closed += 1
+        connection.abort("the client does not read")
+        return True
 
     def _late_handshake(self, connection: Any) -> None:
         if has_unread_input(connection.transport):

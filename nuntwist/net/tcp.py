@@ -120,6 +120,9 @@ class TcpProtocol(ClientConnection, Protocol):
             # An oversized line is discarded as it arrives and uses no memory, but the command
             # timeout must still apply to it.
             self._track_input(framer.pending or framer.begun, chunk is not None)
+            self._policy.large_requests.track(
+                self, framer.pending, announced=framer.pending, limit=self._pipeline.limits.line
+            )
 
     def _check_first_bytes(self, data: bytes) -> bytes:
         """Detect the protocol from the first bytes. Return the input to parse as commands, or b""

@@ -6,14 +6,15 @@ timeout    starts                                     when it expires
 handshake  when the connection is accepted            the connection is closed
 command    at the first byte of a command; restarts   the client gets an error, and the
            when paused reading resumes                connection is closed
+download   when the socket of a download is full      the connection is closed
 ping       when a WebSocket opens, and at each ping   the next ping is sent; the connection is
                                                       closed if it was silent since the last one
 closing    when the node closes the connection        it is aborted if the client reads nothing
 ========== ========================================== ==========================================
 
 Each kind is one :class:`ConnectionTimeout`, which uses a single timer for all connections, and none
-when no connection is waiting. Receiving part of a handshake or a command does not extend the
-timeout, so a client that sends one byte per second is closed too.
+when no connection is waiting. Receiving a few bytes does not extend a timeout, so a client that
+sends one byte per second is closed too.
 
 TCP keep-alive detects clients that vanish without closing (:func:`set_socket_options`).
 """
@@ -41,6 +42,8 @@ PING_SECONDS: Final = 25.0
 """The time between two pings to a WebSocket. Proxies close connections that are idle for 60 s."""
 PONG_SECONDS: Final = 10.0
 """The time in which a client of the JSON dialect has to respond to a ping."""
+PAUSED_DOWNLOAD_SECONDS: Final = 600.0
+"""How long a client may read nothing of a file. A proxy's buffers can hide minutes of reading."""
 LINGER_SECONDS: Final = 1.0
 """How long the node keeps reading from a connection after half-closing it."""
 CLOSING_SECONDS: Final = 15.0

@@ -249,6 +249,13 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             return
         self._track_input(len(self._pending) + self._buffered(), self._has_ended)
         self._has_ended = False
+        if self.inside_message:
+            received = self._buffered()
+            announced = received + self._missing()
+            current: Any = self.current_frame
+            is_known = self._inflater is None and current is not None and current.fin
+            limit = announced if is_known else self.maxMessagePayloadSize
+            self._policy.large_requests.track(self, received, announced, limit)
 
     def _take(self, data: bytes) -> None:
         pipeline = self.factory.pipeline

@@ -2,7 +2,7 @@
 
 A connection is not read in these cases:
 
-- It is blocked for ``TRANSPORT_FULL``, ``HELD_OUTPUT`` or ``RATE``.
+- It is blocked for ``TRANSPORT_FULL``, ``HELD_OUTPUT``, ``RATE`` or ``MEMORY``.
 - Requests wait in its backlog, because it is blocked or other sessions go first. The other reasons
   pause reading only in this way, so a client that does not pipeline costs no system calls for it.
 - The node is closing it, because it was revoked or the node stops.
@@ -50,11 +50,13 @@ class Reason(IntEnum):
     that were already read still run."""
     RATE = 64
     """The client is over its command rate. Requests that were read already still run."""
+    MEMORY = 128
+    """The node has no room yet for the rest of a large request. Earlier requests still run."""
 
 
 _WAITS_FOR_NODE: Final = Reason.CALL | Reason.FORWARDING | Reason.OWN_CHANGES | Reason.NEW_SESSION
 _STOPS_RUNNING: Final = _WAITS_FOR_NODE | Reason.TRANSPORT_FULL
-_STOPS_READING: Final = Reason.TRANSPORT_FULL | Reason.HELD_OUTPUT | Reason.RATE
+_STOPS_READING: Final = Reason.TRANSPORT_FULL | Reason.HELD_OUTPUT | Reason.RATE | Reason.MEMORY
 
 
 class InputTransport(Protocol):

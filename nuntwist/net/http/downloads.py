@@ -2,6 +2,9 @@
 
 Anonymous clients reach this code, so it does not use ``twisted.web.static``, which loops or fails
 on some ``Range`` headers.
+
+A download writes small pieces, and stops as soon as the socket is full. So a client that reads
+slowly, or has paused a video, holds at most one piece in the node.
 """
 
 from __future__ import annotations
@@ -9,13 +12,19 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from twisted.internet.abstract import FileDescriptor
 from twisted.internet.interfaces import IPushProducer
 from twisted.web.server import Request
 from zope.interface import implementer
 
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import respond, tags_in
+from nuntwist.net.timeouts import below_tls
 
+WRITE_BYTES: Final = 15 << 10
+"""The size of one write. A full send buffer then stays below ``COUNTED_BYTES``, also with TLS."""
+SEND_BUFFER_BYTES: Final = 512
+"""The size of Twisted's send buffer above which a download pauses."""
 _ONE_RANGE: Final = re.compile(rb"bytes=([0-9]{0,18})-([0-9]{0,18})")
 
 
@@ -78,25 +87,42 @@ def begin_download(request: Request, tag: bytes, size: int, content_type: str) -
 
 @implementer(IPushProducer)
 class Download:
-    """The producer of a response's body, which disconnects a client that stops reading."""
+    """The producer of a response's body.
+
+    :ivar is_paused: whether the client has yet to read earlier output.
+    """
 
     def __init__(self, request: Request) -> None:
         self._request = request
         channel: Any = request.channel
         self._channel = channel
         self.policy: ConnectionPolicy = channel.site.policy
+        self.is_paused = False
+        below_tls(channel.transport).bufferSize = SEND_BUFFER_BYTES
         request.registerProducer(self, True)
 
+    def write(self, data: bytes, start: int = 0) -> int:
+        """Write from the offset ``start`` until the socket is full, and return the next offset."""
+        while start < len(data) and not self.is_paused:
+            piece = data[start : start + WRITE_BYTES]
+            start += len(piece)
+            self._request.write(piece)
+        return start
+
     def pauseProducing(self) -> None:
-        """Pause until the client has read the output; the command timeout limits the wait."""
-        self.policy.commands.start(self._channel)
+        """Pause until the client has read the output."""
+        self.is_paused = True
+        self._channel.pause_download()
 
     def resumeProducing(self) -> None:
         """Resume, because the client has read the output."""
-        self.policy.commands.cancel(self._channel)
+        self.is_paused = False
+        self._channel.resume_download()
 
     def stopProducing(self) -> None:
         """Send nothing more."""
+        self._channel.resume_download()
+        below_tls(self._channel.transport).bufferSize = FileDescriptor.bufferSize
         # Break the reference cycle between the request and this object, so that both are freed.
         self._request.producer = None
         self._channel.unregisterProducer()

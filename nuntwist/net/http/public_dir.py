@@ -36,7 +36,7 @@ FALLBACK: Final = "200.html"
 NOT_FOUND: Final = "404.html"
 WELL_KNOWN: Final = ".well-known"
 PIECE: Final = 64 << 10
-"""The size of the chunks in which a file is read and sent, in bytes."""
+"""The size of the chunks in which a file is read, in bytes."""
 PIECES_A_TURN: Final = 8
 """The maximum number of chunks that all downloads together send in one reactor iteration, so that
 downloads do not delay other clients."""
@@ -332,24 +332,24 @@ class _Download(Download):
         self._file = file
         self._unsent = unsent
         self._queue = queue
-        self._is_paused = self._is_stopped = False
+        self._is_stopped = False
         super().__init__(request)
         request.notifyFinish().addErrback(lambda _: self.stopProducing())
 
     def send_piece(self) -> None:
         """Send the next chunk, then finish the response or queue this download again."""
         piece = self._unsent[:PIECE]
-        self._unsent = self._unsent[PIECE:]
         try:
             data = self._file.read(piece.start, len(piece))
         except OSError as error:
             self._fail(error)
             return
-        self._request.write(data)
+        written = self.write(data)
+        self._unsent = self._unsent[written:]
         if not self._unsent:
-            self._request.unregisterProducer()
+            self.stopProducing()
             self._request.finish()
-        elif not (self._is_paused or self._is_stopped):
+        elif not (self.is_paused or self._is_stopped):
             self._queue.add(self)
 
     def _fail(self, error: OSError) -> None:
@@ -367,12 +367,10 @@ class _Download(Download):
 
     def pauseProducing(self) -> None:
         super().pauseProducing()
-        self._is_paused = True
         self._queue.discard(self)
 
     def resumeProducing(self) -> None:
         super().resumeProducing()
-        self._is_paused = False
         self._queue.add(self)
 
     def stopProducing(self) -> None:

@@ -5,7 +5,8 @@ later request, must arrive within the command timeout. A request that is too slo
 whose body exceeds the limit gets 413; neither is run.
 
 Twisted's parser receives the input in pieces, one request at a time. While the scheduler prefers
-other work, or the client does not read its responses, the connection is not read.
+other work, a large body waits for memory, or the client does not read its responses, the connection
+is not read.
 
 All input that a connection holds counts towards the node's memory limit: the head and the body of
 its request, and the bytes behind them. A request that has to wait keeps only the headers that its
@@ -18,7 +19,7 @@ import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from io import BytesIO
 from typing import Any, Final, NamedTuple
 
@@ -36,7 +37,8 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import IdleState, slot_of
 from nuntwist.net.http import heads
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
-from nuntwist.net.http.responses import SERVER, plain_response
+from nuntwist.net.http.responses import SERVER, cors_headers, plain_response
+from nuntwist.net.large_requests import LARGE_BYTES, NO_ROOM
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
@@ -53,6 +55,7 @@ PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
+NO_MEMORY: Final = (b"503 Service Unavailable", NO_ROOM + b"\n")
 RESPONSE_DEPENDS_ON: Final = (
     b"accept",
     b"accept-encoding",
@@ -104,11 +107,12 @@ class HttpRequest(Request):
     :ivar target: the path and the query, as they were sent.
     :ivar head_size: the estimated memory of the request line and headers, including copies.
     :ivar body_size: the estimated memory of the body.
+    :ivar body_limit: the maximum size of the body, in bytes.
     """
 
     channel: Any
     target = b""
-    head_size = body_size = _body_limit = 0
+    head_size = body_size = body_limit = 0
 
     def parseCookies(self) -> None:
         """Parse no cookies: the node uses none, and one header can hold thousands."""
@@ -121,7 +125,7 @@ class HttpRequest(Request):
         """
         self.content = BytesIO()
         self.target = self.channel.target
-        self._body_limit = self.channel.site.body_limit_of(self.channel.method, self.target)
+        self.body_limit = self.channel.site.body_limit_of(self.channel.method, self.target)
         self._check_size(length or 0)
 
     def handleContentChunk(self, data: bytes) -> None:
@@ -180,13 +184,29 @@ class HttpRequest(Request):
         if self.startedWriting or self.channel is None:
             super().write(data)
             return
+        # Only GET is refused, because the client of another method must learn what it has done.
+        if len(data) > LARGE_BYTES and self.method == b"GET":
+            data = self._admit_response(data)
         # Hide Twisted's name and version, also in the responses that Twisted generates.
         self.setHeader(b"server", SERVER)
         super().write(data)
         self.channel.write(b"")
 
+    def _admit_response(self, body: bytes) -> bytes:
+        """Return a whole body if there is room for it. Otherwise change the response to 503."""
+        policy: ConnectionPolicy = self.channel.site.policy
+        is_whole = self.responseHeaders.hasHeader(b"content-length")
+        if not is_whole or policy.output_memory.admits(self.channel, len(body)):
+            return body
+        policy.report("requests_refused", f"{self.channel.client_address}, for {len(body)} bytes")
+        self.setResponseCode(503)
+        self.responseHeaders = Headers({name: [value] for name, value in cors_headers(self)})
+        self.setHeader(b"retry-after", b"5")
+        self.setHeader(b"content-length", b"%d" % len(NO_ROOM))
+        return NO_ROOM
+
     def _check_size(self, size: int) -> bool:
-        limit = self._body_limit
+        limit = self.body_limit
         if size > limit:
             self.content = BytesIO()
             text = b"a body may have at most %d bytes\n" % limit
@@ -226,6 +246,8 @@ class HttpConnection(HTTPChannel):
     """Whether a request is being handled, so that parsing the next request must wait."""
     _is_output_full = False
     """Whether the transport has asked for a pause, because its send buffer is full."""
+    _lacks_memory = False
+    """Whether the rest of a large body has to wait for memory."""
     _input = b""
     """Input that has not been passed to Twisted's parser yet."""
     _head = b""
@@ -324,6 +346,28 @@ class HttpConnection(HTTPChannel):
         for request in self.requests:
             size += request.head_size + request.body_size
         self._policy.input_memory.set_size(self, size)
+        if self._transferDecoder is not None and not self.is_closing:
+            request = self.requests[-1]
+            received = request.body_size + len(self._input)
+            announced = self.length or received
+            limit = self.length or request.body_limit
+            self._policy.large_requests.track(self, received, announced, limit)
+
+    def wait_for_memory(self, is_waiting: bool) -> None:
+        """Pause or resume reading in the middle of a large body."""
+        self._lacks_memory = is_waiting
+        if is_waiting:
+            self.transport.pauseProducing()
+        else:
+            self.transport.resumeProducing()
+            self.callLater(0.0, self._resume)
+
+    def refuse_request(self) -> None:
+        """Reject a request for whose body there is no room."""
+        self.refuse(*NO_MEMORY)
+
+    def _must_wait(self) -> bool:
+        return self._is_responding or self._is_output_full or self._lacks_memory
 
     def _head_size(self) -> int:
         """Estimate the memory used by the request line and headers received so far. Their text
@@ -347,7 +391,7 @@ class HttpConnection(HTTPChannel):
         """Parse the input now if the scheduler allows it; otherwise stop reading until it does."""
         if self._is_queued or not self._input or self.is_closing:
             return
-        if self._is_responding or self._is_output_full:
+        if self._must_wait():
             self.transport.pauseProducing()
             return
         scheduler = self.site.pipeline.scheduler
@@ -365,7 +409,7 @@ class HttpConnection(HTTPChannel):
     def _feed(self) -> None:
         scheduler = self.site.pipeline.scheduler
         while self._input and not self.is_closing:
-            if self._is_responding or self._is_output_full:
+            if self._must_wait():
                 self.transport.pauseProducing()
                 return
             # The rest of a body of known length needs no parsing, so it is passed on whole.
@@ -380,7 +424,7 @@ class HttpConnection(HTTPChannel):
 
     def _feed_in_turn(self) -> None:
         self._is_queued = False
-        if self._input and not (self._is_responding or self._is_output_full):
+        if self._input and not self._must_wait():
             self.transport.resumeProducing()
             try:
                 self._feed()
@@ -390,7 +434,7 @@ class HttpConnection(HTTPChannel):
             self.count_input()
 
     def _resume(self) -> None:
-        is_waiting = self._is_responding or self._is_output_full or self._is_queued
+        is_waiting = self._must_wait() or self._is_queued
         if self._input and not is_waiting:
             self.transport.resumeProducing()
             self._parse()
@@ -409,6 +453,19 @@ class HttpConnection(HTTPChannel):
         self._is_output_full = False
         super().resumeProducing()
         self.callLater(0.0, self._resume)
+
+    def pause_download(self) -> None:
+        """Start the timeouts of a download whose client has yet to read. After the first one the
+        connection counts as idle, and after the second one it is closed."""
+        self._policy.commands.start(self)
+        self._policy.downloads.start(self)
+
+    def resume_download(self) -> None:
+        """Undo :meth:`pause_download`."""
+        self._policy.commands.cancel(self)
+        self._policy.downloads.cancel(self)
+        if self._slot is not None:
+            self._slot.set_idle(None)
 
     def writeHeaders(self, version: bytes, code: bytes, reason: bytes, headers: Any) -> None:
         """Hold back the status line and headers until the next ``write``, so that a short response
@@ -510,9 +567,14 @@ class HttpConnection(HTTPChannel):
             self.callLater(0.0, self._resume)
 
     def timed_out(self) -> str | None:
-        if self._is_queued:
-            # The input has arrived and is waiting for the scheduler, so allow more time.
+        if self._is_queued or self._lacks_memory:
+            # The client is waiting for the node, so allow more time.
             self._policy.commands.start(self)
+            return None
+        if self in self._policy.downloads:
+            if self._slot is not None:
+                close = partial(self._policy.end_download, self)
+                self._slot.set_idle(IdleState(self._policy.seconds(), True, close))
             return None
         if not self._has_begun:
             # Browsers open connections in advance, and never use some of them.
@@ -520,9 +582,6 @@ class HttpConnection(HTTPChannel):
                 return None
             # Abort without a response, because a TLS handshake may still be incomplete.
             self.abort("handshake")
-        elif self.requests and self.requests[0].startedWriting:
-            # A response has begun, so a 408 would be mistaken for part of its body.
-            self.abort("the client does not read")
         elif self.requests or self._buffer.strip(b"\r\n"):
             self.refuse(*TOO_SLOW)
         else:

@@ -63,6 +63,7 @@ PREFLIGHT: Final = (
     (b"access-control-allow-headers", b"content-type, if-match, if-none-match, if-range, range"),
     (b"access-control-max-age", b"7200"),
 )
+MIN_READ_BYTES: Final = 64 << 10
 _PATH: Final = re.compile(rb"/v1/files/([^/]+)/([0-9a-f]{32})(/[^/]*)?")
 _logger = Logger()
 
@@ -165,23 +166,32 @@ class FileRequest:
             return
         request.setHeader(b"content-disposition", disposition)
         download = _StoredDownload(request)
-        step = self._files.store.read_bytes
-        checksum = Checksum()
         try:
-            # HEAD reads zero bytes, so that it fails like GET if the object is missing.
-            for offset in unsent[::step] or [0]:
-                await download.drained
-                length = min(step, unsent.stop - offset)
-                data = await self._files.read(
-                    database, self._file_id, offset, length, self._address
-                )
-                # The last chunk of a damaged object is withheld, so that the download fails.
-                checksum = checksum.extended(data)
-                self._files.verify(self._file_id, record, checksum)
-                request.write(data)
+            await self._send(download, database, record, unsent)
         finally:
             download.stopProducing()
         request.finish()
+
+    async def _send(
+        self, download: _StoredDownload, database: StoredDatabase, record: FileRecord, unsent: range
+    ) -> None:
+        read = partial(self._files.read, database, self._file_id, address=self._address)
+        most = length = self._files.store.read_bytes
+        if not unsent:
+            # HEAD reads zero bytes, so that it fails like GET if the object is missing.
+            await read(0, 0)
+        while unsent:
+            await download.drained
+            download.chunk = await read(unsent.start, min(length, len(unsent)))
+            if length >= len(unsent):
+                # The last chunk of a damaged object is withheld, so that the download fails.
+                checksum = download.checksum.extended(download.chunk)
+                self._files.verify(self._file_id, record, checksum)
+            written = await download.write_chunk()
+            unsent = unsent[written:]
+            # After a chunk was dropped, read less, so that few bytes are read twice.
+            length = 2 * length if written == length else max(written, MIN_READ_BYTES)
+            length = min(length, most)
 
     def _find(
         self, signature: bytes, sign: Callable[[StoredDatabase, str], str]
@@ -257,14 +267,39 @@ def presentation(record: FileRecord) -> tuple[str, str]:
 
 
 class _StoredDownload(Download):
-    """Tells a coroutine when to read the next chunk.
+    """Sends the chunks that a coroutine reads from the file store.
 
+    :ivar chunk: the chunk to send. It is dropped if memory is short while the download is paused.
+    :ivar checksum: covers the bytes that were written.
     :ivar drained: fires when the client has read the output.
     """
 
     def __init__(self, request: HttpRequest) -> None:
+        self.chunk = b""
+        self.checksum = Checksum()
         self.drained: Deferred[None] = defer.succeed(None)
         super().__init__(request)
+
+    async def write_chunk(self) -> int:
+        """Write the chunk as the client reads, and return how many of its bytes were written."""
+        memory = self.policy.output_memory
+        written = 0
+        try:
+            while written < len(self.chunk):
+                if self.is_paused:
+                    memory.add_cache(self._drop_chunk, len(self.chunk))
+                    await self.drained
+                    memory.remove_cache(self._drop_chunk)
+                start = written
+                written = self.write(self.chunk, start)
+                self.checksum = self.checksum.extended(self.chunk[start:written])
+        finally:
+            memory.remove_cache(self._drop_chunk)
+            self._drop_chunk()
+        return written
+
+    def _drop_chunk(self) -> None:
+        self.chunk = b""
 
     def pauseProducing(self) -> None:
         super().pauseProducing()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -254,9 +255,37 @@ def test_a_slow_reader_holds_no_thread_and_is_disconnected(site: Site) -> None:
     client.protocol.resumeProducing()
     client.protocol.pauseProducing()
     calls.pop().callback(None)
-    site.node.clock.advance(61)
+    site.node.clock.advance(635)
     assert client.transport.aborted
     assert not calls
+    assert site.node.policy.output_memory.total == 0
+
+
+def test_paused_downloads_give_up_their_chunks_and_read_them_again(site: Site) -> None:
+    content = random.Random(1).randbytes(CHUNK_BYTES)
+    url = upload(site, content)
+    memory = site.node.policy.output_memory
+    memory.minimum = 2 * CHUNK_BYTES
+
+    def begin_slowly() -> Connection:
+        client = Connection(site.node, site.node.site)
+        write = client.transport.write
+        vars(client.transport)["write"] = lambda data: (
+            write(data),
+            client.protocol.pauseProducing(),
+        )
+        client.deliver(f"GET {url} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        return client
+
+    clients = [begin_slowly() for _ in range(20)]
+    for _ in range(100):
+        assert memory.total <= memory.minimum
+        for client in clients:
+            client.protocol.resumeProducing()
+            site.node.settle()
+    assert all(client.taken().partition(b"\r\n\r\n")[2] == content for client in clients)
+    assert memory.total == 0
+    assert 20 < site.node.node.counters.file_bytes_sent / CHUNK_BYTES < 60
 
 
 def test_waiting_requests_are_limited_and_leave_with_their_client(

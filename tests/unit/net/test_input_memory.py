@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 
-from nuntwist.net.connection_limits import COUNTED_BYTES, BufferMemory, PolicySettings
+from nuntwist.net.buffer_memory import COUNTED_BYTES, BufferMemory
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.protocol.framing import MAX_PARTS, LineFramer
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 

@@ -288,12 +288,12 @@ def test_a_large_range_is_sent_whole(get: Get, public: Path) -> None:
 def test_a_slow_client_gets_a_file_piece_by_piece(node: MemoryNode, public: Path) -> None:
     client = stalled_download(node, public, b"\r\nGET /docs/ HTTP/1.1\r\nHost: localhost\r\n")
     pieces = []
-    for _ in range(20):
+    for _ in range(100):
         pieces.append(read_on(client))
         node.clock.advance(40)
         if pieces[-1].endswith(b"docs/index.html"):
             break
-    assert max(map(len, pieces)) < 70_000
+    assert max(map(len, pieces)) < 16 << 10
     body = b"".join(pieces).partition(b"\r\n\r\n")[2]
     assert body.startswith(LARGE + b"HTTP/1.1 200 ")
     assert body.endswith(b"docs/index.html")
@@ -301,7 +301,9 @@ def test_a_slow_client_gets_a_file_piece_by_piece(node: MemoryNode, public: Path
 
 def test_a_client_that_stops_reading_is_closed(node: MemoryNode, public: Path) -> None:
     client = stalled_download(node, public)
-    node.clock.advance(65)
+    node.clock.advance(590)
+    assert not client.closed
+    node.clock.advance(45)
     assert client.closed
     assert LARGE.startswith(client.taken().partition(b"\r\n\r\n")[2])
 

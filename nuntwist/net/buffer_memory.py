@@ -1,0 +1,169 @@
+"""Counts the buffers of all connections: input that has not run, and output that was not read.
+
+Downloads and large requests adapt to the room that is left (:mod:`nuntwist.net.http.downloads`,
+:mod:`nuntwist.net.large_requests`). Only if the buffers exceed their limit anyway does
+:mod:`nuntwist.sessions.eviction` select connections to close.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from typing import Any, Final
+
+from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.addresses import peer_name
+from nuntwist.base.client_memory import ClientMemory
+from nuntwist.base.clock import IClock
+from nuntwist.net.timeouts import unsent_bytes
+from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
+
+COUNTED_BYTES: Final = 16 << 10
+""":class:`BufferMemory` does not count buffers of up to this many bytes."""
+STALL_SECONDS: Final = 8.0
+PROGRESS_BYTES: Final = 4 << 10
+"""A client is *stalled* if it transfers fewer bytes in ``STALL_SECONDS``."""
+
+
+class BufferMemory:
+    """Limits the total size of one kind of buffer across all connections.
+
+    :param minimum: the bytes that are guaranteed for these buffers; ``pool`` may lend more.
+    :param closed: called with a description of each connection that was closed.
+    """
+
+    def __init__(
+        self, minimum: int, closed: Callable[[str], object], pool: ClientMemory | None = None
+    ) -> None:
+        self.minimum = minimum
+        self._closed = closed
+        self._sizes: dict[Any, int] = {}
+        self.total = 0
+        self._pool = pool or ClientMemory()
+        self._pool.add(self)
+
+    @property
+    def limit(self) -> int:
+        """The bytes that these buffers may hold now."""
+        return self._pool.limit_of(self)
+
+    @property
+    def room(self) -> int:
+        """The bytes by which these buffers may grow now."""
+        return self.limit - self.total
+
+    def size_of(self, connection: Any) -> int:
+        """Return the bytes that are counted for a connection."""
+        return self._sizes.get(connection, 0)
+
+    def usage_by_address(self) -> Counter[str]:
+        """Return the bytes that are counted for each client address."""
+        usage = Counter[str]()
+        for connection, size in self._sizes.items():
+            usage[holder_of_connection(connection).address] += size
+        return usage
+
+    def set_size(self, connection: Any, size: int) -> None:
+        """Record the buffer size of a connection; pass 0 when it has closed."""
+        self.total -= self._sizes.pop(connection, 0)
+        if size > COUNTED_BYTES:
+            self._sizes[connection] = size
+            self.total += size
+            self.take_back()
+
+    def take_back(self) -> None:
+        """Close connections until the buffers are within their limit."""
+        if self.room < 0:
+            sizes = self._sizes.copy()
+            for connection in victims(sizes, self.total, self.limit, holder_of_connection):
+                self._close(connection)
+
+    def _close(self, connection: Any) -> None:
+        self._closed(f"{peer_of(connection)}, which held {self.size_of(connection)} bytes")
+        self.set_size(connection, 0)
+        connection.abort("the buffers of all connections take too much memory")
+
+
+class OutputMemory(BufferMemory):
+    """The full send buffers, and the *caches* of downloads: bytes that can be read again.
+
+    To make room, caches are dropped first, and then stalled clients are closed.
+    """
+
+    def __init__(
+        self,
+        minimum: int,
+        closed: Callable[[str], object],
+        pool: ClientMemory | None,
+        clock: IClock,
+    ) -> None:
+        super().__init__(minimum, closed, pool)
+        self._seconds = clock.seconds
+        self._caches = OrderedDict[Callable[[], None], int]()
+        self._progress: dict[Any, tuple[float, int]] = {}
+        """When each connection was last seen to read, and its unsent bytes at that time."""
+
+    def set_size(self, connection: Any, size: int) -> None:
+        if size > COUNTED_BYTES:
+            self._progress[connection] = self._seconds(), size
+        else:
+            self._progress.pop(connection, None)
+        super().set_size(connection, size)
+
+    def add_cache(self, drop: Callable[[], None], size: int) -> None:
+        """Count ``size`` bytes that a call of ``drop`` frees. That call may come at once."""
+        self._caches[drop] = size
+        self.total += size
+        self._drop_caches(0)
+
+    def remove_cache(self, drop: Callable[[], None]) -> None:
+        """Stop counting a cache, unless it was dropped already."""
+        self.total -= self._caches.pop(drop, 0)
+
+    def admits(self, connection: Any, size: int) -> bool:
+        """Whether a response of ``size`` bytes may be sent: it fits, or it would displace only an
+        address that is far above its share."""
+        self._make_room(size)
+        if size <= self.room or not self._sizes:
+            return True
+        rank, address, _ = holder_of_connection(connection)
+        usage = self.usage_by_address()
+        return rank > VISITOR or max(usage.values()) > 2 * (usage[address] + size)
+
+    def take_back(self) -> None:
+        self._make_room(0)
+        super().take_back()
+
+    def _drop_caches(self, needed: int) -> None:
+        # Caches never borrow from the pool, where they would displace output that is needed.
+        while self._caches and self.total + needed > self.minimum:
+            drop, size = self._caches.popitem(last=False)
+            self.total -= size
+            drop()
+
+    def _make_room(self, needed: int) -> None:
+        self._drop_caches(needed)
+        if needed <= self.room:
+            return
+        now = self._seconds()
+        for connection, (since, unsent_then) in tuple(self._progress.items()):
+            unsent = unsent_bytes(connection.transport)
+            if abs(unsent_then - unsent) >= PROGRESS_BYTES:
+                self._progress[connection] = now, unsent
+            elif now - since >= STALL_SECONDS and needed > self.room:
+                self._close(connection)
+
+
+def peer_of(connection: Any) -> str:
+    """Return the client's address. Prefer the session's, as the transport's may be a proxy's."""
+    session = getattr(connection, "session", None)
+    if session is not None:
+        return str(session.identity.peer)
+    return getattr(connection, "client_address", "") or peer_name(connection.transport)
+
+
+def holder_of_connection(connection: Any) -> Holder:
+    """Return the client to which a connection's buffers are attributed. A connection without a
+    session, such as an incomplete HTTP request, counts as a visitor at its address."""
+    session = getattr(connection, "session", None)
+    return holder_of(session) if session else Holder(VISITOR, address_of(peer_of(connection)))
