@@ -106,7 +106,7 @@ class LargeRequests:
             return
         # A request of unknown length must not wait until nearly all the memory is free.
         plausible = max(announced + LARGE_BYTES, self._memory.limit // 2)
-        missing = max(0, min(limit, plausible) - received)
+        missing = max(0, min(limit, plausible, self._memory.limit) - received)
         request = self._reading.get(connection) or self._waiting.get(connection)
         is_new = request is None
         if request is None:

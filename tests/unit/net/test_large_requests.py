@@ -120,10 +120,12 @@ def test_stalled_requests_are_ended_only_when_another_waits(node: MemoryNode, ki
 def test_an_address_far_above_its_share_makes_room_for_another(node: MemoryNode) -> None:
     hostile: list[Sender] = []
     for _ in range(4):
-        hostile.append(Sender(node, speed=1_200))
+        hostile.append(Sender(node, speed=0))
         run(node, hostile, STEP)
         hostile[-1].send(SIZE - 50_000)
-        run(node, hostile, 1.5)
+        run(node, hostile, 1.25)
+    for sender in hostile:
+        sender.speed = 1_600
     ordinary = Sender(node, speed=250_000, host="10.0.0.2")
     run(node, [*hostile, ordinary], FAIR_SHARE_SECONDS + 5)
     assert ordinary.is_served
