@@ -15,7 +15,10 @@ from urllib.parse import SplitResult, urlsplit
 
 from nuntwist.errors import NuntwistError
 
-THREADS = 32
+WORKING_THREADS = 32
+MAX_QUEUED = 40
+"""How many requests may queue for their turn at an external service. Each occupies a thread."""
+THREADS = WORKING_THREADS + MAX_QUEUED
 PENDING = "restored"
 """The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "[::1]")

@@ -20,7 +20,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonR
 from django.shortcuts import render
 
 from nuntwist.accounts import limits
-from nuntwist.accounts.config import THREADS
+from nuntwist.accounts.config import MAX_QUEUED, THREADS, WORKING_THREADS
 from nuntwist.accounts.guests import View
 from nuntwist.accounts.limits import DAY, HOUR, RateLimit, Slots
 
@@ -76,10 +76,12 @@ REQUESTS = RateLimit(
     advice="A client sends too many requests. If this repeats, block it in the firewall.",
 )
 
-# Requests that wait for one external service may occupy at most a quarter of the threads. With
-# three services, a quarter always remains for token requests.
+# One client, which may be a whole class, cannot fill the queue.
+QUEUE = Slots(for_each=MAX_QUEUED * 4 // 5, total=MAX_QUEUED)
+# Requests that wait for one external service may occupy at most a quarter of the working threads.
+# With three services, a quarter always remains for token requests.
 WAITING = {
-    service: Slots(for_each=THREADS // 8, total=THREADS // 4)
+    service: Slots(for_each=WORKING_THREADS // 8, total=WORKING_THREADS // 4, queue=QUEUE)
     for service in ("the mail server", "the provider", "the node")
 }
 _sessions_in_use = Slots(for_each=1, total=THREADS)
@@ -148,7 +150,7 @@ def _duration(seconds: float) -> str:
 
 
 def waits_for(service: str, *, only: str | None = None) -> Callable[[View], View]:
-    """Return a decorator that limits how many threads may wait for an external service.
+    """Return a decorator that makes requests take turns at an external service.
 
     :param service: a key of ``WAITING``.
     :param only: the only HTTP method for which the view calls the service; by default all methods.

@@ -21,6 +21,8 @@ MAX_KEYS = 50_000
 evicts the key that has been idle the longest."""
 _lock = threading.Lock()
 
+QUEUE_SECONDS = 40
+"""How long a request waits for a slot. Proxies give up on a response after a minute."""
 QUIET_SECONDS = 60
 """The time between two log records of the same kind."""
 
@@ -114,28 +116,58 @@ def give_back(keys: Mapping[RateLimit, str]) -> None:
 
 
 class Slots:
-    """Limits the number of concurrent requests, per key and in total. A request over the limit is
-    refused instead of queued."""
+    """Limits the number of concurrent requests, per key and in total.
 
-    def __init__(self, *, for_each: int, total: int) -> None:
+    :param queue: limits the requests that wait for a slot. They get one in the order of their
+        arrival, as far as the limit of their key allows. Without a queue, no request waits.
+    """
+
+    def __init__(self, *, for_each: int, total: int, queue: Slots | None = None) -> None:
         self._for_each = for_each
         self._total = total
+        self._queue = queue
         self._running: Counter[str] = Counter()
+        self._waiting: dict[threading.Event, str] = {}
 
     @contextmanager
     def hold(self, key: str) -> Iterator[bool]:
-        """Occupy a slot for the duration of a ``with`` block. Yield True, or False if no slot is
-        free."""
-        with _lock:
-            is_free = self._running[key] < self._for_each and self._running.total() < self._total
-            if is_free:
-                self._running[key] += 1
+        """Occupy a slot for the duration of a ``with`` block. Yield True, or False if the queue is
+        full or no slot becomes free within ``QUEUE_SECONDS``."""
+        has_slot = self._acquire(key)
         try:
-            yield is_free
+            yield has_slot
         finally:
-            if is_free:
-                with _lock:
-                    self._running -= Counter([key])
+            if has_slot:
+                self._release(key)
+
+    def _acquire(self, key: str) -> bool:
+        with _lock:
+            if self._take(key):
+                return True
+            if self._queue is None or not self._queue._take(key):
+                return False
+            turn = threading.Event()
+            self._waiting[turn] = key
+        turn.wait(QUEUE_SECONDS)
+        self._queue._release(key)
+        with _lock:
+            self._waiting.pop(turn, None)
+            return turn.is_set()
+
+    def _take(self, key: str) -> bool:
+        is_free = self._running[key] < self._for_each and self._running.total() < self._total
+        if is_free:
+            self._running[key] += 1
+        return is_free
+
+    def _release(self, key: str) -> None:
+        with _lock:
+            self._running -= Counter([key])
+            for turn, waiting_key in self._waiting.items():
+                if self._take(waiting_key):
+                    del self._waiting[turn]
+                    turn.set()
+                    return
 
 
 class OnceAMinute(logging.Filter):

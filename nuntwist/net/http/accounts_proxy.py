@@ -27,8 +27,8 @@ from nuntwist.net.http.server import HttpRequest
 ACCOUNTS_ROOT: Final = b"/accounts/"
 MAX_BODY: Final = 16 << 10
 MAX_RESPONSE: Final = 1 << 20
-MAX_CONNECTIONS: Final = 48
-"""The connections to the accounts server: more than its threads, but few of the node's files."""
+MAX_CONNECTIONS: Final = 72
+"""The connections to the accounts server: one for each thread, but few of the node's files."""
 MAX_PENDING: Final = 1000
 """How many requests may use or wait for those connections."""
 MAX_PENDING_PER_ADDRESS: Final = 300

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import threading
 from contextlib import ExitStack
 from typing import Any
 from unittest import mock
@@ -13,8 +14,9 @@ import pytest
 import requests
 from django.conf import settings
 
-from nuntwist.accounts import limits
+from nuntwist.accounts import config, limits
 from nuntwist.accounts.limits import OnceAMinute
+from nuntwist.net.http import accounts_proxy
 from tests.support.accounts_server import CODE, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 
@@ -126,6 +128,7 @@ def test_a_slow_service_occupies_a_limited_number_of_threads(
     def is_refused(ip_address: str) -> bool:
         return bool(Browser(ip_address).post(path).status_code == 503)
 
+    server.monkeypatch.setattr(limits, "QUEUE_SECONDS", 0)
     slots = server.module("guards").WAITING[service]
     with ExitStack() as waiting:
         for _ in range(4):
@@ -138,6 +141,41 @@ def test_a_slow_service_occupies_a_limited_number_of_threads(
         assert Browser("10.6.6.6").grant()["guest"]
         assert Browser("10.6.6.6").get(LOGIN).status_code == 200
     assert not is_refused("10.6.6.6")
+
+
+def test_a_class_queues_in_order_and_a_flood_is_refused(server: Server) -> None:
+    slots = server.module("guards").WAITING["the mail server"]
+    has_arrived = threading.Semaphore(0)
+    outcomes = []
+
+    class Turn(threading.Event):
+        def wait(self, timeout: float | None = None) -> bool:
+            has_arrived.release()
+            return super().wait()
+
+    def send(number: int) -> None:
+        with slots.hold("10.0.0.1") as has_slot:
+            outcomes.append((number, has_slot))
+        has_arrived.release()
+
+    server.monkeypatch.setattr(limits, "threading", mock.Mock(Event=Turn))
+    threads = [threading.Thread(target=send, args=[number]) for number in range(33)]
+    with ExitStack() as sending:
+        for _ in range(3):
+            sending.enter_context(slots.hold("10.0.0.1"))
+        with slots.hold("10.0.0.1"):
+            for thread in threads:
+                thread.start()
+                has_arrived.acquire()
+            assert outcomes == [(32, False)]
+            assert not Browser("10.0.0.2").sign_in("ann@a.test")["guest"]
+        for thread in threads:
+            thread.join()
+    assert outcomes[1:] == [(number, True) for number in range(32)]
+
+
+def test_queued_requests_leave_connections_of_the_node_for_tokens() -> None:
+    assert accounts_proxy.MAX_CONNECTIONS >= config.THREADS
 
 
 def test_a_guess_blocks_only_its_own_session(server: Server) -> None:
