@@ -269,6 +269,8 @@ class ReconnectingSession:
         self._timer: CancellableCall | None = None
         self._slow_open: CancellableCall | None = None  # Starts the health check.
         self._watchdog = self._new_watchdog()
+        # When the retry token was last renewed, or a probe was sent to renew it.
+        self._renewed_at = 0.0
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
         self._pause: CancellableCall | None = (
             None  # The timer that resumes writes after a rate limit.
@@ -432,8 +434,10 @@ class ReconnectingSession:
         if body is None:
             self._on_response(message)
         elif message.method == "changes":
+            self._renew_retry_token(body.position)
             self.state.changed(body)
         elif message.method == "message":
+            self._probe_for_position()
             self.state.heard(body)
         elif message.method == "ended":
             # The node has ended the session, because the user's permissions have changed, the token
@@ -443,6 +447,23 @@ class ReconnectingSession:
             self._fetch_token()
         elif self.settings.on_event is not None:
             self.settings.on_event(body.event, body.text or "")
+
+    def _renew_retry_token(self, position: str) -> None:
+        """Advance the retry token to a log position. A later write cannot have run before that
+        position, so its retry is safe even if the node has forgotten the sessions of that time."""
+        _, _, database_stamp = self.requests.retry_token.partition("-")
+        if database_stamp and "-" in position:
+            index = position.split("-")[1]
+            self.requests.retry_token = f"{index}-{database_stamp}"
+            self._renewed_at = self._host.seconds()
+
+    def _probe_for_position(self) -> None:
+        """Send a probe if the retry token is old. Published messages have no position, and keep the
+        timer from sending a probe."""
+        now = self._host.seconds()
+        if self.requests.retry_token and now > self._renewed_at + PROBE_TICKS * TICK_SECONDS:
+            self._renewed_at = now
+            self.state.probe()
 
     def lost(self, reason: str, least: float = 0.0) -> None:
         """Drop the WebSocket, which has failed or is unusable, and try the next URL after a
@@ -490,6 +511,8 @@ class ReconnectingSession:
             return
         if request.kind is RequestKind.WRITE and isinstance(outcome, Body):
             self.presence.record(request, outcome)
+        elif request.method == "watch" and isinstance(outcome, Body):
+            self._renew_retry_token(outcome.position)
         elif request.state is RequestState.RESENT and isinstance(outcome, Unavailable):
             # A node that cannot accept writes refuses a retried write without checking whether the
             # first attempt was applied, so the outcome is unknown.
@@ -601,6 +624,7 @@ class ReconnectingSession:
         # omit the parameter, which would slow the node down.
         self.requests.marks_backlog = outcome.rights == "rules"
         self.requests.retry_token = outcome.retry_token
+        self._renewed_at = self._host.seconds()
         if self._is_ready:
             return
         self._is_ready = True

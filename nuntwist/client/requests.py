@@ -87,7 +87,7 @@ class PendingRequest:
     :ivar id: the JSON-RPC id of the attempt in flight; 0 while the request is queued.
     :ivar once: the sequence number of a write; 0 until it is assigned, and then constant.
     :ivar sent_at: when it was first sent; None if no attempt can have run.
-    :ivar retry_token: the token of the login that preceded ``sent_at``.
+    :ivar retry_token: the connection's retry token at the time ``sent_at``.
     """
 
     method: str
@@ -148,7 +148,8 @@ class Requests:
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     :ivar marks_backlog: whether writes that were queued while offline are sent with the parameter
         ``backlog``.
-    :ivar retry_token: the token of the present login; empty on a node of release 1.4.0.
+    :ivar retry_token: the token of the present login, with the log index of the latest position;
+        empty on a node of release 1.4.0.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
 

@@ -137,7 +137,8 @@ class IdempotencyTable:
         """Return the text with which a retry names the login of its first attempt.
 
         The text contains the timestamp of the database's creation, because a log index means
-        nothing to a database that was restored on another server.
+        nothing to a database that was restored on another server. Clients replace the log index
+        with that of a later position, so the format is a part of the protocol.
         """
         listing = self._catalogue.admin.find(database.name)
         created = 0 if listing is None else listing[STAMP]

@@ -11,8 +11,9 @@ two records in the same batch (:mod:`nuntwist.database.expired_sessions`):
 
 When the oldest records are dropped, the horizon of the whole database rises.
 
-A write cannot have run before the login of the connection that first carried it. So if that login
-is not before a horizon, the table knows whether the write has run. No clock is involved.
+A write cannot have run before the login of the connection that first carried it, nor before a
+position that its client had received by then. A retry names that log index. If it is not before a
+horizon, the table knows whether the write has run. No clock is involved.
 """
 
 from __future__ import annotations

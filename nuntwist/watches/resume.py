@@ -60,7 +60,7 @@ Keys: TypeAlias = Iterator[Sequence[bytes]]
 
 def position_of(journal: Journal, scope: ReadScope, index: int) -> bytes:
     """Return the position of an applied log entry. The token is valid only for sessions with the
-    database and read permissions of ``scope``."""
+    database and read permissions of ``scope``. Clients copy its index into their retry token."""
     epoch = journal.oplog.epoch_at(index) or journal.epoch
     check = blake2s(b"%d %d %b" % (epoch.origin, index, scope.fingerprint), digest_size=4)
     return b"%d-%d-%b" % (epoch.number, index, check.hexdigest().encode())

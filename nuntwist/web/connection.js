@@ -70,6 +70,9 @@ export class Connection {
   user;
   /** The response to the last login that has confirmed `user`. @type {any} */
   login;
+  /** The retry token for a write that is first sent now: that of the login, with the log index of
+   * the latest position. A node of version 1.4 issues none. @type {string | undefined} */
+  retryToken;
   /** @type {WebSocket | undefined} */
   socket;
   /** Whether the login on this socket has succeeded. */
@@ -95,6 +98,8 @@ export class Connection {
   #isFrozen = false;
   /** Aborting this controller removes the listeners for browser events. */
   #listening = new AbortController();
+  /** When `retryToken` was last renewed, or a probe was sent to renew it. */
+  #renewedAt = 0;
   #failures = 0;
   #attempts = 0;
   /** The address of the latest socket. */
@@ -426,6 +431,8 @@ export class Connection {
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
       this.user = login.user;
       this.login = response;
+      this.retryToken = response.retry_token;
+      this.#renewedAt = Date.now();
       this.#token = (response.roles && (response.token ?? token)) ?? "";
       this.#ahead = ahead;
       await this.#events.onUser(login.user, login.roles);
@@ -504,10 +511,28 @@ export class Connection {
         .catch(() => {})
         .then(this.#events.onRenewal);
     }
+    this.#renewRetryToken(message);
     const asked = this.#asked.get(id);
     if (!this.#asked.delete(id)) this.#events.onMessage(message);
     else if (error) asked.reject(new NuntwistError(error));
     else asked.resolve(result);
+  }
+
+  /** Advance the retry token to the log position of a message. A later write cannot have run before
+   * that position, so its retry is safe even if the node has forgotten the sessions of that time.
+   * @param {any} message */
+  #renewRetryToken({ id, method, params, result }) {
+    if (!this.retryToken || !this.isReady) return;
+    const position = (this.#asked.has(id) ? result : params)?.position;
+    const index = position?.split("-")[1];
+    if (index) {
+      this.retryToken = this.retryToken.replace(/^\d+/, index);
+      this.#renewedAt = Date.now();
+    } else if (method === "message" && Date.now() > this.#renewedAt + SILENCE_MS) {
+      // Published messages have no position, and keep the idle timer from sending a probe.
+      this.#renewedAt = Date.now();
+      this.probe();
+    }
   }
 
   /** @param {number} [code] With close code 1000, the node removes the ephemeral keys at once. */

@@ -478,7 +478,7 @@ export class Outbox {
   #recordOf({ call, state, version }) {
     const { method, params, time, once } = call;
     const { session = this.#connection.secret, sent = Date.now() } = call;
-    const retryToken = call.sent ? call.retryToken : this.#connection.login?.retry_token;
+    const retryToken = call.sent ? call.retryToken : this.#connection.retryToken;
     const mark = state !== "unsent" && { session, once, sent, retryToken };
     return { method, params, time, version, ...mark };
   }

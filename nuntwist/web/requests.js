@@ -39,7 +39,7 @@ import { abortReason, failure, NuntwistError } from "./errors.js";
  * @typedef {object} Attempts
  * @property {number} [once] The sequence number of a write. It never changes after it is assigned.
  * @property {number} [sent] When the request was first sent. Without it, no attempt can have run.
- * @property {string} [retryToken] The token of the login that preceded `sent`.
+ * @property {string} [retryToken] The connection's retry token at the time `sent`.
  * @property {string} [session] The secret of the session to which `once` belongs, if another page
  *   has sent the write. */
 /** A write as the outbox stores it. @typedef {Call & Attempts} StoredCall */
@@ -399,7 +399,7 @@ export class Requests {
     const age = sent ? Math.round(Date.now() - sent) : 0;
     const isLate = age > REPEAT_MS;
     // A node of version 1.4 issues no retry tokens, and refuses the parameter.
-    const retry_token = sent && this.#connection.login.retry_token && retryToken;
+    const retry_token = sent && this.#connection.retryToken && retryToken;
     const age_ms = isLate ? age : undefined;
     return { once, answered, again: !!sent, retry_token, age_ms, session, backlog };
   }
@@ -424,7 +424,7 @@ export class Requests {
     if (!needsNumber(request)) request.state = "sent";
     else if (!once) request.state = "early";
     else request.state = sent ? "resent" : "sent";
-    if (!sent) request.retryToken = this.#connection.login.retry_token;
+    if (!sent) request.retryToken = this.#connection.retryToken;
     request.sent ||= Date.now();
     return true;
   }

@@ -69,6 +69,9 @@ export declare class Connection {
     user: string | null | undefined;
     /** The response to the last login that has confirmed `user`. @type {any} */
     login: any;
+    /** The retry token for a write that is first sent now: that of the login, with the log index of
+     * the latest position. A node of version 1.4 issues none. @type {string | undefined} */
+    retryToken: string | undefined;
     /** @type {WebSocket | undefined} */
     socket: WebSocket | undefined;
     /** Whether the login on this socket has succeeded. */

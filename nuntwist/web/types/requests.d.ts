@@ -48,7 +48,7 @@ export type Attempts = {
      */
     sent?: number;
     /**
-     * The token of the login that preceded `sent`.
+     * The connection's retry token at the time `sent`.
      */
     retryToken?: string;
     /**

@@ -101,6 +101,23 @@ def test_the_evictions_of_a_visitor_affect_no_other_user(
     assert site.node.node.catalogue.by_name[b"d"].value(RESTORED) == b"0"
 
 
+def test_a_position_after_a_flood_of_sessions_renews_an_old_token(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session_eviction, "MAX_SESSIONS", 2)
+    monkeypatch.setattr(expired_sessions, "CHUNK_RECORDS", 1)
+    monkeypatch.setattr(expired_sessions, "FULL_CHUNKS", 1)
+    token = retry_token(node)
+    tab = node.page("board", session="tab")
+    write(node, "abcdefgh")
+    index = tab.call("watch", patterns=[])["position"].split("-")[1]
+    renewed = f"{index}-{token.split('-')[1]}"
+    assert retry(node.page("board", session="tab"), token) == UNKNOWN
+    assert retry(node.page("board", session="tab"), renewed) == 9
+    write(node, "ijklmnop")
+    assert retry(node.page("board", session="tab"), renewed) == UNKNOWN
+
+
 def test_a_first_attempt_from_before_a_horizon_needs_a_new_login(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
