@@ -24,8 +24,8 @@ from tests.support.inputs.attacks import HONEST, HOSTILE, Caller, HonestReader, 
 from tests.support.inputs.board import BOARD_RULES
 
 FLOODERS = 16
-WATCH_MEMORY = 256 << 20
-"""The memory limit of all watches together, in bytes, with the default ``NUN_MAX_CONNECTIONS``."""
+WATCH_MEMORY = 832 << 20
+"""The most bytes that all watches may take with the default settings, including their loan."""
 
 
 def parts(bench: Bench) -> Iterator[Iterator[Row]]:

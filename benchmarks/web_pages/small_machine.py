@@ -40,6 +40,9 @@ name = "Cards"
 list = "anyone"
 order_by = ["a", "b", "c"]
 
+[keys."drafts/{id}"]
+list = "anyone"
+
 [keys.large]
 read = "anyone"
 
@@ -63,6 +66,8 @@ ROWS = (
     ("visitor", "Memory left by a visitor who has written and gone", "bytes"),
     ("outage", "Outage of a deployment for the median client", "s"),
 )
+EMPTY = "drafts/*"
+"""The pattern that attackers watch. It has no keys, so the limit on indexes does not stop them."""
 WARM_UP_VISITORS = 2_000
 FLOOD_SECONDS = 1.0
 """How long an attacker tries to send to a node that has stopped reading from it."""
@@ -237,7 +242,7 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
         admin.result("set", key="large", value="x" * 60_000)
         if floods_first:
             with attacks.reading([admin]):
-                borrowers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 8)
+                borrowers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 8, EMPTY)
                 stack.enter_context(attacks.reading(borrowers))
                 _flood(connect, max(60, machine.mebibytes // 4))
         _put_cards(admin, machine.keys)
@@ -251,7 +256,7 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
             if number % 100 == 0:
                 attacks.respond_to_pings(idle)
         with attacks.reading(idle):
-            watchers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 16)
+            watchers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 16, EMPTY)
             with attacks.reading(watchers):
                 _flood(connect, max(60, machine.mebibytes // 8))
                 with server.admin_session() as ask:
@@ -261,7 +266,7 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
                         connect(HOSTILE, token=f"wrong-{number}")
                 server.responds()
                 connect(HONEST).result(
-                    "watch", query={"pattern": "cards/*", "order_by": "b", "limit": 20}
+                    "watch", query={"pattern": "cards/*", "order_by": "a", "limit": 50}
                 )
         for client in idle[:: len(idle) // 100]:
             client.result("get", key="cards/0000000")

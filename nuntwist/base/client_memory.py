@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-LOAN_DIVISOR: Final = 3
+LOAN_DIVISOR: Final = 4
 """The unused room of data and indexes is divided by this to get the loan."""
 PRIORITY_PERCENT: Final = 75
 """The part of the loan that the use with priority may take."""

@@ -113,8 +113,8 @@ class MemoryBudget:
 
     @property
     def loan(self) -> int:
-        """The most that clients may borrow, which doubles their memory. Nothing is lent if the
-        unused room is unknown, or if the machine does not have it."""
+        """The most that clients may borrow, which at most doubles their memory. Nothing is lent if
+        the unused room is unknown, or if the machine does not have it."""
         if not self.data:
             return 0
         lendable = max(0, self.data + self.indexes - self.excess) // LOAN_DIVISOR

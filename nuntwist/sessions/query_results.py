@@ -147,6 +147,7 @@ class QueryResult:
     :ivar addresses: the subscribers at each IP address.
     :ivar body: the field ``value`` or ``error`` as JSON text; ``digest`` is its hash.
     :ivar size: the bytes that count against the node's limit for watches.
+    :ivar read_bytes: the part of ``size`` for its read set and the groups that it owns.
     :ivar is_stale: whether it needs another run.
     :ivar backoff: the seconds of the pause after its last run; 0 if that run needed no pause.
     :ivar timer: ends that pause.
@@ -175,7 +176,7 @@ class QueryResult:
     timer: IDelayedCall | None = None
     is_unavailable: bool = False
     refused_address: str | None = None
-    _read_bytes: int = 0
+    read_bytes: int = 0
 
     def sessions(self) -> Iterator[Session]:
         """Yield the subscribers."""
@@ -249,11 +250,11 @@ class QueryResult:
             del group.reads[read]
             if was_owner and group.reads:
                 owner = _owner(group)
-                owner._read_bytes += _GROUP + len(group.prefix)
+                owner.read_bytes += _GROUP + len(group.prefix)
                 new_owners.add(owner)
             groups.close_if_unused(group)
         self.indexes = tuple({group.sorted_index: None for group in by_group})
-        self._read_bytes = size
+        self.read_bytes = size
         return new_owners
 
     def resize(self) -> int:
@@ -263,7 +264,7 @@ class QueryResult:
             _BASE
             + _TOPIC * len(self.topics)
             + self.argument_bytes
-            + self._read_bytes
+            + self.read_bytes
             + len(self.body)
         )
         self.size = size if self.topics else 0

@@ -24,9 +24,9 @@ from tests.support.processes.workers import paused, worker_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
 
-SETTINGS = {"NUN_MAX_CONNECTIONS": "2000"}
+SETTINGS = {"NUN_MAX_CONNECTIONS": "2000", "NUN_MAX_MEMORY": "0"}
 WATCH_MEMORY = 64 << 20
-"""The bytes that all watches may take with these settings."""
+"""The bytes that all watches may take with these settings, which lend nothing to clients."""
 CARDS = 49
 TOKEN = "board-token"
 LOG_LINES = 30

@@ -333,7 +333,9 @@ def write_tree(visitor: Caller, depth: int) -> Outcomes:
 # -- the memory for watches ------------------------------------------------------------------------
 
 
-def fill_memory(connect: Connect, budget: int) -> tuple[list[Caller], Outcomes]:
+def fill_memory(
+    connect: Connect, budget: int, pattern: str = "cards/*"
+) -> tuple[list[Caller], Outcomes]:
     """Use up the node's memory for watches, and return the clients and the outcomes.
 
     The attack opens live queries whose ``from`` and ``to`` bounds are long strings. It first uses
@@ -342,6 +344,7 @@ def fill_memory(connect: Connect, budget: int) -> tuple[list[Caller], Outcomes]:
     exceed the budget by a quarter.
 
     :param budget: the node's memory limit for the watches of all clients, in bytes.
+    :param pattern: the keys that the queries count.
     """
     callers: list[Caller] = []
     outcomes: Outcomes = Counter()
@@ -349,7 +352,7 @@ def fill_memory(connect: Connect, budget: int) -> tuple[list[Caller], Outcomes]:
 
     def watch(size: int) -> Call:
         bounds = {side: f"{side}{next(numbers)}".ljust(size, "x") for side in ("from", "to")}
-        return "watch", {"query": {"pattern": "cards/*", "count": True, **bounds}}
+        return "watch", {"query": {"pattern": pattern, "count": True, **bounds}}
 
     for size, at_once, maximum in ((125_000, 1, None), (4_000, 100, None), (1, 100, 2_000)):
         left = maximum or budget * 5 // 4 // (2 * size)

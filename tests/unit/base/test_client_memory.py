@@ -11,7 +11,7 @@ LOAN = 1_000_000
 
 
 def lending_node() -> MemoryNode:
-    limits = Limits(memory=3 * LOAN + 50_000, index_total=0, client_loan=LOAN, watch_total=MINIMUM)
+    limits = Limits(memory=4 * LOAN + 50_000, index_total=0, client_loan=LOAN, watch_total=MINIMUM)
     return MemoryNode(limits=limits, policy=PolicySettings(input_total=MINIMUM))
 
 
@@ -32,7 +32,7 @@ def test_growing_data_takes_the_loan_back() -> None:
     sender = node.tcp()
     node.policy.input_memory.set_size(sender.protocol, 5 * MINIMUM)
     assert not sender.closed
-    for number in range(290):
+    for number in range(385):
         assert admin.ask(f"set {number} {'x' * 10_000}") == "ok \n"
     assert node.policy.input_memory.total == 0
     assert node.node.pipeline.subscriptions.total == 0

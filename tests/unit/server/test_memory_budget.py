@@ -62,7 +62,7 @@ def test_explicit_settings_win_with_a_warning_if_they_do_not_fit() -> None:
 def test_the_manual_has_the_limits_of_the_code() -> None:
     manual = (ROOT / "docs/operations/limits.md").read_text()
     budgets = [of_serve(mebibytes) for mebibytes in (256, 512, 2048)]
-    for pool in ("data", "indexes", "sessions", "buffers"):
+    for pool in ("data", "indexes", "sessions", "buffers", "loan"):
         assert " | ".join(f"{getattr(budget, pool) // MIB} MiB" for budget in budgets) in manual
     assert " | ".join(f"{budget.connections:,}" for budget in budgets) in manual
     with capturedLogs() as events:
