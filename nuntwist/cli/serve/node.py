@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,9 @@ class ServedNode(NodeProgram):
             listener = accounts_socket()
             os.environ["NUN_ACCOUNTS_URL"] = f"http://127.0.0.1:{listener.getsockname()[1]}"
             os.environ["NUN_ACCOUNTS_PROXY"] = "on"
+            # The first login fetches the keys of the accounts server. Importing the HTTP client
+            # only then would block the node just when all pages return after a deployment.
+            import_module("nuntwist.net.http.fetch")
         super().__init__(make_config({}, os.environ), reactor)
         # A logger of the class would be named after the module __main__.
         self._logger = Logger("nuntwist.server.program.NodeProgram", source=self)
