@@ -17,7 +17,7 @@ from nuntwist.storage.data_directory import InThread
 FILE_THREADS: Final = 8
 THREADS_PER_ADDRESS: Final = 4
 MAX_WAITING: Final = 8_192
-MAX_WAITING_PER_ADDRESS: Final = 512
+MAX_WAITING_PER_ADDRESS: Final = 2_048
 """New requests are refused while so many calls wait, in total or for their address. A request that
 was admitted has one call at a time, and is never refused halfway."""
 

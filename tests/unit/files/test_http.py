@@ -288,6 +288,16 @@ def test_paused_downloads_give_up_their_chunks_and_read_them_again(site: Site) -
     assert 20 < site.node.node.counters.file_bytes_sent / CHUNK_BYTES < 60
 
 
+def test_a_class_may_request_an_album_at_once_and_another_address_does_not_wait(site: Site) -> None:
+    calls = hold_threads(site)
+    threads = site.node.node.files.threads
+    for _ in range(30 * 60):
+        assert threads.has_room("school")
+        threads.run("school", bytes).addErrback(lambda _: None)
+    threads.run("other", bytes)
+    assert len(calls) == THREADS_PER_ADDRESS + 1
+
+
 def test_waiting_requests_are_limited_and_leave_with_their_client(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
