@@ -56,6 +56,8 @@ TIGHT_BELOW: Final = GIB
 """The free memory below which a node gives up some speed of uploads and logins to save memory."""
 SOCKET_UNSENT: Final = 16 * KIB
 SOCKET_RECEIVE: Final = 128 * KIB
+TINY_BELOW: Final = 128 * MIB
+"""The free memory below which receive buffers are halved. Each request that waits fills one."""
 
 _FULL: Final = Limits()
 _logger = Logger()
@@ -101,6 +103,8 @@ class MemoryBudget:
     @property
     def socket_receive(self) -> int:
         """The kernel's receive buffer for one socket; 0 for the system's default."""
+        if self.free < TINY_BELOW:
+            return SOCKET_RECEIVE // 2
         return SOCKET_RECEIVE if self.is_tight else 0
 
     @property

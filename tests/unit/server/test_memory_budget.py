@@ -44,6 +44,7 @@ def test_only_a_small_machine_has_smaller_pools() -> None:
     large = of_serve(5 << 10)
     assert (large.connections, large.data) == (20_000, large.free // 2)
     assert (large.socket_unsent, large.socket_receive) == (0, 0)
+    assert 0 < of_serve(256).socket_receive < of_serve(512).socket_receive
     for pool in POOLS:
         full_size = getattr(Limits(), pool)
         assert getattr(node_limits(NodeConfig(), large), pool) == full_size
