@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,8 +25,8 @@ FORWARDED = POST.replace(b"Host:", b"X-Forwarded-For: 10.0.0.1\r\nHost:")
 class HttpPort:
     """An HTTP port with connection limits."""
 
-    def __init__(self, **limits: Any) -> None:
-        self.node = MemoryNode()
+    def __init__(self, node: MemoryNode | None = None, **limits: Any) -> None:
+        self.node = node or MemoryNode()
         settings = PolicySettings(proxies=(PROXY,), **limits)
         policy = ConnectionPolicy(self.node.node.counters, self.node.clock, settings)
         self.node.site.policy = policy
@@ -57,7 +58,7 @@ class HttpPort:
     ],
 )
 def test_the_oldest_idle_connections_are_closed_quietly(limit: str, host: str, data: bytes) -> None:
-    port = HttpPort(**{limit: 20})
+    port = HttpPort(None, **{limit: 20})
     with capturedLogs() as events:
         clients = [port.connect(host, data) for _ in range(50)]
     assert all(client.value().endswith(b"pong\n") for client in clients)
@@ -120,3 +121,25 @@ def test_an_address_at_its_own_limit_closes_no_connection_of_another() -> None:
     port.connect(data=b"P")
     assert not port.connect()
     assert not browser.disconnecting
+
+
+@pytest.mark.parametrize("reads_again", [False, True])
+def test_a_download_gives_way_after_a_pause_of_a_minute(tmp_path: Path, reads_again: bool) -> None:
+    (tmp_path / "video").write_bytes(bytes(1 << 20))
+    port = HttpPort(MemoryNode(public=str(tmp_path)), connections=1)
+    viewer = port.connect(data=b"")
+    channel = viewer.producer
+    viewer.write = lambda _: channel.pauseProducing()
+    channel.dataReceived(b"GET /video HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    port.node.settle()
+    port.node.clock.advance(55)
+    assert not port.connect()
+    port.node.clock.advance(10)
+    assert not viewer.aborted
+    if reads_again:
+        channel.resumeProducing()
+        assert not port.connect()
+    else:
+        assert port.connect()
+        assert viewer.aborted
+        assert port.node.node.counters.paused_downloads_closed == 1
