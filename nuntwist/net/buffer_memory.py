@@ -52,6 +52,10 @@ class BufferMemory:
         """The bytes by which these buffers may grow now."""
         return self.limit - self.total
 
+    def connections(self) -> list[Any]:
+        """Return the connections whose buffers are counted."""
+        return list(self._sizes)
+
     def size_of(self, connection: Any) -> int:
         """Return the bytes that are counted for a connection."""
         return self._sizes.get(connection, 0)
@@ -76,9 +80,10 @@ class BufferMemory:
         if self.room < 0:
             sizes = self._sizes.copy()
             for connection in victims(sizes, self.total, self.limit, holder_of_connection):
-                self._close(connection)
+                self.close(connection)
 
-    def _close(self, connection: Any) -> None:
+    def close(self, connection: Any) -> None:
+        """Close a connection to free its buffer, and report that."""
         self._closed(f"{peer_of(connection)}, which held {self.size_of(connection)} bytes")
         self.set_size(connection, 0)
         connection.abort("the buffers of all connections take too much memory")
@@ -151,7 +156,7 @@ class OutputMemory(BufferMemory):
             if abs(unsent_then - unsent) >= PROGRESS_BYTES:
                 self._progress[connection] = now, unsent
             elif now - since >= STALL_SECONDS and needed > self.room:
-                self._close(connection)
+                self.close(connection)
 
 
 def peer_of(connection: Any) -> str:

@@ -232,10 +232,11 @@ class LargeRequests:
             is_stalled = request.may_wait and now - request.since >= STALL_SECONDS
             if is_stalled and not has_unread_input(request.connection.transport):
                 self._refuse(request, "unfinished_closed")
-        first = self._in_fair_order()[0]
-        if now - first.since >= FAIR_SHARE_SECONDS:
-            self._enforce_fair_share(first)
-            self._resolve_deadlock()
+        for request in self._in_fair_order():
+            if now - request.since >= FAIR_SHARE_SECONDS:
+                self._enforce_fair_share(request)
+                self._resolve_deadlock()
+                break
         for request in tuple(self._waiting.values()):
             if now - request.since >= MAX_WAIT_SECONDS:
                 self._refuse(request)
@@ -253,6 +254,23 @@ class LargeRequests:
             if is_worthwhile and usage[request.address] - size > threshold:
                 usage[request.address] -= size
                 self._refuse(request, "unfinished_closed")
+        self._close_other_buffers(waiting, threshold)
+
+    def _close_other_buffers(self, waiting: _LargeRequest, threshold: int) -> None:
+        """Close connections of addresses that hold over ``threshold`` bytes outside the queue, as
+        in many small requests, until the missing bytes of a waiting request are free."""
+        usage = Counter[str]()
+        for connection in self._memory.connections():
+            if waiting.missing <= self._memory.room:
+                return
+            rank, address, _ = holder_of_connection(connection)
+            if rank != VISITOR or connection in self._waiting:
+                continue
+            if usage[address] > threshold:
+                self.forget(connection)
+                self._memory.close(connection)
+            else:
+                usage[address] += self._memory.size_of(connection)
 
     def _resolve_deadlock(self) -> None:
         """Refuse a request if the waiting ones alone leave no room for any of them, which can

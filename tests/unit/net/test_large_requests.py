@@ -132,6 +132,42 @@ def test_an_address_far_above_its_share_makes_room_for_another(node: MemoryNode)
     assert sum(sender.is_refused for sender in hostile) == 1
 
 
+def fill_with_small_requests(node: MemoryNode) -> list[MemoryTransport]:
+    transports = [MemoryTransport() for _ in range(64)]
+    head = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 61000\r\n\r\n"
+    for transport in transports:
+        protocol = node.site.buildProtocol(None)
+        protocol.makeConnection(transport)
+        protocol.dataReceived(head + bytes(60_000))
+        node.settle()
+    return transports
+
+
+def test_many_small_requests_of_one_address_make_room_for_another(node: MemoryNode) -> None:
+    hostile = fill_with_small_requests(node)
+    ordinary = Sender(node, speed=250_000)
+    run(node, [ordinary], FAIR_SHARE_SECONDS - 1)
+    assert not any(transport.aborted for transport in hostile)
+    run(node, [ordinary], 6)
+    assert ordinary.is_served
+    assert sum(transport.aborted for transport in hostile) < 16
+
+
+def test_a_newer_request_does_not_postpone_the_fair_share(node: MemoryNode) -> None:
+    hostile = fill_with_small_requests(node)
+    # An earlier request makes this address use more memory than that of the newcomer.
+    earlier = MemoryTransport()
+    earlier.peerAddr = IPv4Address("TCP", "10.0.0.1", 1)
+    protocol = node.lines.buildProtocol(None)
+    protocol.makeConnection(earlier)
+    protocol.dataReceived(b"set k ".ljust(20_000, b"x"))
+    ordinary = Sender(node)
+    run(node, [ordinary], FAIR_SHARE_SECONDS - 1)
+    Sender(node, host="10.0.0.2")
+    run(node, [ordinary], 2)
+    assert any(transport.aborted for transport in hostile)
+
+
 def test_a_full_queue_refuses_the_address_with_the_most_requests(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
