@@ -21,6 +21,7 @@ from nuntwist.errors import CommandError
 from nuntwist.links.exchange import MAX_SITES, SILENCE_SECONDS
 from nuntwist.links.messages import MAX_CHUNK
 from nuntwist.net.connection_limits import PolicySettings
+from nuntwist.net.large_requests import LARGE_BYTES
 from nuntwist.operations.admin.links import MAX_URLS
 from nuntwist.operations.reads import MAX_LISTED, MAX_RESPONSE
 from nuntwist.protocol.calls.call import Needs
@@ -119,7 +120,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
         f"| {limits.watches:,} keys; for a visitor {limits.visitor_watches:,} |",
         f"| {OUTPUT_LIMIT >> 20} MiB, or four times `NUN_MAX_LINE` |",
         f"request | {rules.handshake:g} s |",
-        f"to arrive | {rules.command:g} s |",
+        f"to arrive | {rules.command:g} s for each {LARGE_BYTES >> 10} KiB |",
         f"| {limits.failed_logins} in a row |",
         f"sites.md) | {MAX_URLS:,} bytes |",
         f"linked with | {MAX_SITES:,} |",
