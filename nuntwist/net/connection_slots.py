@@ -182,13 +182,19 @@ class _Pool:
                 _remove_from(self._idle, (address, slot.idle.was_used), slot)
 
     def close_idle(self, owner: str | None, now: float, *, is_greedy: bool = False) -> bool:
-        """Close the connection that has been idle the longest, and prefer one that was never used.
-        Return whether a slot was freed.
+        """Close the connection that has been idle the longest. Return whether a slot was freed.
 
         :param owner: the address whose connections may be closed; None for all.
         :param is_greedy: whether the slot is for an address with over ``FEW_CONNECTIONS``.
         """
-        for was_used in (False, True):
+
+        def idle_since(was_used: bool) -> float:
+            states = self._idle.get((owner, was_used))
+            return next(iter(states.values())).since if states else now
+
+        # The first request of a new connection may be late, and a browser does not repeat it. So
+        # such a connection is never closed in place of one that has been idle for longer.
+        for was_used in sorted((False, True), key=idle_since):
             queue = (owner, was_used)
             for _ in range(min(MAX_IDLE_CHECKS, len(self._idle.get(queue, ())))):
                 slot, idle = next(iter(self._idle[queue].items()))

@@ -77,6 +77,17 @@ def test_a_new_connection_has_time_for_its_first_request() -> None:
     assert unused.disconnecting
 
 
+def test_a_late_first_request_outlasts_a_connection_that_was_idle_before() -> None:
+    port = HttpPort(connections=2)
+    used = port.connect()
+    port.node.clock.advance(GRACE_SECONDS)
+    late = port.connect(data=b"")
+    port.node.clock.advance(GRACE_SECONDS)
+    assert port.connect()
+    assert used.disconnecting
+    assert not late.disconnecting
+
+
 def test_an_unused_connection_times_out_without_a_warning() -> None:
     port = HttpPort()
     unused = port.connect(data=b"")
