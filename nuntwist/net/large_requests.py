@@ -36,6 +36,8 @@ LARGE_BYTES: Final = 64 << 10
 """The size above which a request is large. Each time that so many more bytes of it have arrived,
 its timeout starts again, so a slow line can carry a request of any size."""
 CHECK_SECONDS: Final = 0.05
+MAKE_ROOM_SECONDS: Final = 1.0
+"""The time between two searches for requests to end. Each examines all counted connections."""
 SPEED_SECONDS: Final = 0.5
 """The time over which the speed of a request is measured."""
 RESERVED_SECONDS: Final = 60.0
@@ -94,6 +96,7 @@ class LargeRequests:
         self._reading: dict[Any, _LargeRequest] = {}
         self._waiting: dict[Any, _LargeRequest] = {}
         self._reserved = 0
+        self._make_room_at = 0.0
         self._checks = ConnectionTimeout(CHECK_SECONDS, clock, lambda _: self._check())
 
     def track(self, connection: Any, received: int, announced: int, limit: int) -> None:
@@ -194,7 +197,8 @@ class LargeRequests:
                 request.measured_at = now
         if self._waiting:
             self._admit_waiting()
-        if self._waiting:
+        if self._waiting and now >= self._make_room_at:
+            self._make_room_at = now + MAKE_ROOM_SECONDS
             self._make_room()
         if self._reading or self._waiting:
             self._checks.start(self)
@@ -217,6 +221,13 @@ class LargeRequests:
     def _admit_waiting(self) -> None:
         served = {request.address for request in self._reading.values() if request.reserved}
         room = self._memory.room - self._reserved
+        if not any(
+            self._fits(request, is_first_of_address=request.address not in served)
+            for request in self._waiting.values()
+            if request.missing <= room
+        ):
+            # Sorting would examine all counted connections.
+            return
         for request in self._in_fair_order():
             if request.missing > room:
                 continue

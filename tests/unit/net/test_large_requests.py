@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from twisted.internet.address import IPv4Address
 
@@ -200,3 +202,13 @@ def test_a_large_response_is_refused_until_a_stalled_reader_can_be_closed(node: 
     head, _ = node.request(b"GET", b"", b"/nuntwist.js")
     assert head.startswith(b"HTTP/1.1 200")
     assert reader.transport.aborted
+
+
+def test_a_waiting_request_causes_one_scan_of_the_connections_a_second(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill_with_small_requests(node)
+    scan = Mock(wraps=node.policy.input_memory.usage_by_address)
+    monkeypatch.setattr(node.policy.input_memory, "usage_by_address", scan)
+    run(node, [Sender(node)], 5)
+    assert scan.call_count == 5
