@@ -324,4 +324,6 @@ class ConnectionPolicy:
 
     def _warn(self, event: str, count: int, last: str, reason: str) -> None:
         text = EVENTS[event].format(**asdict(self.settings)) + ": {count}, the last one from {last}"
-        _logger.warn(text + ": {reason}" * bool(reason), count=count, last=last, reason=reason)
+        # A device that falls asleep misses a ping, which is no reason to alarm an operator.
+        emit = _logger.info if event == "idle_closed" else _logger.warn
+        emit(text + ": {reason}" * bool(reason), count=count, last=last, reason=reason)
