@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.logger import Logger
 
 from nuntwist.base.heap import permanent_objects
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import (
@@ -12,8 +13,29 @@ from nuntwist.errors import (
     counted,
     damaged_file,
 )
+from nuntwist.interfaces import IStorage
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles
+
+
+def accept_torn_write(
+    identity: NodeIdentity, storage: IStorage, durability: str, last_index: int
+) -> bool:
+    """Return whether a power cut can explain that the log is zeros after ``last_index``. If so, a
+    member records that its log is incomplete, because a failing disk looks the same.
+
+    :raise OSError: if that cannot be recorded.
+    """
+    hard_state = identity.hard_state
+    flushed = [header.index for header in storage.held.values()]
+    # A running member records an index that it has written, but not necessarily flushed.
+    if hard_state.clean or durability == "disk" or not hard_state.formed:
+        flushed.append(hard_state.reached)
+    if last_index < max(flushed, default=0):
+        return False
+    if hard_state.formed:
+        identity.save(incomplete=True)
+    return True
 
 
 def load_data(node: Node, files: DiskFiles, directory: str, logger: Logger) -> None:

@@ -72,7 +72,7 @@ from nuntwist.operations.writes.conflicts import DecidedConflicts
 from nuntwist.server.app_folder import RULES_FILE, app_plugins, warn_of_other_rules
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
-from nuntwist.server.data_loading import load_data
+from nuntwist.server.data_loading import accept_torn_write, load_data
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.deployment import Deployment
 from nuntwist.server.fatal_errors import exit_after_exception, exit_after_log_failure
@@ -266,11 +266,11 @@ class NodeService(MultiService):
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
         self._writing = self._threads("writing")
-        self._oplog = self._make_log(files, identity)
         self._storage = make_storage(
             StorageSetup(config, files, self._writing, is_new=identity.epoch == NO_EPOCH)
         )
-        for part in (self._oplog, self._storage):
+        self._oplog = self._make_log(files, identity)
+        for part in (self._storage, self._oplog):
             try:
                 part.open()
                 self._closing.callback(part.close)
@@ -331,7 +331,8 @@ class NodeService(MultiService):
     def _make_log(self, files: DiskFiles, identity: NodeIdentity) -> IOplog:
         factory = self._oplog_factory
         if factory is FileOplog:
-            factory = partial(FileOplog, waiting_limit=self._budget.queue)
+            accept = partial(accept_torn_write, identity, self._storage, self.config.durability)
+            factory = partial(FileOplog, waiting_limit=self._budget.queue, accept_torn_write=accept)
         return factory(
             files,
             identity.node_id,

@@ -25,7 +25,7 @@ The rest of the node uses the log through the interface :class:`nuntwist.interfa
 
 Read the modules in this order:
 
-- ``record``: the format of a record.
+- ``record``: the format of a record; ``torn_writes``: what a power cut can leave of one.
 - ``segment``: one file of the log.
 - ``contents``: reads the log; ``log``: opens it, appends to it, flushes it and truncates it.
 - ``inspect`` and ``repair``: implement ``nun-db oplog``; a node does not use them.

@@ -102,7 +102,10 @@ class LogContents:
         for before, segment in zip([None, *segments], segments, strict=False):
             if gap := segment.gap_after(before):
                 raise gap
-            for _ in segment.scan(segment is segments[-1]):
-                pass
-            for epoch, first in segment.epochs:
-                self._add_epoch(epoch, first)
+            try:
+                for _ in segment.scan(segment is segments[-1]):
+                    pass
+            finally:
+                # The records before a torn write remain in use.
+                for epoch, first in segment.epochs:
+                    self._add_epoch(epoch, first)

@@ -18,7 +18,7 @@ also survives a power loss. The *durability* setting selects which of these ``du
 Flushes run in a thread, one at a time. A write during a flush would block the node, so with
 ``interval`` and ``disk`` batches wait in memory until the flush ends.
 
-At startup all checksums are verified. An incomplete record at the very end is truncated and
+At startup all checksums are verified. An incomplete or torn record at the very end is truncated and
 reported; any other damage or gap prevents the start. A segment is full at a tenth of the log's size
 limit. The next segment is created only after the full one was flushed, so a gap between segments is
 always corruption. The oldest segments are removed when snapshots cover them and the log exceeds its
@@ -37,15 +37,23 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, LogEntry, Position
-from nuntwist.errors import LogFailed, StartError, StorageUnavailable
+from nuntwist.errors import CorruptData, LogFailed, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.data_directory import Files, InThread, WriteBack, write_all
+from nuntwist.storage.data_directory import (
+    Files,
+    InThread,
+    WriteBack,
+    pieces_of,
+    write_all,
+    write_durably,
+)
 from nuntwist.storage.oplog.contents import LogContents
 from nuntwist.storage.oplog.record import check_consecutive, encode
 from nuntwist.storage.oplog.segment import (
     CLEANED,
     Segment,
     copy_tail,
+    name_for_cut,
     read_base,
     remove_segments,
     rewrite_unflushed,
@@ -53,6 +61,7 @@ from nuntwist.storage.oplog.segment import (
     segments_in,
     write_base,
 )
+from nuntwist.storage.oplog.torn_writes import TornWrite
 
 SEGMENTS: Final = 10
 """A segment file is full when it reaches the size limit of the log divided by this number."""
@@ -75,6 +84,8 @@ class FileOplog(LogContents):
     :param durability: ``os``, ``interval`` or ``disk``.
     :param fatal: is called with the reason if the log cannot be written, and terminates the
         process.
+    :param accept_torn_write: is called with the last intact log index before a torn write is
+        removed. It returns False if later entries are known to have been flushed.
     :ivar appended: bytes appended since ``open``.
     :ivar committed: the commit index in the last record that was found by ``open``.
     """
@@ -90,7 +101,9 @@ class FileOplog(LogContents):
         durability: str = "os",
         fatal: Callable[[str], object] = lambda reason: None,
         waiting_limit: int | None = None,
+        accept_torn_write: Callable[[int], bool] = lambda last: True,
     ) -> None:
+        self._accept_torn_write = accept_torn_write
         self._waiting_limit = waiting_limit or WAITING_LIMIT
         self._in_thread = in_thread
         self._node = node
@@ -154,7 +167,10 @@ class FileOplog(LogContents):
                 self._add_epoch(base.epoch, base.index)
             elif segments and cleaned.index + 1 == segments[0].first:
                 self._add_epoch(cleaned.epoch, cleaned.index)
-            self._scan(segments)
+            try:
+                self._scan(segments)
+            except TornWrite as torn_write:
+                self._set_aside(torn_write, segments[-1])
             self._segments = segments or [Segment(self._files, 1)]
             active = self._segments[-1]
             torn = active.torn if active.size else 0
@@ -175,6 +191,20 @@ class FileOplog(LogContents):
         self._closed = False
         self.base = base.index
         self.committed = max(segment.committed for segment in self._segments)
+
+    def _set_aside(self, torn: TornWrite, active: Segment) -> None:
+        """Copy a torn write to another file, before the active segment is truncated."""
+        if torn.path != active.name or not self._accept_torn_write(active.last):
+            raise CorruptData(torn.path, torn.offset, "a part that had been flushed is zeros")
+        saved_as = name_for_cut(self._files, active.name, active.size)
+        write_durably(self._files, saved_as, pieces_of(self._files, active.name, active.size))
+        self._logger.warn(
+            "the log ends with a torn write after index {last}, as a power cut leaves it; its"
+            " {lost} bytes were moved to {saved_as}. If the power has not failed, check the disk",
+            last=active.last,
+            lost=self._files.size(saved_as),
+            saved_as=saved_as,
+        )
 
     def _update_end(self) -> None:
         """Recompute the last log index and the size from the segments, which must all be

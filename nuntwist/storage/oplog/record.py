@@ -20,6 +20,7 @@ from typing import BinaryIO, Final, NamedTuple
 from nuntwist.base.log_entry import INDEX, PUBLISH, REMOVE, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
+from nuntwist.storage.oplog.torn_writes import SECTOR, TornWrite, is_torn, only_zeros_follow
 
 FORMAT: Final = 2
 HEAD_SIZE: Final = 60
@@ -127,6 +128,7 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
 
     :param name: the name of the file, for errors.
     :param size: the size of the file, in bytes; what is appended later is ignored.
+    :raise TornWrite: if only some sectors of the last record are zeros.
     :raise CorruptData: at the first damaged record.
     """
     read = file.read
@@ -135,10 +137,12 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
         fields = _unpack_head(data)
         checksum, body_checksum, length, form, flags, reserved, entry_count, first = fields[:8]
         if checksum != _crc(data[4:]):
-            while data and data.count(0) == len(data):
-                data = read(1 << 16)
-            if not data:
-                return
+            if only_zeros_follow(file):
+                if not any(data):
+                    return
+                next_sector = data[-offset % SECTOR :]
+                if next_sector and not any(next_sector):
+                    raise TornWrite(name, offset)
             raise CorruptData(name, offset, "the head of a record does not match its checksum")
         if form != FORMAT or flags or reserved:
             reason = f"format {form}.{flags}.{reserved} is not known, a newer release wrote it"
@@ -149,6 +153,8 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
             return
         body = read(length)
         if _crc(body) != body_checksum:
+            if only_zeros_follow(file) and is_torn(body, offset + HEAD_SIZE, body_checksum):
+                raise TornWrite(name, offset)
             raise CorruptData(name, offset, "a record does not match its checksum")
         # Bypass the constructor Head(...), which is three times slower. That matters because the
         # log of a lightly loaded node has many tiny records.

@@ -28,7 +28,14 @@ from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import Files, pieces_of, write_durably
 from nuntwist.storage.oplog.inspect import SegmentReport, damage_of_base, segment_reports
-from nuntwist.storage.oplog.segment import BASE, CLEANED, SEGMENT_HEAD, segment_name, write_base
+from nuntwist.storage.oplog.segment import (
+    BASE,
+    CLEANED,
+    SEGMENT_HEAD,
+    name_for_cut,
+    segment_name,
+    write_base,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +165,7 @@ def carry_out(files: Files, todo: RepairPlan, dry_run: bool = False) -> Iterator
     for cut in todo.cuts:
         name = cut.name
         offset = cut.offset
-        retained = _free_name(files, f"{name}.cut-{offset or 0}")
+        retained = name_for_cut(files, name, offset or 0)
         what = (
             "the file is moved"
             if offset is None
@@ -182,13 +189,3 @@ def _move(files: Files, name: str, offset: int | None, retained: str) -> None:
     with closing(files.append_to(name)) as handle:
         handle.truncate(offset)
         handle.sync()
-
-
-def _free_name(files: Files, wanted: str) -> str:
-    taken = set(files.names())
-    name = wanted
-    number = 1
-    while name in taken:
-        number += 1
-        name = f"{wanted}.{number}"
-    return name

@@ -20,6 +20,7 @@ from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import Files, Handle, pieces_of, write_all, write_durably
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
+from nuntwist.storage.oplog.torn_writes import TornWrite, only_zeros_follow
 
 SEGMENT_HEAD = b"NUNLOG\r\n\x01\x00\x00\x00\x00\x00\x00\x00"
 """The magic, then the format version in 8 bytes. The CRLF reveals a copy made in text mode."""
@@ -89,7 +90,10 @@ class Segment:
         size = self._files.size(self.name)
         epoch = None
         with self._files.open_read(name) as file:
-            if self._has_head(file.read(len(SEGMENT_HEAD)), size):
+            begin = file.read(len(SEGMENT_HEAD))
+            if size > HEAD_SIZE and not any(begin) and only_zeros_follow(file):
+                raise TornWrite(name, 0)
+            if self._has_head(begin, size):
                 self.size = len(SEGMENT_HEAD)
             for record in records(file, name, size):
                 head, _, offset = record
@@ -227,6 +231,17 @@ class Segment:
 def segment_name(first: int) -> str:
     """The file name of the segment that begins with a log index."""
     return f"oplog-{first:020d}.seg"
+
+
+def name_for_cut(files: Files, name: str, offset: int) -> str:
+    """Return an unused name for the part of a file that is set aside from an offset on."""
+    taken = set(files.names())
+    wanted = free = f"{name}.cut-{offset}"
+    number = 1
+    while free in taken:
+        number += 1
+        free = f"{wanted}.{number}"
+    return free
 
 
 def segments_in(files: Files) -> list[Segment]:

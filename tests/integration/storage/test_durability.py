@@ -17,7 +17,7 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
@@ -283,6 +283,29 @@ def _filled(start: Start) -> tuple[Process, Path]:
     node.kill()
     (log,) = node.data.glob("*.seg")
     return node, log
+
+
+def test_zeroed_sectors_are_set_aside_unless_they_had_been_flushed(start: Start) -> None:
+    node, log = _filled(start)
+    node.start()
+
+    def write_and_zero(end: Callable[[], object]) -> None:
+        boundary = (log.stat().st_size // 4096 + 2) * 4096
+        with node.select("d") as client:
+            assert client.ask("set long " + "x" * 20_000) == [OK]
+        end()
+        content = log.read_bytes()
+        log.write_bytes(content[:boundary].ljust(len(content), b"\0"))
+
+    write_and_zero(node.kill)
+    node.start()
+    assert re.search(r" warn .*torn write", node.log)
+    with node.select("d") as client:
+        assert client.ask("get k4") == [b"value value-4\n", OK]
+    write_and_zero(node.stop)
+    status, _, errors = run_to_end(cwd=node.directory, **node.variables)
+    assert status == 1
+    assert "a part that had been flushed is zeros" in errors
 
 
 def test_a_torn_last_record_is_truncated_with_a_warning(start: Start) -> None:

@@ -1,0 +1,111 @@
+"""A log whose last sectors a power cut has zeroed, and the damage that only looks like that."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import pytest
+
+from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.errors import CorruptData
+from nuntwist.server.data_loading import accept_torn_write
+from nuntwist.storage.data_directory import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.repair import carry_out, plan
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
+from nuntwist.storage.oplog.torn_writes import SECTOR
+from nuntwist.testing import memory_storage
+from tests.support.conformance.oplog import EPOCH, run
+
+NAME = segment_name(1)
+
+
+def opened(files: MemoryFiles) -> FileOplog:
+    log = FileOplog(files, 1)
+    log.open()
+    return log
+
+
+def written(*values: bytes) -> tuple[MemoryFiles, list[int]]:
+    """Return a log with a record for each value, and the offsets at which the records end."""
+    files = MemoryFiles()
+    log = opened(files)
+    ends = []
+    for value, entry in zip(values, run(1, len(values)), strict=True):
+        log.append(EPOCH, [(value, *entry[1:])])
+        ends.append(log.size)
+    return files, ends
+
+
+def zero(files: MemoryFiles, start: int, end: int | None = None) -> bytes:
+    content = files.contents[NAME]
+    content[start:end] = bytes(len(content[start:end]))
+    return bytes(content)
+
+
+def test_a_log_that_is_zeroed_from_any_sector_boundary_keeps_the_records_before_it() -> None:
+    # With these lengths, a boundary falls on every byte of a record's header.
+    for length in range(300, 410):
+        for boundary in range(0, 5 * SECTOR, SECTOR):
+            files, ends = written(b"a" * length, b"b" * 1_200, b"c" * 700)
+            torn = zero(files, boundary)
+            log = opened(files)
+            assert log.last.index == sum(end <= boundary for end in ends)
+            kept = log.size if boundary else 0
+            if any(torn[kept:]):
+                assert files.contents[f"{NAME}.cut-{kept}"] == torn[kept:]
+            log.append(EPOCH, run(log.last.index + 1, 1))
+            assert opened(files).last == log.last
+
+
+def test_a_zeroed_sector_is_accepted_only_in_the_last_record_of_the_last_segment() -> None:
+    files, _ = written(b"a", b"b" * 3_000)
+    zero(files, SECTOR, 2 * SECTOR)
+    assert opened(files).last.index == 1
+    files, _ = written(b"a", b"b" * 3_000, b"c")
+    zero(files, SECTOR, 2 * SECTOR)
+    with pytest.raises(CorruptData):
+        opened(files)
+    files, _ = written(b"a", b"b" * 3_000)
+    zero(files, SECTOR)
+    files.contents[segment_name(3)] = bytearray(SEGMENT_HEAD)
+    with pytest.raises(CorruptData):
+        opened(files)
+
+
+def test_a_changed_bit_is_damage_even_in_a_value_of_zeros() -> None:
+    for offset in range(len(SEGMENT_HEAD), 1_500, 7):
+        files, _ = written(bytes(1_500))
+        files.contents[NAME][offset] ^= 1 << offset % 8
+        with pytest.raises(CorruptData):
+            opened(files)
+        assert list(files.names()) == [NAME]
+
+
+@pytest.mark.parametrize(("is_clean", "durability"), [(True, "os"), (False, "disk")])
+def test_zeros_in_a_flushed_part_stop_the_start_until_a_repair(
+    is_clean: bool, durability: str
+) -> None:
+    files, _ = written(b"a", b"b" * 3_000)
+    torn = zero(files, SECTOR)
+    identity = NodeIdentity(files, random.Random(1))
+    identity.save(formed=7, clean=is_clean, reached=2)
+    accept = partial(accept_torn_write, identity, memory_storage(), durability)
+    log = FileOplog(files, 1, accept_torn_write=accept)
+    with pytest.raises(CorruptData, match="had been flushed"):
+        log.open()
+    assert files.contents[NAME] == torn
+    list(carry_out(files, plan(files)))
+    log.open()
+    assert log.last.index == 1
+
+
+def test_a_member_with_a_torn_write_does_not_count_as_complete() -> None:
+    files, _ = written(b"a", b"b" * 3_000)
+    zero(files, SECTOR)
+    identity = NodeIdentity(files, random.Random(1))
+    identity.save(formed=7, clean=False, reached=1)
+    accept = partial(accept_torn_write, identity, memory_storage(), "disk")
+    FileOplog(files, 1, accept_torn_write=accept).open()
+    assert NodeIdentity(files, random.Random(1)).hard_state.incomplete
