@@ -3,7 +3,7 @@
 An option has priority over the environment, and the environment over the default. An empty text
 counts as not given, except for the WebSocket, HTTP and TCP addresses, where it disables that
 listener. An unknown variable that begins with ``NUN_`` is refused, because it is probably a typing
-error.
+error, unless Kubernetes has set it for a service.
 
 Without credentials a node serves only its own machine: it listens on 127.0.0.1, and refuses to
 listen elsewhere.
@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from nuntwist.base.addresses import PROXIED, UNIX, has_tls, is_elsewhere, is_local, is_unix
+from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import ConfigError
 from nuntwist.settings import SETTINGS, WELL_KNOWN, Setting, Settings
 
@@ -211,8 +212,9 @@ def _with_field_names(sentence: str) -> str:
 def _check_names(environment: Mapping[str, str]) -> None:
     variables = [setting.variable for setting in SETTINGS]
     known = {*variables, *ELSEWHERE, *OF_NUNDB}
-    for name in sorted(environment):
-        if name.startswith("NUN_") and environment[name] and name not in known:
+    for name, value in sorted(environment.items()):
+        is_unknown = name.startswith("NUN_") and name not in known
+        if is_unknown and value and not is_service_link(name, value):
             near = difflib.get_close_matches(name, variables, 1)
             hint = f"did you mean {near[0]}?" if near else "see docs/reference/settings.md."
             raise ConfigError(f"The environment variable {name} is not a setting: {hint}")

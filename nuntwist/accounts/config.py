@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
+from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import NuntwistError
 
 WORKING_THREADS = 32
@@ -78,8 +79,9 @@ def read(environ: Mapping[str, str]) -> Config:
 
     :raises StartError: a variable is unknown, missing or invalid.
     """
-    for name in environ:
-        if name.startswith("ACCOUNTS_") and name not in VARIABLES:
+    for name, value in environ.items():
+        is_unknown = name.startswith("ACCOUNTS_") and name not in VARIABLES
+        if is_unknown and value and not is_service_link(name, value):
             raise AccountsStartError(
                 f"{name} is not a setting; the settings are {', '.join(VARIABLES)}."
             )

@@ -15,4 +15,5 @@ In reading order:
 - ``error_reports``: passes an application's exceptions to ``logging`` and to Sentry.
 - ``time_limit``: interrupts the code of an application that blocks the reactor.
 - ``addresses``: parses the addresses in settings, and formats addresses for the server log.
+- ``service_links``: recognises the environment variables that Kubernetes sets for services.
 """

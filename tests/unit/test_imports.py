@@ -42,7 +42,7 @@ MAY_IMPORT = {
     "net": PIPELINE | {"operations", "app", "files"},
     "cluster": PIPELINE | {"storage", "net"},
     "web": set(),
-    "accounts": {"errors"},
+    "accounts": {"base", "errors"},
     "client": set(),
     "pytest_plugin": {"client"},
     "server": TOP,
