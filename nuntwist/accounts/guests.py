@@ -4,10 +4,15 @@ of the account.
 The id is stored in a signed cookie that is separate from Django's session cookie. So a token
 request never writes the session cookie, and cannot undo a sign-in that another tab has completed
 meanwhile.
+
+A server that has lost its data has another secret, and cannot verify that cookie. It makes the
+browser a new guest, and moves the value to a second cookie, where it is found after the restore.
 """
 
+import re
 import secrets
 from collections.abc import Callable
+from typing import Any
 
 from django.conf import settings
 from django.contrib.auth.models import User
@@ -19,6 +24,10 @@ from django.http import HttpRequest, HttpResponse
 from nuntwist.accounts.models import Identity
 
 View = Callable[[HttpRequest], HttpResponse]
+MAX_UNVERIFIED = 4
+"""How many guest ids that other secrets have signed are kept in a browser."""
+_SEPARATOR = "|"
+_SIGNED_ID = re.compile(r"[A-Za-z0-9_:-]{1,200}")
 _SIGNED_OUT = "nuntwist.signed_out"
 
 
@@ -28,24 +37,50 @@ def new_id() -> str:
 
 
 def guest_of(request: HttpRequest) -> str | None:
-    """Return the guest id from the browser's cookie; None if there is none, or if an account has
+    """Return the guest id from the browser's cookies; None if there is none, or if an account has
     already claimed that id."""
-    guest = request.get_signed_cookie(
-        settings.GUEST_COOKIE_NAME, default=None, max_age=settings.SESSION_COOKIE_AGE
-    )
-    return None if Identity.objects.filter(id=guest).exists() else guest
+    for signed in reversed(_signed_ids(request)):
+        if guest := _verified(signed, settings.SESSION_COOKIE_AGE):
+            return None if Identity.objects.filter(id=guest).exists() else guest
+    return None
 
 
-def remember_guest(response: HttpResponse, guest: str) -> None:
-    """Set the cookie that stores a guest's id, or extend its lifetime."""
-    response.set_signed_cookie(
-        settings.GUEST_COOKIE_NAME,
-        guest,
-        max_age=settings.SESSION_COOKIE_AGE,
-        secure=settings.SESSION_COOKIE_SECURE,
-        httponly=True,
-        samesite="Lax",
+def remember_guest(request: HttpRequest, response: HttpResponse, guest: str) -> None:
+    """Set the cookie that stores a guest's id, or extend its lifetime. Keep the ids in the request
+    that another secret has signed."""
+    attributes: dict[str, Any] = {
+        "max_age": settings.SESSION_COOKIE_AGE,
+        "secure": settings.SESSION_COOKIE_SECURE,
+        "httponly": True,
+        "samesite": "Lax",
+    }
+    response.set_signed_cookie(settings.GUEST_COOKIE_NAME, guest, **attributes)
+    unverified = [signed for signed in _signed_ids(request) if not _verified(signed)]
+    # Keep the oldest ones and the newest, because a server without its volume has a new secret
+    # after each restart.
+    del unverified[MAX_UNVERIFIED - 1 : -1]
+    kept = _SEPARATOR.join(unverified)
+    # An unchanged cookie is not renewed, so it expires if its secrets never come back.
+    if kept != request.COOKIES.get(settings.UNVERIFIED_COOKIE_NAME, ""):
+        response.set_cookie(settings.UNVERIFIED_COOKIE_NAME, kept, **attributes)
+
+
+def _signed_ids(request: HttpRequest) -> list[str]:
+    """Return the well-formed values of both cookies, from the oldest to the newest."""
+    kept = request.COOKIES.get(settings.UNVERIFIED_COOKIE_NAME, "").split(_SEPARATOR)
+    current = request.COOKIES.get(settings.GUEST_COOKIE_NAME, "")
+    return [signed for signed in (*kept[:MAX_UNVERIFIED], current) if _SIGNED_ID.fullmatch(signed)]
+
+
+def _verified(signed: str, max_age: int | None = None) -> str | None:
+    """Return the id in a value of the guest cookie; None unless this server has signed it."""
+    # Django's public interface verifies a cookie only as a part of a request.
+    request = HttpRequest()
+    request.COOKIES[settings.GUEST_COOKIE_NAME] = signed
+    guest: str | None = request.get_signed_cookie(
+        settings.GUEST_COOKIE_NAME, default=None, max_age=max_age
     )
+    return guest
 
 
 @receiver(user_logged_in)
@@ -62,7 +97,7 @@ def _note_sign_out(request: HttpRequest, **_: object) -> None:
 
 
 def cookie_middleware(view: View) -> View:
-    """After a sign-out, clear the browser's storage and the guest cookie. At any other time,
+    """After a sign-out, clear the browser's storage and the guest cookies. At any other time,
     prevent Django from deleting the session cookie."""
 
     def respond(request: HttpRequest) -> HttpResponse:
@@ -73,6 +108,7 @@ def cookie_middleware(view: View) -> View:
             # their storage.
             response["Clear-Site-Data"] = '"storage"'
             response.delete_cookie(settings.GUEST_COOKIE_NAME)
+            response.delete_cookie(settings.UNVERIFIED_COOKIE_NAME)
         elif session is not None and not session.value:
             # Django deletes the cookie of an ended session. Prevent that, because the browser may
             # have received a newer cookie meanwhile.

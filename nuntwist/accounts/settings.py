@@ -93,6 +93,7 @@ CSRF_COOKIE_SECURE = SESSION_COOKIE_SECURE
 _prefix = "__Host-" if SESSION_COOKIE_SECURE else ""
 SESSION_COOKIE_NAME = f"{_prefix}session"
 GUEST_COOKIE_NAME = f"{_prefix}guest"
+UNVERIFIED_COOKIE_NAME = f"{_prefix}unverified-guests"
 
 AUTHENTICATION_BACKENDS = ["allauth.account.auth_backends.AuthenticationBackend"]
 LOGIN_REDIRECT_URL = "/"

@@ -107,7 +107,7 @@ def token(request: HttpRequest) -> HttpResponse:
         guards.count(request, guards.GUESTS)
         guest = new_id()
     response = JsonResponse(_grant(guest))
-    remember_guest(response, guest)
+    remember_guest(request, response, guest)
     return response
 
 

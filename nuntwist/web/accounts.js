@@ -13,6 +13,9 @@ const TIMEOUT_MS = 20_000;
 /** The `localStorage` key that stores the id of the account whose data may be in the offline
  * cache. */
 const ACCOUNT_ITEM = "account";
+/** The `localStorage` key that stores the header of that account's last token, which names the
+ * signing key. */
+const SIGNER_ITEM = "account signer";
 /** The `localStorage` key that stores the account's email address, so that the page can show it
  * offline. */
 const EMAIL_ITEM = "account email";
@@ -173,12 +176,17 @@ export class Accounts {
     this.#grant = grant;
     this.#expires = asked + grant.expires_in * 1000;
     const account = localStorage.getItem(ACCOUNT_ITEM);
-    if (account !== null && account !== grant.user) {
+    const [signer = ""] = grant.token.split(".");
+    // A server with another key has lost its data, and cannot know whether the session has ended.
+    // The account's unsent writes must then stay until the restore.
+    const isSameSigner = (localStorage.getItem(SIGNER_ITEM) ?? signer) === signer;
+    if (account !== null && account !== grant.user && isSameSigner) {
       // The browser is no longer signed in to the stored account, perhaps because of a sign-out on
       // another device. Call `signOut` to delete that account's cached data.
       void Promise.allSettled([this.#db.signOut(), this.#db.signIn(this.getToken)]);
     }
     storeItem(ACCOUNT_ITEM, grant.guest ? null : grant.user);
+    storeItem(SIGNER_ITEM, grant.guest ? null : signer);
     this.#otherTabs?.postMessage({ user: grant.user, guest: grant.guest });
     if (account !== grant.user) this.#setEmail(null);
   }
