@@ -21,8 +21,9 @@ ENV PATH=/opt/nuntwist/bin:$PATH \
 WORKDIR /data
 VOLUME /data
 EXPOSE 3012 3013 3014 3015
+# The check uses a plain socket, because http.client would double its memory.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m --retries=3 \
-    CMD ["python", "-I", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 3015, timeout=4); c.request('GET', '/readyz'); a = c.getresponse(); print(a.read().decode()); raise SystemExit(a.status != 200)"]
+    CMD ["python", "-I", "-S", "-c", "import socket; node = socket.create_connection((b'127.0.0.1', 3015), 4); node.sendall(b'GET /readyz HTTP/1.0\\r\\nHost: 127.0.0.1\\r\\n\\r\\n'); response = node.makefile('rb').read(); print(response.partition(b'\\r\\n\\r\\n')[2].decode()); raise SystemExit(response[9:12] != b'200')"]
 # dumb-init reaps orphaned processes. The module gives /data to the user nuntwist, and drops root.
 ENTRYPOINT ["dumb-init", "--single-child", "python", "-I", "-m", "nuntwist.cli.app.entrypoint"]
 CMD ["twistd", "-n", "--pidfile=", "nundb"]

@@ -23,6 +23,8 @@ from nuntwist.base.addresses import host_and_port, parse_listeners, parse_peer, 
 KIB = 1 << 10
 MIB = 1 << 20
 GIB = 1 << 30
+DATA_FOLDER = "app-data"
+"""The folder in the data directory that is the default of ``NUN_APP_DATA``."""
 ACCOUNTS_URL = "http://127.0.0.1:3020"
 """Where the accounts server listens by default."""
 

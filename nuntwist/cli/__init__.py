@@ -68,7 +68,7 @@ _BY_TASK: Final = {
         "watch": ("keys:watch", "Print keys, then follow their changes"),
         "call": ("keys:call", "Call a server function"),
         "publish": ("keys:publish", "Send a message to listening clients"),
-        "files": ("files:files", "Upload, download or purge files"),
+        "files": ("files.command:files", "Upload, download or purge files"),
         "exec": ("exec:run_commands", "Run classic commands"),
     },
     "Manage nodes and databases": {

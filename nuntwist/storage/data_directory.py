@@ -15,11 +15,12 @@ import struct
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, BinaryIO, Final, TypeAlias
-
-from twisted.internet.defer import Deferred
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
 
 from nuntwist.errors import StartError
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
 
 GITIGNORE_NAME = ".gitignore"
 LOCK_NAME = "lock"
@@ -49,7 +50,7 @@ UNUSABLE = (
 
 Files: TypeAlias = "DiskFiles | MemoryFiles"
 Handle: TypeAlias = "DiskHandle | MemoryHandle"
-InThread: TypeAlias = Callable[..., Deferred[Any]]
+InThread: TypeAlias = Callable[..., "Deferred[Any]"]
 """Runs a function in a thread, and returns a Deferred of its result."""
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)

@@ -200,6 +200,14 @@ def test_the_command_line_loads_a_subcommand_when_it_is_used() -> None:
     assert (found.stdout, found.stderr) == ("\n", "")
 
 
+def test_a_backup_imports_neither_the_node_nor_the_client() -> None:
+    """They would double the memory of a command that runs in the container of a full node."""
+    code = "import sys, nuntwist.cli.app.backup; print(*sys.modules)"
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True)
+    unwanted = {"asyncio", "django", "twisted", "nuntwist.client", "nuntwist.pipeline"}
+    assert not unwanted & set(output.split())
+
+
 def test_a_node_and_the_help_import_nothing_of_django() -> None:
     code = """
 import sys

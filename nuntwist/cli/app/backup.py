@@ -25,7 +25,7 @@ from nuntwist.cli.backup import make_backup, restore
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.output import CliError, printable, remark, say
-from nuntwist.server.app_process.environment import DATA_FOLDER
+from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.backups.references import References
 from nuntwist.storage.data_directory import sync_directory
 

@@ -1,18 +1,7 @@
 """``nun-db files``, for the files that belong to keys.
 
+- ``command`` has the group of subcommands.
 - ``transfer`` has ``upload`` and ``download``.
 - ``deletion`` has ``purge`` and ``adopt``.
 - ``backups`` copies objects for ``nun-db backup`` and ``restore``, to and from a ``backup_folder``.
 """
-
-from __future__ import annotations
-
-import click
-
-from nuntwist.cli.files.deletion import adopt, purge
-from nuntwist.cli.files.transfer import download, upload
-
-
-@click.group(commands=[upload, download, purge, adopt], no_args_is_help=False)
-def files() -> None:
-    """Manage the files that belong to keys."""

@@ -11,15 +11,14 @@ import os
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import BIN_DIRECTORY
+from nuntwist.settings import DATA_FOLDER
 
-DATA_FOLDER: Final = "app-data"
-"""The default of ``NUN_APP_DATA``, inside the data directory."""
 _Result = TypeVar("_Result")
 
 

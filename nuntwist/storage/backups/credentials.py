@@ -6,7 +6,7 @@ The *credentials* of a database are its token, its users, their permissions and 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
@@ -22,8 +22,10 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.ranges import range_of, union
 from nuntwist.database.versions import version_of
-from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.storage.backups.validation import printable
+
+if TYPE_CHECKING:
+    from nuntwist.pipeline.state_machine import StateMachine
 
 MAX_LISTED: Final = 100
 """The maximum number of credentials that the report of a restore lists by name. The others are only

@@ -14,8 +14,9 @@ RUN chmod -R a+rX .
 # Whatever $PORT is, the node also listens on 127.0.0.1:3013, where `nun-db backup` looks for it.
 ENV NUN_DBS_DIR=/data ACCOUNTS_DATA=/data/accounts NUN_HTTP_ADDR=127.0.0.1:3013
 EXPOSE 3013
+# The check uses a plain socket, because http.client would double its memory.
 HEALTHCHECK --interval=10s --start-period=5m CMD ["python", "-I", "-S", "-c", \
-    "import http.client, os, sys; node = http.client.HTTPConnection('127.0.0.1', int(os.getenv('PORT') or 3013)); node.request('GET', '/readyz'); sys.exit(node.getresponse().status != 200)"]
+    "import os, socket; node = socket.create_connection((b'127.0.0.1', int(os.getenv('PORT') or 3013)), 25); node.sendall(b'GET /readyz HTTP/1.0\\r\\nHost: 127.0.0.1\\r\\n\\r\\n'); response = node.makefile('rb').read(); raise SystemExit(response[9:12] != b'200')"]
 # dumb-init reaps orphaned processes. The module gives /data to the user nuntwist, and drops root.
 ENTRYPOINT ["dumb-init", "--single-child", "python", "-I", "-m", "nuntwist.cli.app.entrypoint"]
 CMD ["nun-db", "serve", "/app"]
