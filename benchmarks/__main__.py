@@ -82,6 +82,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Query functions", {"functions"}, query_functions.run),
         ("Jobs", {"jobs"}, jobs.run),
         ("A small machine", {"small"}, small_machine.run),
+        ("Backups on a small machine", {"small-backup"}, small_machine.run_backup),
         ("A machine of 2 GiB", {"small-2048"}, small_machine.run_larger),
         ("Files", {"files"}, files.run),
         ("Failover", {"failover"}, failover.run),

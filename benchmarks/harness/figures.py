@@ -75,6 +75,8 @@ TARGETS = {
     "small-peak-512": Target(Reach.AT_MOST, 450.0),
     "small-peak-256-floods-first": Target(Reach.AT_MOST, 240.0),
     "small-peak-512-floods-first": Target(Reach.AT_MOST, 450.0),
+    "small-backup": Target(Reach.AT_MOST, 240.0),
+    "small-restore": Target(Reach.AT_MOST, 240.0),
     "small-peak-2048": Target(Reach.AT_MOST, 1800.0),
     "functions-reruns": Target(Reach.AT_MOST, 10.0),
     "rules-vote": Target(Reach.TIMES, 2.0),

@@ -27,8 +27,10 @@ from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import HOST, PASSWORD, PATIENCE, USER, Node, ServerError
 from tests.support.inputs import attacks
 from tests.support.inputs.attacks import HONEST, HOSTILE, Caller
+from tests.support.processes.launcher import clean_environment
 
 MIB = 1 << 20
+DOCKERFILE = Path(__file__).parents[2] / "nuntwist/cli/app/templates/plain/Dockerfile"
 RULES = """
 [auth]
 anonymous = "100000/second"
@@ -110,20 +112,24 @@ class _Server(Node):
 
     def anonymous_memory(self, command: str = "") -> int:
         """Return the bytes of the processes whose command line contains ``command``."""
-        parent = psutil.Process(self.pid)
-        processes = [parent, *parent.children(recursive=True)]
-        chosen = [process for process in processes if command in " ".join(process.cmdline())]
-        if not chosen:
-            raise ServerError(f"no process runs {command}")
-        # Only Linux has the field `shared`.
-        sizes: list[Any] = [process.memory_info() for process in chosen]
-        return sum(size.rss - size.shared for size in sizes)
+        return _anonymous_memory(self.pid, command)
 
     def socket_memory(self) -> int:
         """Return the bytes in the kernel's receive and send queues of the HTTP port."""
         command = ["ss", "-tmnH", f"sport = :{self.http_address[1]}"]
         listing = subprocess.check_output(command, text=True)
         return sum(map(int, re.findall(r"[(,][rwf](\d+)", listing)))
+
+
+def _anonymous_memory(pid: int, command: str = "") -> int:
+    parent = psutil.Process(pid)
+    processes = [parent, *parent.children(recursive=True)]
+    chosen = [process for process in processes if command in " ".join(process.cmdline())]
+    if not chosen:
+        raise ServerError(f"no process runs {command}")
+    # Only Linux has the field `shared`.
+    sizes: list[Any] = [process.memory_info() for process in chosen]
+    return sum(size.rss - size.shared for size in sizes)
 
 
 def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
@@ -136,6 +142,64 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         for machine in MACHINES:
             yield _peak(bench, machine)
             yield _peak(bench, machine, floods_first=True)
+
+
+def run_backup(bench: Bench) -> Iterator[Row]:
+    """Measure the peaks of a backup and a restore on the smallest machine, with full data."""
+    machine = MACHINES[0]
+    bench.say(f"a backup and a restore on {machine.mebibytes} MiB")
+    with (
+        _serving(bench, bench.tree, NUN_TOTAL_MEMORY=f"{machine.mebibytes}MiB") as server,
+        contextlib.ExitStack() as stack,
+    ):
+
+        def connect(source: str, /, **login: str) -> Caller:
+            return stack.enter_context(Caller(server.http_address, "app", source, **login))
+
+        admin = connect(HONEST, user=USER, token=PASSWORD)
+        clients = _fill(connect, admin, machine)
+        folder = str(server.directory / "dbs/backup")
+        with attacks.reading(clients):
+            peaks = {"backup": _peak_during(server, "backup-app", folder)}
+        admin.result("remove", key="cards/0000000")
+        peaks["restore"] = _peak_during(server, "restore-app", "--force", folder)
+        if "xxx" not in str(connect(HONEST).result("get", key="cards/0000000")):
+            raise ServerError("the restore has not brought a removed key back")
+    for name, peak in peaks.items():
+        title = f"Peak on {machine.mebibytes} MiB during a {name} of {machine.keys:,} keys"
+        yield Row(f"small-{name}", title, "MiB", peak)
+
+
+def _peak_during(server: _Server, *arguments: str) -> Side:
+    """Run ``nun-db``, and return the peak of the server, that command and a health check."""
+    environment = clean_environment(**server.environment())
+    health_check = _health_check_memory(environment)
+    command = [sys.executable, "-m", "nuntwist.cli", *arguments]
+    samples = []
+    with subprocess.Popen(
+        command, env=environment, cwd=server.directory, stdout=subprocess.DEVNULL
+    ) as process:
+        while process.poll() is None:
+            # A restore restarts the processes of the server.
+            with contextlib.suppress(psutil.NoSuchProcess):
+                own = _anonymous_memory(process.pid)
+                samples.append((server.anonymous_memory() + server.socket_memory() + own, own))
+            time.sleep(0.02)
+    if process.returncode:
+        raise ServerError(f"nun-db {arguments[0]} has failed")
+    peak, own = max(samples)
+    notes = {"command": own / MIB, "health check": health_check / MIB}
+    return Side([(peak + health_check) / MIB], notes=notes)
+
+
+def _health_check_memory(environment: dict[str, str]) -> int:
+    """Run the health check of an application's image, and return its bytes when it ends."""
+    definition = DOCKERFILE.read_text().replace("\\\n", "")
+    _, *options, code = json.loads(re.findall(r"HEALTHCHECK .*? CMD (.*)", definition)[0])
+    reporting = f"try: {code}\nfinally: print(open('/proc/self/status').read())"
+    command = [sys.executable, *options, reporting]
+    status = subprocess.check_output(command, env=environment, text=True)
+    return 1024 * int(re.findall(r"RssAnon:\s*(\d+)", status)[0])
 
 
 def run_larger(bench: Bench) -> Iterator[Row]:
@@ -233,7 +297,6 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
     :param floods_first: whether attackers first borrow the room that the data will need.
     """
     with contextlib.ExitStack() as stack:
-        idle: list[Caller] = []
 
         def connect(source: str, /, **login: str) -> Caller:
             return stack.enter_context(Caller(server.http_address, "app", source, **login))
@@ -245,16 +308,7 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
                 borrowers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 8, EMPTY)
                 stack.enter_context(attacks.reading(borrowers))
                 _flood(connect, max(60, machine.mebibytes // 4))
-        _put_cards(admin, machine.keys)
-        for field in "abc":
-            admin.result("watch", query={"pattern": "cards/*", "order_by": field, "limit": 20})
-        idle.append(admin)
-        for number in range(machine.clients):
-            client = connect(f"127.4.{number // 250}.{1 + number % 250}")
-            client.result("watch", query={"pattern": "cards/*", "order_by": "a", "limit": 20})
-            idle.append(client)
-            if number % 100 == 0:
-                attacks.respond_to_pings(idle)
+        idle = _fill(connect, admin, machine)
         with attacks.reading(idle):
             watchers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 16, EMPTY)
             with attacks.reading(watchers):
@@ -270,6 +324,21 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
                 )
         for client in idle[:: len(idle) // 100]:
             client.result("get", key="cards/0000000")
+
+
+def _fill(connect: attacks.Connect, admin: Caller, machine: Machine) -> list[Caller]:
+    """Create the keys, indexes and clients of a machine; return the clients and the admin."""
+    _put_cards(admin, machine.keys)
+    for field in "abc":
+        admin.result("watch", query={"pattern": "cards/*", "order_by": field, "limit": 20})
+    idle = [admin]
+    for number in range(machine.clients):
+        client = connect(f"127.4.{number // 250}.{1 + number % 250}")
+        client.result("watch", query={"pattern": "cards/*", "order_by": "a", "limit": 20})
+        idle.append(client)
+        if number % 100 == 0:
+            attacks.respond_to_pings(idle)
+    return idle
 
 
 def _put_cards(admin: Caller, count: int) -> None:
