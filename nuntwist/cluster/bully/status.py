@@ -206,7 +206,7 @@ class ClusterStatus(SetStatus):
         if peers.membership.at(address) is None:
             self.discovery.invited.add(address)
             self.discovery.connector.connect()
-        while self.primary.leads:
+        while (changes := self.primary.changes) is not None:
             if address in (*peers.membership.members.values(), *peers.learners.values()):
                 return
             node = peers.connections.at(address)
@@ -219,6 +219,7 @@ class ClusterStatus(SetStatus):
                 self.discovery.connector.connect()
                 raise CommandError(f"that node keeps files in a folder; {NEEDS_BUCKET}".encode())
             if node is not None and node in peers.hellos:
+                changes.readmit(node, self.primary.committed)
                 # Repeat the invitation: a connection may be replaced while it is under way, and a
                 # node ignores it until the node has received the log entry of its own removal.
                 peers.send(node, Invitation(peers.number, peers.set_id))

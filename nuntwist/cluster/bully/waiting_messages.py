@@ -81,7 +81,8 @@ class WaitingMessages:
             )
         if not peers.set_id:
             return self._of_a_set()
-        if self._voter.identity.hard_state.left == peers.set_id:
+        has_left = self._voter.identity.hard_state.left == peers.set_id
+        if has_left or peers.me in peers.membership.removed:
             return (
                 "this node was removed from its replica set: to add it again, run nun-db exec"
                 f' "join {peers.options.address}" on the primary'

@@ -19,6 +19,10 @@ configured address accepts connections but does not complete the handshake: that
 refuses this node, and may belong to one. A member that has lost its log and snapshots waits for its
 former replica set.
 
+The list of members also names the nodes that an operator has removed. A member that was down at its
+removal learns of it from the reply to its ``JoinRequest``, and stays out until the command ``join``
+readmits it.
+
 A reader finds its replica set and the list of members in the same way, but is never added. Its
 ``Hello`` has no part in the choice between replica sets.
 """
@@ -271,6 +275,8 @@ class Discovery:
         if changes is not None or peers.is_member:
             # The sender may know only this node, and needs the address of the primary.
             peers.send(node, MemberList(peers.number, peers.membership.encode()))
+        if changes is not None and node in changes.membership.removed:
+            return
         # A request from an existing member means that it has lost its log, and with it the list of
         # members. It does not have to be added again.
         is_new = changes is not None and node not in changes.membership.members
@@ -291,11 +297,20 @@ class Discovery:
     def _member_list_received(self, node: int, message: MemberList) -> None:
         peers = self._peers
         announced = decode_members(message.members)
-        if (
-            not peers.is_member
-            and announced.set_id == peers.set_id
-            and announced != peers.membership
-        ):
+        if announced.set_id != peers.set_id:
+            return
+        if peers.is_member:
+            is_current = message.epoch_number >= self._voter.identity.epoch.number
+            is_from_primary = peers.hellos[node].serves and is_current
+            if peers.me not in announced.removed or not is_from_primary or peers.primary:
+                return
+            # Store nothing and keep asking, because a failover may still undo the removal.
+        elif peers.is_logged and peers.me in announced.members:
+            logged = decode_members(self._seen_members)
+            if peers.me in logged.members:
+                # A member must count votes by the list in its own log.
+                announced = logged
+        if announced != peers.membership:
             peers.membership = announced
             self.connector.connect()
 

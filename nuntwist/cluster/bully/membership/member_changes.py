@@ -56,6 +56,13 @@ class MemberChanges:
             return fail(CommandError(b"the last member cannot leave"))
         return self.leaving.setdefault(node, Deferred())
 
+    def readmit(self, node: int, committed: int) -> None:
+        """Allow a removed node to join again. This does nothing while another change is
+        uncommitted, so the caller must repeat it."""
+        if node in self.membership.removed and committed >= self.changed_at:
+            self.membership = self.membership.readmitted(node)
+            self.changed_at = self._configure(self.membership.encode())
+
     def next(self, committed: int, ready: Mapping[int, str], following: Container[int]) -> None:
         """Add or remove one member, if such a change is waiting and the previous change is
         committed.
@@ -81,7 +88,7 @@ class MemberChanges:
     def _choose(self, ready: Mapping[int, str], following: Container[int]) -> Membership | None:
         members = self.membership
         for node in self.leaving:
-            return members.left(node)
+            return members.barred(node)
         for node, address in ready.items():
             before = members.at(address)
             if before is None and len(members.members) < MAX_MEMBERS:

@@ -29,7 +29,7 @@ replica set.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from msgspec import Meta, MsgspecError, Struct, json
@@ -39,6 +39,8 @@ from nuntwist.cluster.peers.frames import PeerMessage
 
 MAX_MEMBERS: Final = 32
 """The maximum number of members in a replica set."""
+MAX_REMOVED: Final = 256
+"""How many removed members a replica set remembers. The oldest is forgotten first."""
 
 _Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{16}\Z")]
 _Address = Annotated[str, Meta(pattern=r"\A[!-~]{1,255}\Z")]
@@ -111,11 +113,12 @@ class Invitation(PeerMessage):
     set_id: int
 
 
-class _Stored(Struct):
+class _Stored(Struct, omit_defaults=True):
     """The list of members as it is stored in its key of ``$admin``."""
 
     set: _Id
     members: Annotated[dict[_Id, _Address], Meta(max_length=MAX_MEMBERS)]
+    removed: Annotated[tuple[_Id, ...], Meta(max_length=MAX_REMOVED)] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,23 +127,36 @@ class Membership:
 
     :ivar set_id: 64 random bits; 0 for no replica set.
     :ivar members: the address of each member, by node id.
+    :ivar removed: the ids of the nodes that an operator has removed, oldest first. The primary
+        refuses their requests to join.
     """
 
     set_id: int = 0
     members: Mapping[int, str] = field(default_factory=dict)
+    removed: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
         """Encode the list for its key in ``$admin``."""
         members = {f"{node:016x}": address for node, address in sorted(self.members.items())}
-        return json.encode(_Stored(f"{self.set_id:016x}", members))
+        removed = tuple(f"{node:016x}" for node in self.removed)
+        return json.encode(_Stored(f"{self.set_id:016x}", members, removed))
 
     def joined(self, node: int, address: str) -> Membership:
         """The list with one more member."""
-        return Membership(self.set_id, {**self.members, node: address})
+        return replace(self.readmitted(node), members={**self.members, node: address})
 
     def left(self, node: int) -> Membership:
         """The list with one member less."""
-        return Membership(self.set_id, {n: a for n, a in self.members.items() if n != node})
+        return replace(self, members={n: a for n, a in self.members.items() if n != node})
+
+    def barred(self, node: int) -> Membership:
+        """The list without a member, which may not join again until it is readmitted."""
+        removed = (*self.removed, node)
+        return replace(self.left(node), removed=removed[-MAX_REMOVED:])
+
+    def readmitted(self, node: int) -> Membership:
+        """The list that allows a removed node to join again."""
+        return replace(self, removed=tuple(other for other in self.removed if other != node))
 
     def at(self, address: str) -> int | None:
         """The id of the member at an address; None if there is none."""
@@ -155,7 +171,8 @@ def decode_members(value: bytes | None) -> Membership:
     except (MsgspecError, RecursionError):
         return Membership()
     members = {int(node, 16): address for node, address in saved.members.items()}
-    return Membership() if 0 in members else Membership(int(saved.set, 16), members)
+    removed = tuple(int(node, 16) for node in saved.removed)
+    return Membership() if 0 in members else Membership(int(saved.set, 16), members, removed)
 
 
 def gives_way(mine: Hello, theirs: Hello) -> bool | None:

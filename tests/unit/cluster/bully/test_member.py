@@ -244,6 +244,29 @@ def test_a_removed_member_no_longer_counts_in_elections(three: MemorySet) -> Non
     assert three.members[3].voter.election.machine.state is ElectionState.STARTING
 
 
+def test_a_member_that_was_down_at_its_removal_stays_out_until_it_is_invited(
+    three: MemorySet,
+) -> None:
+    """The second round shows that an earlier invitation does not outlast the next removal."""
+    for _ in range(2):
+        three.kill(3)
+        three.nodes[three.primary()].admin("leave node-3:3014")
+        three.run(1.0)
+        three.nodes[three.primary()].admin().send("set-secoundary")
+        three.run(2.0)
+        three.restart(3)
+        three.run(6.0)
+        assert members_of(three, three.primary()) == [1, 2]
+        assert not three.members[3].peers.is_member
+
+        joined: list[object] = []
+        three.members[three.primary()].status.join("node-3:3014").addBoth(joined.append)
+        three.run(6.0)
+        assert joined == [None]
+        assert [members_of(three, me) for me in three.ids] == [[1, 2, 3]] * 3
+        assert 3 in three.secondaries()
+
+
 def test_join_succeeds_although_the_first_invitation_is_lost(three: MemorySet) -> None:
     three.members[1].status.leave("node-3:3014")
     three.run(0.5)
