@@ -5,7 +5,9 @@ This module does not import Django. docs/reference/accounts.md lists the variabl
 
 from __future__ import annotations
 
+import os
 import secrets
+import sys
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -116,20 +118,43 @@ def open_data(directory: Path) -> str:
     """
     path = directory / "secret"
     try:
+        missing = [folder for folder in path.parents if not folder.exists()]
         directory.mkdir(parents=True, exist_ok=True)
+        for folder in missing:
+            _flush(folder.parent)
         tempfile.TemporaryFile(dir=directory).close()
         if not path.exists():
-            draft = path.with_suffix(".new")
-            draft.write_text(secrets.token_hex(32))
-            draft.replace(path)
-        secret = path.read_text(errors="replace")
+            _create_secret(path)
+        elif not path.read_bytes().strip(b"\0"):
+            # Releases up to 2.0.0 did not flush the file, so a power cut left nothing or zeros.
+            _create_secret(path)
+            print(
+                f"Warning: {path} was empty, so a new secret was created. Users must sign in"
+                " again, unless you restore that file from a backup.",
+                file=sys.stderr,
+            )
+        return path.read_text(errors="replace")
     except OSError as error:
         raise AccountsStartError(
             f"Cannot use {directory} as ACCOUNTS_DATA: {error.strerror}."
         ) from None
-    if not secret:
-        raise AccountsStartError(f"{path} is empty; restore it from a backup.")
-    return secret
+
+
+def _create_secret(path: Path) -> None:
+    draft = path.with_suffix(".new")
+    draft.write_text(secrets.token_hex(32))
+    _flush(draft)
+    draft.replace(path)
+    _flush(path.parent)
+
+
+def _flush(path: Path) -> None:
+    """Make the content of a file, or the names in a directory, survive a power cut."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _required(given: Mapping[str, str], name: str, meaning: str) -> str:

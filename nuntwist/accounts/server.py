@@ -15,7 +15,7 @@ from typing import Any
 from django.conf import settings
 from django.core.management import call_command
 from django.core.wsgi import get_wsgi_application
-from django.db import DatabaseError
+from django.db import DatabaseError, connection, transaction
 from waitress.server import create_server
 
 from nuntwist.accounts.config import THREADS, AccountsStartError
@@ -36,7 +36,10 @@ def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -
     os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
     application = get_wsgi_application()
     try:
-        call_command("migrate", verbosity=0)
+        # Django commits a migration before it records it, and a crash in between would make every
+        # later start fail. SQLite can turn its foreign key checks off only outside a transaction.
+        with connection.constraint_checks_disabled(), transaction.atomic():
+            call_command("migrate", verbosity=0)
     except DatabaseError as error:
         raise AccountsStartError(
             f"Cannot use the database in {settings.CONFIG.data}: {error}."

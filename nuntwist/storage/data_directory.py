@@ -144,8 +144,7 @@ class DiskFiles:
         self._lock = -1
         if create and not os.path.isdir(self._directory):
             try:
-                os.makedirs(self._directory, mode=0o700, exist_ok=True)
-                sync_directory(os.path.dirname(self._directory))
+                make_directory(self._directory)
             except OSError as error:
                 raise StartError(UNUSABLE.format(directory, error.strerror)) from None
         self._identity = self._stat()
@@ -276,6 +275,20 @@ def sync_directory(path: str) -> None:
         flush_to_disk(descriptor)
     finally:
         os.close(descriptor)
+
+
+def make_directory(path: str | os.PathLike[str], mode: int = 0o700) -> None:
+    """Create a directory and its parents durably, if they are missing.
+
+    :param mode: the permissions of each directory that is created.
+    """
+    path = os.path.abspath(path)
+    if not os.path.isdir(path):
+        parent = os.path.dirname(path)
+        if not os.path.exists(parent):
+            make_directory(parent, mode)
+        os.makedirs(path, mode, exist_ok=True)
+        sync_directory(parent)
 
 
 def _born(path: str) -> int:

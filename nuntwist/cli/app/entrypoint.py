@@ -13,6 +13,7 @@ import sys
 from typing import Final
 
 from nuntwist.cli.output import remark
+from nuntwist.storage.data_directory import make_directory
 
 USER: Final = "nuntwist"
 
@@ -31,7 +32,7 @@ def main(command: list[str]) -> None:
     if os.geteuid() == 0:
         user = pwd.getpwnam(USER)
         try:
-            os.makedirs(directory, exist_ok=True)
+            make_directory(directory, mode=0o755)
             change_owner(directory, user.pw_uid, user.pw_gid)
         except OSError as error:
             # A network file system may refuse this, and still be writable.

@@ -16,6 +16,7 @@ from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import CliError, progress, say_json, shown, write
 from nuntwist.cli.python_client import database, database_option, json_option, token_option
 from nuntwist.client.files.transfer import MAX_CHUNK_BYTES
+from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
 
 @click.command()
@@ -106,7 +107,10 @@ def _output(file: str) -> Iterator[Callable[[bytes], object]]:
                 if path.exists():
                     temporary.chmod(path.stat().st_mode & 0o777)
                 yield output.write
+                output.flush()
+                flush_to_disk(output.fileno())
             temporary.replace(path)
+            sync_directory(str(path.parent))
         finally:
             temporary.unlink(missing_ok=True)
     except OSError as error:

@@ -30,6 +30,7 @@ from nuntwist.files.stores.base import (
 from nuntwist.storage.data_directory import (
     DiskFiles,
     flush_to_disk,
+    make_directory,
     replace_durably,
     sync_directory,
 )
@@ -71,7 +72,7 @@ class FolderStore:
         complete = self._root / object_name(database, file_id)
         unfinished = self._root / unfinished_name(database, file_id)
         with self._errors():
-            _make_folder(unfinished.parent)
+            make_directory(unfinished.parent)
             with open(os.open(unfinished, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
                 fcntl.flock(file, fcntl.LOCK_EX)
                 # The previous holder of the lock may have renamed the very file that is open here.
@@ -109,7 +110,7 @@ class FolderStore:
         complete = self.path(database, file_id)
         unfinished = self._root / unfinished_name(database, file_id)
         with self._errors():
-            _make_folder(unfinished.parent)
+            make_directory(unfinished.parent)
             unfinished.unlink(missing_ok=True)
             try:
                 os.link(source, unfinished)
@@ -157,7 +158,7 @@ class FolderStore:
 
     def write_marker(self, name: str, data: bytes) -> None:
         with self._errors():
-            _make_folder(self._root)
+            make_directory(self._root)
             replace_durably(DiskFiles(self.location, create=False), marker_name(name), data)
 
     def room(self) -> int:
@@ -177,11 +178,3 @@ class FolderStore:
 def _ids_in(folder: Path) -> Iterator[str]:
     with suppress(FileNotFoundError), os.scandir(folder) as entries:
         yield from (entry.name for entry in entries if FILE_ID.fullmatch(entry.name))
-
-
-def _make_folder(folder: Path) -> None:
-    """Create a folder and its parents durably."""
-    if not folder.is_dir():
-        _make_folder(folder.parent)
-        folder.mkdir(mode=0o700, exist_ok=True)
-        sync_directory(str(folder.parent))

@@ -18,6 +18,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import BIN_DIRECTORY
 from nuntwist.settings import DATA_FOLDER
+from nuntwist.storage.data_directory import make_directory
 
 _Result = TypeVar("_Result")
 
@@ -34,7 +35,7 @@ def prepare_environment(app_data: str) -> None:
     :raise StartError: if the folder cannot be created.
     """
     try:
-        os.makedirs(app_data, mode=0o700, exist_ok=True)
+        make_directory(app_data)
     except OSError as error:
         raise StartError(
             f"NUN_APP_DATA, {app_data}, cannot be created: {error.strerror}."

@@ -51,9 +51,17 @@ def test_the_secret_is_kept_and_an_unusable_directory_is_explained(tmp_path: Pat
     assert config.open_data(tmp_path) == config.open_data(tmp_path)
     with pytest.raises(config.AccountsStartError, match="as ACCOUNTS_DATA"):
         config.open_data(tmp_path / "secret/below")
-    (tmp_path / "secret").write_text("")
-    with pytest.raises(config.AccountsStartError, match="is empty"):
-        config.open_data(tmp_path)
+
+
+@pytest.mark.parametrize("remains", [b"", bytes(64)], ids=["empty", "zeros"])
+def test_a_secret_that_a_power_cut_has_emptied_is_replaced(
+    tmp_path: Path, remains: bytes, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "secret").write_bytes(remains)
+    secret = config.open_data(tmp_path)
+    assert len(bytes.fromhex(secret)) == 32
+    assert config.open_data(tmp_path) == secret
+    assert capsys.readouterr().err.count("a new secret was created") == 1
 
 
 def test_the_reference_lists_each_variable() -> None:
