@@ -11,6 +11,7 @@ import os
 import re
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from itertools import islice
@@ -19,7 +20,7 @@ from typing import IO, Final
 import click
 import msgspec
 
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.cli.archive_files import (
     INCOMPLETE,
     S3,
@@ -41,6 +42,7 @@ from nuntwist.cli.classic_client import (
 )
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileBackup, FileRestore, name_missing
+from nuntwist.cli.offline_restore import check_disk_space, private_node
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
@@ -60,6 +62,8 @@ AT_ONCE: Final = 4
 """The number of archive chunks that are requested or sent in one POST."""
 PIECE: Final = 256 << 10
 """The size of the archive chunk in one command, in bytes."""
+ENTRY_OVERHEAD: Final = 48
+"""The most bytes that the log or a snapshot needs for an entry, beside its key and value."""
 _BACKUP: Final = re.compile(r"backup ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 _LINKED: Final = re.compile(r'\{"database":"([^"]+)","family":"')
 _RESTORE: Final = re.compile(r"restore ([0-9]{1,19})\n\Z")
@@ -103,6 +107,7 @@ class Contents:
 
     :ivar counts: the number of entries in each database, by name.
     :ivar size: the number of bytes read so far.
+    :ivar stored_bytes: the uncompressed size of the entries of each database, by name.
     """
 
     def __init__(self, name: str) -> None:
@@ -110,6 +115,7 @@ class Contents:
         self.head: ArchiveHead | None = None
         self.counts: dict[str, int] = {}
         self.size = 0
+        self.stored_bytes: Counter[str] = Counter()
         self.references = References()
         self.finish = self._reader.finish
 
@@ -132,7 +138,11 @@ class Contents:
             elif isinstance(piece, DatabaseHead):
                 self.counts[piece.name.decode()] = 0
             else:
-                self.counts[next(reversed(self.counts))] += len(piece)
+                name = next(reversed(self.counts))
+                self.counts[name] += len(piece)
+                self.stored_bytes[name] += sum(
+                    ENTRY_OVERHEAD + len(entry[KEY]) + len(entry[VALUE] or b"") for entry in piece
+                )
                 found += piece
         return found
 
@@ -370,6 +380,7 @@ def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]
 @click.option("--with-rules", is_flag=True, help="With --force or --merge: also the rules")
 @folder_option
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
+@click.option("--offline", is_flag=True, help="With --force: into the stopped node in NUN_DBS_DIR")
 @click.option("--check", is_flag=True, help="Only verify the file and list its contents")
 @click.argument("file")
 @click.pass_obj
@@ -386,6 +397,7 @@ def restore(
     with_rules: bool,
     folder: str | None,
     allow_missing_files: bool,
+    offline: bool,
     check: bool,
     file: str,
 ) -> None:
@@ -394,9 +406,13 @@ def restore(
     FILE may be - for standard input, or s3://BUCKET/KEY. The whole file is verified before anything
     is sent. The restore is atomic, except with --merge, which applies entries as they arrive.
     An existing database keeps its rules, token, users, permissions and signing keys. --check does
-    not contact a node.
+    not contact a node. --offline needs no memory for the data that it replaces.
     """
     mode = chosen_mode(force, merge)
+    if not force:
+        refuse_unused("without --force", "offline")
+    if offline:
+        refuse_unused("with --offline", "new_name", *OF_A_NODE)
     if check:
         options = (
             "force",
@@ -421,10 +437,15 @@ def restore(
     original = names[0] if new_name else None
     files = FileRestore(BackupFolder.of(file, folder), original, allow_missing_files)
     with reading(file) as archive:
-        contents = _verify(archive, file, names)
+        contents = verify(archive, file, names)
         if check:
             _check_files(contents.references, names, files.folder)
             _describe(contents)
+        elif offline:
+            replaced = names or list(contents.counts)
+            check_disk_space(sum(contents.stored_bytes[name] for name in replaced))
+            with private_node(replaced) as private:
+                send(private, mode, archive, contents.counts, names, files=files)
         elif new_name or ranges or missing:
             assert contents.head is not None
             selection = RestoreSelection(
@@ -437,7 +458,7 @@ def restore(
             send(node, mode, archive, contents.counts, names, files=files)
 
 
-def _verify(archive: IO[bytes], file: str, names: list[str]) -> Contents:
+def verify(archive: IO[bytes], file: str, names: list[str]) -> Contents:
     """Read a whole archive, check that it has the named databases, and rewind it."""
     contents = Contents("the backup" if file == STANDARD else file)
     with progress("Checking", os.fstat(archive.fileno()).st_size) as bar:
@@ -656,7 +677,8 @@ def _print_left_out(report: str) -> None:
         say("--with-credentials restores them too.")
     for name in sorted(left_out.rules):
         say(f"kept the current rules of {shown(name)}, which differ from those of the backup")
-    if left_out.rules:
+    context = click.get_current_context(silent=True)
+    if left_out.rules and context is not None and context.command is restore:
         say("--with-rules restores the rules of the backup.")
     for name, count in sorted(left_out.held_jobs.items()):
         say(f"held {counted(count, 'job')} of {shown(name)}, which may have run since the backup")

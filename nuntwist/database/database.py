@@ -171,6 +171,7 @@ class StoredDatabase:
     :ivar scans: the point-in-time views being read, which are notified before an entry changes.
     :ivar last_index: the log index of the last change to this database.
     :ivar saved_index: the log index of its last snapshot; -1 before the first.
+    :ivar is_unloaded: whether its data is only on the disk, during an offline restore.
     :ivar saved_stamp: the time of that snapshot; 0 if unknown.
     :ivar removed_stamp: the timestamp of the latest known removal of a key. Saved responses do not
         count, because their expiry must not make a replayed write conflict.
@@ -204,6 +205,7 @@ class StoredDatabase:
     last_index: int = 0
     saved_index: int = -1
     saved_stamp: int = 0
+    is_unloaded: bool = False
     removed_stamp: int = 0
     selected_at: float = 0.0
     saved_size: SnapshotSize = field(default_factory=SnapshotSize)

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 
 from nuntwist.access.rules import parser
 from nuntwist.base.log_entry import CREATE_DATABASE
+from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, StartError, counted
 from nuntwist.protocol.calls.results import ValueCheckResult
@@ -150,23 +151,42 @@ class Deployment:
             )
 
     def _load(self) -> _Record:
-        if RECORD_NAME not in self._files.names():
-            return _Record(self._name)
-        try:
-            with self._files.open_read(RECORD_NAME) as file:
-                record = _Record(**json.load(file))
-        except (OSError, ValueError, TypeError):
-            raise StartError(
-                f"{RECORD_NAME} in the data directory cannot be read: remove it, and the next start"
-                f" stores {self._rules_file}."
-            ) from None
-        return record if record.database == self._name else _Record(self._name)
+        record = _read_record(self._files, str(self._rules_file))
+        return record if record and record.database == self._name else _Record(self._name)
 
     def _save(self, record: _Record) -> None:
         if record == self._record:
             return
         replace_durably(self._files, RECORD_NAME, json.dumps(asdict(record)).encode())
         self._record = record
+
+
+def forget_lost_rules(catalogue: Catalogue, files: Files) -> None:
+    """Have the next start store the rules file if the application's database has no rules that a
+    restore could keep. Otherwise the rules of the backup would pass for those of an emergency.
+
+    :raise StartError: if the record cannot be read.
+    """
+    record = _read_record(files, "the application's rules")
+    if record is None or record.deployed is None:
+        return
+    database = catalogue.by_name.get(record.database.encode())
+    if database is None or parser.text_of(database) is None:
+        record = _Record(record.database, tolerated=record.deployed)
+        replace_durably(files, RECORD_NAME, json.dumps(asdict(record)).encode())
+
+
+def _read_record(files: Files, rules_name: str) -> _Record | None:
+    if RECORD_NAME not in files.names():
+        return None
+    try:
+        with files.open_read(RECORD_NAME) as file:
+            return _Record(**json.load(file))
+    except (OSError, ValueError, TypeError):
+        raise StartError(
+            f"{RECORD_NAME} in the data directory cannot be read: remove it, and the next start"
+            f" stores {rules_name}."
+        ) from None
 
 
 def _digest(text: str) -> str:

@@ -169,6 +169,7 @@ class Node:
         self.clock = clock
         self.plugins = plugins
         self._is_new = is_new
+        self._replaced: frozenset[bytes] = frozenset()
         self.is_worker = is_worker
         # Build the databases, and the pipeline that runs, logs and responds to client commands.
         limits = self.limits = limits or Limits()
@@ -369,7 +370,7 @@ class Node:
             # Access rules can keep a count of other keys in a JSON field. A restore into an
             # existing database does not update these counts, and may be abandoned midway, so
             # recount whenever a restore ends.
-            Transfers("restore", self.clock, self.rules.recount_all),
+            Transfers("restore", self.clock, self._recount),
             begin_restore,
         )
         restores = self.archives.restores
@@ -383,6 +384,10 @@ class Node:
         )
         self.uploads = UnfinishedUploads(self.files, self.pipeline, self.sweeper)
         self.registry.add(Objects(self.catalogue, self.files, self.sweeper, restores))
+
+    def _recount(self) -> None:
+        if self.rules in self.parts:
+            self.rules.recount_all()
 
     def _add_local_access(
         self, call_from_thread: CallFromThread, outside: Mapping[bytes, Executor]
@@ -544,6 +549,18 @@ class Node:
 
     # -- the lifecycle -----------------------------------------------------------------------
 
+    def restrict_to_restore(self, replaced: frozenset[bytes]) -> None:
+        """Leave out the parts that write keys or delete files by themselves, because they would
+        take an unloaded database for an empty one. Call this before recovery.
+
+        :param replaced: the names of the databases that an offline restore replaces.
+        """
+        self._replaced = replaced
+        self.parts = [self.archives, self.snapshots, self.indexes, self.files]
+        # Restored entries would start the timers of these parts.
+        for part in (self.sweeper, self.expiry, self.response_expiry, self.presence):
+            part.stop()
+
     def recover(self, files: Files) -> int:
         """Load the snapshots, then replay the log after them.
 
@@ -553,7 +570,7 @@ class Node:
         :raise CorruptData: a file is damaged.
         :raise StartError: the node cannot start for another reason.
         """
-        recovery = Recovery(self.catalogue, self.oplog, self.storage, self._is_new)
+        recovery = Recovery(self.catalogue, self.oplog, self.storage, self._is_new, self._replaced)
         received = state_file.load(files, self.catalogue)
         if received is None:
             replayed = recovery.run()

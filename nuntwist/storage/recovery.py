@@ -24,7 +24,7 @@ if a snapshot is missing.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import chain
 from operator import itemgetter
 
@@ -49,6 +49,7 @@ from nuntwist.base.log_entry import (
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage, SnapshotHeader
+from nuntwist.storage.backups.unloading import unload
 from nuntwist.storage.snapshots.contents import Loader
 
 _index = itemgetter(INDEX)
@@ -62,6 +63,7 @@ class Recovery:
     :param catalogue: must be empty; it receives the databases.
     :param oplog: must be open, and so must ``storage``.
     :param is_new: whether this node has never had data, so that it may start from snapshots alone.
+    :param replaced: the names of the databases that an offline restore replaces.
     :ivar applied: the index of the last log entry that the recovered state contains.
     :ivar last_stamp: the highest timestamp of a write in the log or the snapshots.
     """
@@ -69,8 +71,14 @@ class Recovery:
     _logger = Logger()
 
     def __init__(
-        self, catalogue: Catalogue, oplog: IOplog, storage: IStorage, is_new: bool = False
+        self,
+        catalogue: Catalogue,
+        oplog: IOplog,
+        storage: IStorage,
+        is_new: bool = False,
+        replaced: Collection[bytes] = (),
     ) -> None:
+        self._replaced = replaced
         self.applied = 0
         self._held_to = 0
         self._catalogue = catalogue
@@ -157,6 +165,18 @@ class Recovery:
         if self._loader is not None:
             self._loader.finish()
             self._loader = None
+            self._unload_if_replaced()
+
+    def _unload_if_replaced(self) -> None:
+        """Unload the database that was loaded last, if the log has no later writes to it. This
+        leaves room for the part of its replacement that an interrupted restore has written."""
+        database = next(reversed(self._catalogue.by_id.values()))
+        if database.name not in self._replaced or database.last_index > database.saved_index:
+            return
+        covered = max(database.saved_index, self._catalogue.admin.saved_index)
+        later = chain.from_iterable(self._oplog.read(covered))
+        if not any(entry[DATABASE] == database.number for entry in later):
+            unload(database)
 
     def _load(self, entries: Sequence[LogEntry]) -> None:
         if not entries or self._loader is None:

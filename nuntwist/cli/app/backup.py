@@ -1,38 +1,51 @@
 """``nun-db backup-app`` and ``restore-app``: the keys, files and accounts of ``nun-db serve``.
 
 Both run beside the server, with its environment. The folder of a backup has an ordinary archive
-with its files, and an ordinary backup of the accounts.
+with its files, and an ordinary backup of the accounts. A restore links the backup into the data
+directory, where the server finds it (:mod:`nuntwist.cli.serve.restore_request`).
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
+import subprocess
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
+from zipfile import BadZipFile, ZipFile
 
 import click
 
-from nuntwist.accounts.config import PENDING
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.app.entrypoint import change_owner
 from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
-from nuntwist.cli.backup import make_backup, restore
+from nuntwist.cli.backup import make_backup, send, verify
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
-from nuntwist.cli.output import CliError, printable, remark, say
+from nuntwist.cli.files.backups import FileRestore
+from nuntwist.cli.offline_restore import as_owner_of, check_disk_space, data_directory, private_node
+from nuntwist.cli.output import CliError, interruptible, printable, remark, say
+from nuntwist.cli.serve.restore_request import (
+    ALLOW_MISSING,
+    OUTCOME,
+    OUTPUT,
+    PROGRAM,
+    SUCCESS,
+    RestoreRequest,
+)
 from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.backups.references import References
-from nuntwist.storage.data_directory import sync_directory
+from nuntwist.storage.data_directory import LOCK_NAME, flush_to_disk, sync_directory
 
 ARCHIVE: Final = "data.nun"
 ACCOUNTS: Final = "accounts.zip"
-RESTART_SECONDS: Final = 300.0
-"""How long a restore waits for ``nun-db serve`` to restart with the restored accounts."""
+RESTART_SECONDS: Final = 3600.0
+"""How long a restore waits for ``nun-db serve`` to be ready again."""
 POLL_SECONDS: Final = 0.2
 
 
@@ -51,7 +64,7 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
     Run this with the server's environment. The previous backup in FOLDER is replaced only when the
     new one is complete. Keep it secret: whoever has it can sign in as any user.
     """
-    accounts_data = _configured("ACCOUNTS_DATA", "accounts")
+    accounts_data = accounts_directory()
     app_data = _configured("NUN_APP_DATA", DATA_FOLDER)
     if app_data.is_dir() and os.listdir(app_data):
         remark(printable(f"Warning: NUN_APP_DATA is not in the backup; copy {app_data} yourself."))
@@ -77,58 +90,63 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
 @click.argument("folder", type=_folder)
 @click.option("--force", "-f", is_flag=True, help="Confirm that the current data is replaced")
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
-@click.pass_context
-def restore_app(
-    context: click.Context, folder: Path, force: bool, allow_missing_files: bool
-) -> None:
+@click.pass_obj
+def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files: bool) -> None:
     """Replace the keys, files and accounts of nun-db serve by the backup in FOLDER.
 
-    Run this with the environment of the running server, which restarts its processes if it has
-    accounts. Tokens and users are restored too, and the rules stay those of the application.
+    Run this with the environment of the server. A running server stops serving during the restore.
+    On a new volume, run it before the server. Tokens and users are restored too, and the rules stay
+    those of the application.
     """
     if not force:
         raise CliError("This replaces the application's data and accounts: add --force.")
-    accounts_data = _configured("ACCOUNTS_DATA", "accounts")
-    context.obj = _served(context.obj)
-    # Fail before anything is written if the node is down.
-    context.obj.databases()
-    with ExitStack() as cleanup, file_errors(str(accounts_data)):
-        unpacked = None
-        if (folder / ACCOUNTS).exists():
-            if not accounts_data.is_dir():
-                raise CliError("The backup has accounts: first deploy rules that enable them.")
-            # Unpacking first finds damage or a full disk before any key is replaced.
-            unpacked = Path(tempfile.mkdtemp(dir=accounts_data))
-            cleanup.callback(shutil.rmtree, unpacked, ignore_errors=True)
-            accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
-            _give_to_owner_of(accounts_data, unpacked)
-        elif (accounts_data / accounts.DATABASE).exists():
-            remark("Warning: the backup has no accounts, so the current ones stay.")
-        _link_files(folder)
-        context.invoke(
-            restore,
-            file=str(folder / ARCHIVE),
-            names=[],
-            ranges=None,
-            force=True,
-            with_credentials=True,
-            allow_missing_files=allow_missing_files,
-        )
-        if unpacked is not None:
-            _hand_over(unpacked, accounts_data)
+    data = data_directory()
+    request = RestoreRequest(data)
+    with reading(str(folder / ARCHIVE)) as archive:
+        contents = verify(archive, str(folder / ARCHIVE), [])
+    with file_errors(str(data)), ExitStack() as cleanup:
+        check_disk_space(contents.stored_bytes.total(), _other_bytes(folder))
+        is_running = _is_locked(data / LOCK_NAME)
+        _check_accounts(folder, is_running)
+        source = click.get_current_context().find_root().get_parameter_source("host")
+        is_named = source is click.core.ParameterSource.COMMANDLINE
+        if (is_running or is_named) and not request.root.is_dir():
+            # Only nun-db serve can restart its node, so any other node restores online.
+            if (folder / ACCOUNTS).exists():
+                raise CliError("The backup has accounts, but nun-db serve does not run this node.")
+            restore_keys(_served(node), folder, allow_missing_files)
+            return
+        request.root.mkdir(mode=0o700, exist_ok=True)
+        lock_path = request.root / LOCK_NAME
+        if _is_locked(lock_path) or (is_running and request.pending.exists()):
+            raise CliError("Another restore is running: wait until it has ended.")
+        fcntl.flock(cleanup.enter_context(lock_path.open("ab")), fcntl.LOCK_EX)
+        cleanup.callback(shutil.rmtree, request.preparing, ignore_errors=True)
+        _prepare(request, folder, allow_missing_files)
+        _submit(request, is_running)
 
 
-def _data_directory() -> Path:
-    if not os.environ.get("NUN_DBS_DIR"):
-        raise CliError("Run this with the environment of nun-db serve: NUN_DBS_DIR is not set.")
-    directory = Path(os.environ["NUN_DBS_DIR"])
-    if not directory.is_dir():
-        raise CliError(printable(f"NUN_DBS_DIR, {directory.absolute()}, does not exist."))
-    return directory
+def restore_keys(node: RemoteNode | None, folder: Path, allow_missing_files: bool) -> None:
+    """Restore the keys and files of a backup, or raise NuntwistError.
+
+    :param node: a running node; None for the stopped one in the data directory.
+    """
+    path = str(folder / ARCHIVE)
+    files = FileRestore(BackupFolder.of(path, None), None, allow_missing_files)
+    with reading(path) as archive:
+        names = verify(archive, path, []).counts
+        with private_node(names) if node is None else nullcontext(node) as target:
+            _link_files(folder)
+            send(target, "force-keep-rules", archive, names, files=files)
+
+
+def accounts_directory() -> Path:
+    """Return the directory in which ``nun-db serve`` keeps the accounts."""
+    return _configured("ACCOUNTS_DATA", "accounts")
 
 
 def _configured(variable: str, default_name: str) -> Path:
-    default = _data_directory() / default_name
+    default = data_directory() / default_name
     return Path(os.environ.get(variable) or default)
 
 
@@ -158,16 +176,96 @@ def _link_files(folder: Path) -> None:
         for file in references.used():
             files.link_to_node(file)
     finally:
-        _give_to_owner_of(_data_directory(), Path(files.node_store.location))
+        _give_to_owner_of(data_directory(), Path(files.node_store.location))
 
 
-def _hand_over(unpacked: Path, accounts_data: Path) -> None:
-    """Have ``nun-db serve`` switch to the unpacked accounts, and wait until it has."""
-    pending = unpacked.rename(accounts_data / PENDING)
-    sync_directory(str(accounts_data))
+def _is_locked(path: Path) -> bool:
+    try:
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    return False
+
+
+def _files_of(folder: Path) -> list[Path]:
+    paths = (folder / ARCHIVE, folder / ACCOUNTS, *(folder / FOLDER_NAME).rglob("*"))
+    return [path for path in paths if path.is_file()]
+
+
+def _other_bytes(folder: Path) -> int:
+    """Return the disk space for the accounts, and for the files that cannot be linked."""
+    device = data_directory().stat().st_dev
+    size = sum(file.st_size for file in map(Path.stat, _files_of(folder)) if file.st_dev != device)
+    # Damage is reported when the accounts are unpacked.
+    with suppress(OSError, BadZipFile), ZipFile(folder / ACCOUNTS) as packed:
+        size += sum(entry.file_size for entry in packed.infolist())
+    return size
+
+
+def _check_accounts(folder: Path, is_running: bool) -> None:
+    accounts_data = accounts_directory()
+    if (folder / ACCOUNTS).exists():
+        if is_running and not accounts_data.is_dir():
+            raise CliError("The backup has accounts: first deploy rules that enable them.")
+        with tempfile.TemporaryDirectory(dir=data_directory()) as trial:
+            accounts.unpack(str(folder / ACCOUNTS), Path(trial), os.stat(trial))
+    elif (accounts_data / accounts.DATABASE).exists():
+        remark("Warning: the backup has no accounts, so the current ones stay.")
+
+
+def _prepare(request: RestoreRequest, folder: Path, allow_missing_files: bool) -> None:
+    """Give the server its own durable copy of a backup, as hard links where that is possible."""
+    shutil.rmtree(request.preparing, ignore_errors=True)
+    for source in _files_of(folder):
+        target = request.preparing / source.relative_to(folder)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if not source.is_symlink():
+            with suppress(OSError):
+                os.link(source, target)
+        if not target.exists():
+            shutil.copyfile(source, target)
+        with target.open("rb") as file:
+            flush_to_disk(file.fileno())
+    (request.preparing / OUTPUT).touch()
+    (request.preparing / OUTCOME).touch()
+    if allow_missing_files:
+        (request.preparing / ALLOW_MISSING).touch()
+    _give_to_owner_of(data_directory(), request.root)
+    for directory, _, _ in os.walk(request.preparing):
+        sync_directory(directory)
+    sync_directory(str(data_directory()))
+
+
+def _submit(request: RestoreRequest, is_running: bool) -> None:
+    """Have the prepared backup restored, and print the result."""
+    # The open files stay readable when the node has removed their folder.
+    with (
+        (request.preparing / OUTPUT).open() as output,
+        (request.preparing / OUTCOME).open() as outcome,
+        interruptible("Interrupted; nun-db serve completes the restore before it serves."),
+    ):
+        shutil.rmtree(request.pending, ignore_errors=True)
+        request.preparing.rename(request.pending)
+        sync_directory(str(request.root))
+        if is_running:
+            _wait_for_server(request)
+        else:
+            subprocess.run(PROGRAM, check=False, **as_owner_of(data_directory()))
+            shutil.rmtree(request.finished, ignore_errors=True)
+        for line in output:
+            say(line.rstrip())
+        result = outcome.read()
+    if result != SUCCESS:
+        raise CliError(result or "The restore has ended without a result: repeat it.")
+
+
+def _wait_for_server(request: RestoreRequest) -> None:
     deadline = time.monotonic() + RESTART_SECONDS
-    while pending.exists():
+    while request.pending.exists() or request.finished.exists():
         if time.monotonic() > deadline:
-            raise CliError("The keys are restored, but not the accounts: restart nun-db serve.")
+            raise CliError(
+                "The server is not ready yet: see its log. It completes the restore before it"
+                " serves, even after a restart."
+            )
         time.sleep(POLL_SECONDS)
-    say("restored the accounts")

@@ -68,7 +68,7 @@ def restore_server(
         if accounts is not None:
             _restore_accounts(accounts)
         _run("systemctl", "restart", "nuntwist")
-        _run("/usr/local/bin/nun-db", "restore", *options, data)
+        _restore_data(data, options)
         _run("systemctl", "enable", "--quiet", "nuntwist", "settings-backup")
         _run("systemctl", "enable", "--quiet", "--now", "caddy", "nuntwist-backup.timer")
     except CliError as error:
@@ -89,6 +89,20 @@ def _restore_installation(archive: Path) -> None:
     _run("tar", "--extract", "--directory", "/", "--file", archive)
     _run("systemctl", "daemon-reload")
     _run("/usr/local/bin/activate-release", "--prepare", "current")
+
+
+def _restore_data(archive: Path, options: list[str]) -> None:
+    restore = ("/usr/local/bin/nun-db", "restore", *options, archive)
+    try:
+        # A replica set, and a release with the packages of 2.0.0, can only restore online.
+        _run(*restore)
+    except CliError:
+        say("Trying again with the node stopped, which needs no memory for the current data.")
+        _run("systemctl", "stop", "nuntwist")
+        try:
+            _run(*restore, "--offline")
+        finally:
+            _run("systemctl", "start", "nuntwist")
 
 
 def _restore_accounts(archive: Path) -> None:

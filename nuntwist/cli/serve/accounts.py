@@ -66,7 +66,6 @@ class AccountsService(Service):
 
     :param environment: the server's environment.
     :param listener: the server's socket.
-    :param restart_node: called once when ``nun-db restore-app`` has provided other accounts.
     :ivar first_start: fires with whether the first process has become ready.
     """
 
@@ -74,14 +73,12 @@ class AccountsService(Service):
         self,
         environment: Mapping[str, str],
         listener: socket.socket,
-        restart_node: Callable[[], None],
         reactor: Any,
         clock: IClock,
     ) -> None:
         self.first_start: Deferred[bool] = Deferred()
         self._environment = environment
         self._listener = listener
-        self._restart_node = restart_node
         self._reactor = reactor
         self._clock = clock
         self._restored = Path(environment["ACCOUNTS_DATA"], accounts_config.PENDING)
@@ -121,10 +118,7 @@ class AccountsService(Service):
         _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
 
     def _check(self) -> None:
-        if self.first_start.called and self._has_restored_files():
-            self._timer.stopService()
-            self._restart_node()
-        elif self._process is None and self._clock.seconds() >= self._retry_at:
+        if self._process is None and self._clock.seconds() >= self._retry_at:
             self._spawn()
         elif self._process is None:
             self._refuse_waiting_requests()
@@ -145,7 +139,7 @@ class AccountsService(Service):
 
     def _on_ready(self) -> None:
         self._retry_delay = 0.0
-        # restore-app waits until its folder, which is empty after the switch, has disappeared.
+        # The folder of restored accounts is empty after the switch.
         with suppress(OSError):
             self._restored.rmdir()
         if not self.first_start.called:

@@ -6,24 +6,30 @@ Its arguments are the URL at which this machine reaches it, and ``first`` or ``a
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import threading
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from twisted.application.service import Application
 from twisted.logger import Logger, globalLogBeginner
 
 from nuntwist.access.rules import parser
+from nuntwist.base.lifecycle import Timer
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
+from nuntwist.cli.serve.restore_request import PROGRAM, RestoreRequest
 from nuntwist.config import make_config
 from nuntwist.errors import NuntwistError, StartError
 from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.notify import set_parent_socket
 from nuntwist.server.program import NodeProgram
 from nuntwist.tap import TwistdNode
+
+RESTORE_CHECK_SECONDS: Final = 0.25
 
 
 class ServedNode(NodeProgram):
@@ -53,11 +59,10 @@ class ServedNode(NodeProgram):
         # A logger of the class would be named after the module __main__.
         self._logger = Logger("nuntwist.server.program.NodeProgram", source=self)
         self._is_first = is_first
+        self._restore = RestoreRequest(self.config.dbs_dir)
         if listener is not None:
             environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
-            self._accounts = AccountsService(
-                environment, listener, self._restart, reactor, self._clock
-            )
+            self._accounts = AccountsService(environment, listener, reactor, self._clock)
             self._accounts.setServiceParent(self)
 
     def privilegedStartService(self) -> None:
@@ -72,10 +77,22 @@ class ServedNode(NodeProgram):
             if self.config.http_endpoints[0] not in str(error):
                 raise
             raise StartError(str(error).replace("NUN_HTTP_ADDR", "--port or PORT")) from error
+        # The node must start on a full disk too.
+        with suppress(OSError):
+            self._restore.root.mkdir(mode=0o700, exist_ok=True)
 
-    def _restart(self) -> None:
-        # The node restarts too, so that it forgets the signing key of the previous accounts.
-        self._stop_reactor("a restore of the accounts")
+    def _ready(self) -> None:
+        super()._ready()
+        # The restart loop starts a node again only if it has been ready.
+        self._ready_notice.ready.addCallback(lambda _: self._accept_restores())
+
+    def _accept_restores(self) -> None:
+        shutil.rmtree(self._restore.finished, ignore_errors=True)
+        self._add(Timer(self._clock, RESTORE_CHECK_SECONDS, self._stop_for_restore))
+
+    def _stop_for_restore(self) -> None:
+        if not self._stopping and os.path.exists(self._restore.pending):
+            self._stop_reactor("a restore")
 
     def _is_starting(self) -> bool:
         awaits_accounts = self._accounts is not None and not self._accounts.first_start.called
@@ -109,6 +126,8 @@ def _exit_with_restart_loop(channel: int) -> None:
 
 def main(url: str, attempt: str) -> None:
     """Run the node until it is stopped."""
+    if os.path.exists(RestoreRequest(os.environ["NUN_DBS_DIR"]).pending):
+        os.execv(sys.executable, [*PROGRAM, *sys.orig_argv])
     set_parent_socket(os.dup(0))
     threading.Thread(target=_exit_with_restart_loop, args=(os.dup(0),), daemon=True).start()
     # The application's subprocesses must not inherit the channel to the restart loop.

@@ -133,7 +133,8 @@ reactor."""
 ADMIN_BYTES = 32 << 20
 """The size limit for all keys of ``$admin`` together, because they are restored atomically in one
 log record."""
-_NO_ROOM = b"the data does not fit in the node's memory: drop a database, or raise NUN_MAX_MEMORY"
+_NO_ROOM = b"the data does not fit in the node's memory: raise NUN_MAX_MEMORY"
+_OFFLINE = b", or stop a single node and use nun-db restore --force --offline"
 
 
 def _refuse_linked(database: StoredDatabase) -> None:
@@ -395,13 +396,18 @@ class Restore:
         """Raise CommandError if storing an entry would exceed the memory limit."""
         more = memory_growth(database.find(entry[KEY]), entry[KEY], entry[VALUE])
         if more > 0 and not self._catalogue.memory.fits(more + self._reserved):
-            raise CommandError(_NO_ROOM, ErrorKind.TOO_LARGE)
+            raise self._no_room()
+
+    def _no_room(self) -> CommandError:
+        replaced = filter(None, map(self._catalogue.by_name.get, self._staged))
+        holds_both = any(not database.is_unloaded for database in replaced)
+        return CommandError(_NO_ROOM + (_OFFLINE if holds_both else b""), ErrorKind.TOO_LARGE)
 
     def _reserve_lifetime(self, database: StoredDatabase, key: bytes) -> None:
         if database.value(key) is None:
             self._reserved += INTERNAL_KEY_MEMORY + len(key)
             if not self._catalogue.memory.fits(self._reserved):
-                raise CommandError(_NO_ROOM, ErrorKind.TOO_LARGE)
+                raise self._no_room()
 
     def _merge(self, database: StoredDatabase, entry: LogEntry) -> None:
         key = entry[KEY]

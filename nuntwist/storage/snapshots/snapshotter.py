@@ -416,6 +416,8 @@ class Snapshotter(NodePart):
         :param changed: the keys that have changed before the round began; None to write a full
             snapshot.
         """
+        if view.database.is_unloaded:
+            raise StorageUnavailable("the database is being replaced, and is not in memory")
         await self._next_turn()
         size = None if changed is None else await self._write_delta(view, header, changed)
         size = size or await self._write_base(view, header)

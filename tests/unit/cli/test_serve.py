@@ -87,7 +87,7 @@ def test_a_failing_accounts_server_is_retried_ever_later_and_keeps_no_request_wa
     listener = Mock()
     listener.accept.side_effect = [(request, None), *[BlockingIOError] * 40]
     environment = {"ACCOUNTS_DATA": str(tmp_path)}
-    service = accounts.AccountsService(environment, listener, Mock(), Mock(), clock)
+    service = accounts.AccountsService(environment, listener, Mock(), clock)
     service.startService()
     clock.pump([accounts.CHECK_SECONDS] * 40)
     assert service.first_start.result is False

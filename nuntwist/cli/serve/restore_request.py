@@ -1,0 +1,37 @@
+"""The folder in the data directory through which ``restore-app`` asks for a restore.
+
+The name of the folder is its state, and each change of state is a durable rename:
+
+- ``preparing``: the command is still filling it with a backup. Nothing else reads it.
+- ``pending``: the restore must run before any client is served. An interrupted one is repeated.
+- ``finished``: the restore has succeeded or failed. The node removes the folder when it is ready.
+"""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Final
+
+PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.serve.restore")
+"""The command that runs a pending restore."""
+OUTPUT: Final = "output"
+"""The file in the folder that receives what the restore prints."""
+OUTCOME: Final = "outcome"
+"""The file in the folder that receives ``SUCCESS``, or the error."""
+SUCCESS: Final = "restored"
+ALLOW_MISSING: Final = "allow-missing-files"
+"""The file in the folder whose existence stands for the option of that name."""
+
+
+class RestoreRequest:
+    """The paths of the folder.
+
+    :ivar root: its parent, which ``nun-db serve`` creates to show that it accepts requests.
+    """
+
+    def __init__(self, data_directory: str | Path) -> None:
+        self.root = Path(data_directory, ".restore")
+        self.preparing = self.root / "preparing"
+        self.pending = self.root / "pending"
+        self.finished = self.root / "finished"
