@@ -507,6 +507,31 @@ def test_a_session_ended_from_another_device_is_signed_out_and_loses_its_cache(
     wait_until(lambda: "Confidential" not in page.evaluate(STORED), "the deletion of the cache")
 
 
+def test_unsent_writes_outlive_a_server_that_has_lost_its_accounts(
+    open_page: Pages, site: Site
+) -> None:
+    page = open_page()
+    create_room(page, "Bea", "Restored")
+    room_url = page.url
+    sign_in(page, "restored@a.test")
+    page.goto(room_url)
+    expect(page.get_by_label("Message", exact=True)).to_be_visible()
+    account = page.evaluate("localStorage.account")
+    write_offline(page, "before the loss")
+    page.goto("/nuntwist.d.ts")
+    # To the page, such a server has another key and does not know the session.
+    cookies: Any = page.context.cookies()
+    page.context.clear_cookies()
+    assert page.evaluate("localStorage['account signer'] &&= 'another key'")
+    page.goto("/")
+    page.wait_for_function("!localStorage.account")
+    create_room(page, "Interim", "Empty")
+    page.context.add_cookies(cookies)
+    page.reload()
+    wait_until(lambda: "before the loss" in authors(site), "the account's message")
+    assert authors(site)["before the loss"] == account
+
+
 def test_the_console_works_on_the_domain(open_page: Pages) -> None:
     page = open_page()
     page.goto("/console")
