@@ -13,6 +13,7 @@ import httpx
 import psutil
 import pytest
 
+from nuntwist.cli.serve.restore_request import RestoreRequest
 from tests.support.browsers.domain import Mail, served
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
@@ -164,6 +165,39 @@ def cut_under_load(machine: PoweredMachine, ann: Visitor) -> None:
         assert ann.send("GET", COUNTS + name).json() in (count, count + 1)
 
 
+def cut_during_a_restore(machine: PoweredMachine, ann: Visitor, backup: Path) -> None:
+    """Cut when the restore is requested, when it writes to the log, and when it has ended."""
+    request = RestoreRequest(machine.data)
+    accounts = machine.data / "accounts"
+
+    def log_bytes() -> int:
+        size = 0
+        for segment in machine.data.glob("oplog-*.seg"):
+            with suppress(FileNotFoundError):
+                size += segment.stat().st_size
+        return size
+
+    ann.photo(upload="sunset")
+    command = machine.spawn("restore-app", "--force", backup)
+    wait_until(lambda: request.pending.exists() or command.poll() is not None, "the request")
+    machine.cut_power()
+
+    # The first entry of an epoch is smaller than this, and the backup is larger.
+    restoring = log_bytes() + 200
+    machine.start()
+    wait_until(lambda: log_bytes() > restoring or not request.pending.exists(), "restored keys")
+    machine.cut_power()
+
+    machine.start()
+    wait_until(lambda: not request.pending.exists(), "the end of the restore")
+    machine.cut_power()
+
+    machine.serve()
+    assert ann.photo() == "sunrise"
+    assert ann.send("GET", COUNTS + "a").status_code == 404
+    assert list(accounts.glob("before-*/accounts.sqlite3"))
+
+
 def test_an_application_comes_back_after_each_power_cut(machine: PoweredMachine) -> None:
     cut_at_the_first_start(machine)
     ann = Visitor(machine.port)
@@ -172,6 +206,7 @@ def test_an_application_comes_back_after_each_power_cut(machine: PoweredMachine)
     backup = machine.disk.path / "backups/last"
     assert machine.spawn("backup-app", backup).wait(LIMIT) == 0
     cut_under_load(machine, ann)
+    cut_during_a_restore(machine, ann, backup)
 
 
 def test_the_accounts_server_starts_after_a_crash_in_a_migration(tmp_path: Path) -> None:
