@@ -19,6 +19,7 @@ used, because importing the server code is slow. Read this module first, then th
   transfer an archive (the backup format) in chunks. ``archive_files`` opens the file or S3 object.
 - ``files/`` manages the files that belong to keys.
 - ``oplog/`` reads and repairs the operation log in a data directory.
+- ``offline_restore`` runs a private node for a restore into a stopped one.
 
 ``classic_client`` sends classic commands to a node over HTTP, and ``output`` does all printing.
 ``usage`` refuses the options that would have no effect, and ``rule_lines`` finds the line of a

@@ -33,4 +33,5 @@ In reading order:
 - ``workers/`` lets a node use several cores.
 - ``app_process/`` runs an application's jobs and routes in a process of their own.
 - ``children/`` supervises both kinds of child process.
+- ``restore_node``: the program of the private node that receives an offline restore.
 """

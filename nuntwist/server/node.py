@@ -555,8 +555,9 @@ class Node:
 
         :param replaced: the names of the databases that an offline restore replaces.
         """
-        self._replaced = replaced
-        self.parts = [self.archives, self.snapshots, self.indexes, self.files]
+        # A node that starts from a bucket must see all its jobs, to put them on hold.
+        self._replaced = frozenset() if self._is_new else replaced
+        self.parts = [self.jobs, self.archives, self.snapshots, self.indexes, self.files]
         # Restored entries would start the timers of these parts.
         for part in (self.sweeper, self.expiry, self.response_expiry, self.presence):
             part.stop()

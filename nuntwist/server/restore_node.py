@@ -57,6 +57,7 @@ class RestoreNode(NodeService):
             metrics_endpoints=(),
             peer_ca=defaults.peer_ca,
             app=defaults.app,
+            app_database=defaults.app_database,
             plugins=defaults.plugins,
             workers=1,
             durability="disk",

@@ -118,4 +118,5 @@ def test_a_failed_offline_restore_leaves_the_old_data(server: FullServer) -> Non
     with server.serving(OPEN):
         assert server.get("note") == "new"
         assert "used by another process" in server.run(restore, status=1)
-    assert "restored 2 databases" in server.run(restore)
+    settings = {"NUN_APP": ".", "NUN_APP_DB": "shop", "NUN_WORKERS": "2", "NUN_LOG_FORMAT": "json"}
+    assert "restored 2 databases" in server.run(restore, 0, **settings)

@@ -188,6 +188,16 @@ def test_an_application_is_staged_and_repaired_with_hard_links(run: Run, node: M
     assert staged.read_bytes() == b"data"
 
 
+def test_a_restore_checks_the_disk_space_first(
+    run: Run, net: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert run(*A, "backup-app", "staged", NUN_DBS_DIR=".").status == 0
+    full = shutil.disk_usage(".")._replace(free=1000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: full)
+    for command in ("restore-app --force staged", "restore --force --offline staged/data.nun"):
+        is_refused(run(*command.split(), NUN_DBS_DIR="."), "enlarge the volume")
+
+
 def test_damaged_accounts_cost_no_keys(run: Run, net: Network) -> None:
     Path("accounts").mkdir()
     for name in ("accounts/secret", "accounts/accounts.sqlite3", "accounts.zip", "data.nun"):
