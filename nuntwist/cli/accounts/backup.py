@@ -73,7 +73,9 @@ def restore(file: str) -> None:
     """
     data = data_directory()
     with file_errors(str(data)):
-        data.mkdir(mode=0o700, exist_ok=True)
+        if not data.is_dir():
+            data.mkdir(mode=0o700)
+            sync_directory(str(data.parent))
         if set(os.listdir(data)) - {"lost+found"}:
             raise CliError(printable(f"{data} is not empty: move its data away first."))
         with tempfile.TemporaryDirectory(dir=data) as temporary:
@@ -112,6 +114,7 @@ def switch_to_pending(data: Path) -> Path:
                 for path in list(data.glob(f"{name}*")):
                     path.rename(previous / path.name)
                 restored.rename(data / name)
+        sync_directory(str(previous))
         sync_directory(str(data))
     return previous
 

@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -40,7 +41,7 @@ from nuntwist.cli.serve.restore_request import (
 )
 from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.backups.references import References
-from nuntwist.storage.data_directory import LOCK_NAME, flush_to_disk, sync_directory
+from nuntwist.storage.data_directory import LOCK_NAME, flush_to_disk, make_directory, sync_directory
 
 ARCHIVE: Final = "data.nun"
 ACCOUNTS: Final = "accounts.zip"
@@ -69,7 +70,7 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
     if app_data.is_dir() and os.listdir(app_data):
         remark(printable(f"Warning: NUN_APP_DATA is not in the backup; copy {app_data} yourself."))
     with file_errors(str(folder)):
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(folder)
 
     def copy_accounts(is_complete: bool) -> None:
         # This follows the keys, so that each user whom a key names has an account.
@@ -118,7 +119,8 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
             return
         request.root.mkdir(mode=0o700, exist_ok=True)
         lock_path = request.root / LOCK_NAME
-        if _is_locked(lock_path) or (is_running and request.pending.exists()):
+        is_restoring = _is_locked(lock_path) or _is_locked(request.root)
+        if is_restoring or (is_running and request.pending.exists()):
             raise CliError("Another restore is running: wait until it has ended.")
         fcntl.flock(cleanup.enter_context(lock_path.open("ab")), fcntl.LOCK_EX)
         cleanup.callback(shutil.rmtree, request.preparing, ignore_errors=True)
@@ -126,10 +128,16 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
         _submit(request, is_running)
 
 
-def restore_keys(node: RemoteNode | None, folder: Path, allow_missing_files: bool) -> None:
+def restore_keys(
+    node: RemoteNode | None,
+    folder: Path,
+    allow_missing_files: bool,
+    on_commit: Callable[[], None] = lambda: None,
+) -> None:
     """Restore the keys and files of a backup, or raise NuntwistError.
 
     :param node: a running node; None for the stopped one in the data directory.
+    :param on_commit: called as soon as the keys are replaced, before the slow final snapshot.
     """
     path = str(folder / ARCHIVE)
     files = FileRestore(BackupFolder.of(path, None), None, allow_missing_files)
@@ -138,6 +146,7 @@ def restore_keys(node: RemoteNode | None, folder: Path, allow_missing_files: boo
         with private_node(names) if node is None else nullcontext(node) as target:
             _link_files(folder)
             send(target, "force-keep-rules", archive, names, files=files)
+            on_commit()
 
 
 def accounts_directory() -> Path:
@@ -181,8 +190,10 @@ def _link_files(folder: Path) -> None:
 
 def _is_locked(path: Path) -> bool:
     try:
-        with suppress(FileNotFoundError), path.open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        with suppress(FileNotFoundError), ExitStack() as cleanup:
+            descriptor = os.open(path, os.O_RDONLY)
+            cleanup.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
     return False
@@ -245,7 +256,10 @@ def _submit(request: RestoreRequest, is_running: bool) -> None:
         (request.preparing / OUTCOME).open() as outcome,
         interruptible("Interrupted; nun-db serve completes the restore before it serves."),
     ):
-        shutil.rmtree(request.pending, ignore_errors=True)
+        if request.pending.exists():
+            # A half-deleted request must never be run, so it leaves by a rename.
+            shutil.rmtree(request.finished, ignore_errors=True)
+            request.pending.rename(request.finished)
         request.preparing.rename(request.pending)
         sync_directory(str(request.root))
         if is_running:

@@ -71,6 +71,7 @@ def restore_server(
         _restore_data(data, options)
         _run("systemctl", "enable", "--quiet", "nuntwist", "settings-backup")
         _run("systemctl", "enable", "--quiet", "--now", "caddy", "nuntwist-backup.timer")
+        _run("sync", "--file-system", "/etc")
     except CliError as error:
         raise CliError(f"{error} The site is offline until you repeat this with --force.") from None
     say(printable(f"The server runs with the backup {data.stem}."))
@@ -87,6 +88,7 @@ def _restore_installation(archive: Path) -> None:
     # tar finds owners by their names, so the user must exist first.
     _run("systemd-sysusers", "--inline", _USER)
     _run("tar", "--extract", "--directory", "/", "--file", archive)
+    _run("sync", "--file-system", "/etc", "/srv/app", "/usr/local/bin")
     _run("systemctl", "daemon-reload")
     _run("/usr/local/bin/activate-release", "--prepare", "current")
 

@@ -5,6 +5,7 @@ Its arguments, if any, are the command that replaces it afterwards.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import signal
@@ -26,28 +27,31 @@ from nuntwist.cli.serve.restore_request import (
     RestoreRequest,
 )
 from nuntwist.errors import NuntwistError
-from nuntwist.storage.data_directory import sync_directory
+from nuntwist.storage.data_directory import make_directory, sync_directory
 
 
 def _restore(folder: Path) -> None:
     accounts_data = accounts_directory()
     unpacked = accounts_data / "unpacking"
     has_accounts = (folder / ACCOUNTS).exists()
-    shutil.rmtree(unpacked, ignore_errors=True)
-    try:
-        if has_accounts:
-            # Unpacking first finds a full disk before any key is replaced.
-            accounts_data.mkdir(mode=0o700, exist_ok=True)
-            sync_directory(str(accounts_data.parent))
-            unpacked.mkdir(mode=0o700)
-            accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
-        restore_keys(None, folder, allow_missing_files=(folder / ALLOW_MISSING).exists())
+
+    def commit_accounts() -> None:
         if has_accounts:
             # The node switches to these accounts before it starts their server.
             shutil.rmtree(accounts_data / PENDING, ignore_errors=True)
             unpacked.rename(accounts_data / PENDING)
             sync_directory(str(accounts_data))
             say("restored the accounts")
+
+    shutil.rmtree(unpacked, ignore_errors=True)
+    try:
+        if has_accounts:
+            # Unpacking first finds a full disk before any key is replaced.
+            make_directory(accounts_data)
+            unpacked.mkdir(mode=0o700)
+            accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
+        allow_missing_files = (folder / ALLOW_MISSING).exists()
+        restore_keys(None, folder, allow_missing_files, on_commit=commit_accounts)
     finally:
         shutil.rmtree(unpacked, ignore_errors=True)
 
@@ -58,6 +62,22 @@ def main(next_command: list[str]) -> None:
     remark("Restoring the backup; no client is served meanwhile.")
     # Ctrl-C must leave the restore pending, as any other interruption does.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    lock = os.open(request.root, os.O_RDONLY)
+    try:
+        # A server may start while restore-app, or an orphan of the last server, runs this program.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if request.pending.exists():
+            outcome = _complete(request)
+            if next_command:
+                remark("The backup is restored." if outcome == SUCCESS else outcome)
+    finally:
+        os.close(lock)
+    if next_command:
+        os.execv(next_command[0], next_command)
+
+
+def _complete(request: RestoreRequest) -> str:
+    """Take a request from pending to finished, and return its outcome."""
     printed = BytesIO()
     output = TextIOWrapper(printed, encoding="utf-8", write_through=True)
     outcome = ""
@@ -75,9 +95,7 @@ def main(next_command: list[str]) -> None:
         shutil.rmtree(request.finished, ignore_errors=True)
         request.pending.rename(request.finished)
         sync_directory(str(request.root))
-    if next_command:
-        remark("The backup is restored." if outcome == SUCCESS else outcome)
-        os.execv(next_command[0], next_command)
+    return outcome
 
 
 if __name__ == "__main__":

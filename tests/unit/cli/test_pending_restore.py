@@ -1,0 +1,62 @@
+"""The program that runs a pending restore keeps keys and accounts together."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from nuntwist.accounts.config import PENDING
+from nuntwist.cli.app import backup
+from nuntwist.cli.serve import restore
+from nuntwist.cli.serve.restore_request import RestoreRequest
+
+
+@pytest.fixture
+def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest:
+    """A pending restore, whose archives are not read."""
+    monkeypatch.setenv("NUN_DBS_DIR", str(tmp_path))
+    monkeypatch.delenv("ACCOUNTS_DATA", raising=False)
+    monkeypatch.setattr(restore, "signal", Mock())
+    monkeypatch.setattr(restore, "accounts", Mock())
+    for name in ("verify", "send", "_link_files"):
+        monkeypatch.setattr(backup, name, Mock())
+    monkeypatch.setattr(backup, "private_node", nullcontext)
+    request = RestoreRequest(tmp_path)
+    request.pending.mkdir(parents=True)
+    (request.pending / backup.ARCHIVE).touch()
+    (request.pending / backup.ACCOUNTS).touch()
+    return request
+
+
+def test_the_accounts_follow_the_keys_before_the_node_writes_its_snapshot(
+    requested: RestoreRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @contextmanager
+    def node_that_fails_to_stop(names: object) -> Iterator[None]:
+        yield
+        raise OSError
+
+    monkeypatch.setattr(backup, "private_node", node_that_fails_to_stop)
+    restore.main([])
+    assert (tmp_path / "accounts" / PENDING).is_dir()
+
+
+def test_a_server_that_starts_during_a_restore_waits_and_does_not_repeat_it(
+    requested: RestoreRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def wait_for_the_other_process(descriptor: int, operation: int) -> None:
+        assert operation == fcntl.LOCK_EX
+        requested.pending.rename(requested.finished)
+
+    execute = Mock()
+    monkeypatch.setattr(fcntl, "flock", wait_for_the_other_process)
+    monkeypatch.setattr(os, "execv", execute)
+    restore.main(["node"])
+    assert not (tmp_path / "accounts").exists()
+    execute.assert_called_once_with("node", ["node"])
