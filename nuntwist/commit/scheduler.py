@@ -94,6 +94,8 @@ OVERLOAD_SECONDS: Final = 1.0
 delayed on purpose, for using much CPU time, do not count."""
 CALM_SECONDS: Final = 30.0
 """An overload has ended when no task has waited too long for this many seconds."""
+LASTING_SECONDS: Final = 60.0
+"""An overload is logged as a warning after this time. A crowd's arrival causes a shorter one."""
 _logger = Logger()
 
 
@@ -152,6 +154,7 @@ class Scheduler:
         self._last_light: CpuAccount | None = None
         self._light_at = self._other_light_at = self.trusted_at = -math.inf
         self._highest_level = self._paused_until = self._overloaded_at = -math.inf
+        self._warn_of_overload_at = math.inf
         self._handshakes_first_until = -math.inf
         self._were_visitors_skipped = False
         self._is_unpausing = False
@@ -509,11 +512,20 @@ class Scheduler:
         self.open_turn()
 
     def _note_wait(self, seconds: float) -> None:
-        if seconds > OVERLOAD_SECONDS:
-            if not self.is_overloaded:
-                _logger.warn(
-                    "this node is overloaded: a request has waited for {seconds:.1f} s. Add workers"
-                    " (NUN_WORKERS) or readers; the metric overloaded is 1 while this lasts",
-                    seconds=seconds,
-                )
-            self._overloaded_at = self.seconds()
+        if seconds <= OVERLOAD_SECONDS:
+            return
+        now = self.seconds()
+        if not self.is_overloaded:
+            self._warn_of_overload_at = now + LASTING_SECONDS
+            _logger.info(
+                "this node is overloaded: a request has waited for {seconds:.1f} s; the metric"
+                " overloaded is 1 while this lasts",
+                seconds=seconds,
+            )
+        elif now >= self._warn_of_overload_at:
+            self._warn_of_overload_at = math.inf
+            _logger.warn(
+                "this node is overloaded, and has been for a minute: add workers (NUN_WORKERS) or"
+                " readers"
+            )
+        self._overloaded_at = now

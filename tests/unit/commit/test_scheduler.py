@@ -154,6 +154,16 @@ def test_an_overloaded_node_reports_it_and_serves_its_back_end_and_health_check(
     assert b"\nnuntwist_overloaded 0.0" in node.monitoring.text()
 
 
+@pytest.mark.parametrize(("bursts", "levels"), [(2, ["info"]), (6, ["info", "warn"])])
+def test_only_a_lasting_overload_is_a_warning(busy: Busy, bursts: int, levels: list[str]) -> None:
+    with capturedLogs() as events:
+        for _ in range(bursts):
+            busy.node.node.pipeline.scheduler._note_wait(2.0)
+            busy.clock.advance(20.0)
+    overloads = [event for event in events if "is overloaded" in formatEvent(event)]
+    assert [event["log_level"].name for event in overloads] == levels
+
+
 @pytest.mark.parametrize("port", ["frames", "site"])
 def test_a_busy_node_admits_websockets_slowly_and_skips_those_that_have_closed(
     busy: Busy, port: str
