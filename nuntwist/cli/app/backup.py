@@ -65,6 +65,7 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
     Run this with the server's environment. The previous backup in FOLDER is replaced only when the
     new one is complete. Keep it secret: whoever has it can sign in as any user.
     """
+    _yield_memory_to_node()
     accounts_data = accounts_directory()
     app_data = _configured("NUN_APP_DATA", DATA_FOLDER)
     if app_data.is_dir() and os.listdir(app_data):
@@ -101,6 +102,7 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
     """
     if not force:
         raise CliError("This replaces the application's data and accounts: add --force.")
+    _yield_memory_to_node()
     data = data_directory()
     request = RestoreRequest(data)
     with reading(str(folder / ARCHIVE)) as archive:
@@ -147,6 +149,12 @@ def restore_keys(
             _link_files(folder)
             send(target, "force-keep-rules", archive, names, files=files)
             on_commit()
+
+
+def _yield_memory_to_node() -> None:
+    """Ask Linux to kill this command, and not the node, if a flood leaves no memory for both."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")
 
 
 def accounts_directory() -> Path:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import sys
 from collections.abc import Callable, Iterator
@@ -16,7 +17,6 @@ from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import CliError, progress, say_json, shown, write
 from nuntwist.cli.python_client import database, database_option, json_option, token_option
 from nuntwist.client.files.transfer import MAX_CHUNK_BYTES
-from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
 
 @click.command()
@@ -108,9 +108,9 @@ def _output(file: str) -> Iterator[Callable[[bytes], object]]:
                     temporary.chmod(path.stat().st_mode & 0o777)
                 yield output.write
                 output.flush()
-                flush_to_disk(output.fileno())
+                # A power cut then leaves the old or the new file. This call works on Windows too.
+                os.fsync(output.fileno())
             temporary.replace(path)
-            sync_directory(str(path.parent))
         finally:
             temporary.unlink(missing_ok=True)
     except OSError as error:

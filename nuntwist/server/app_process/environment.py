@@ -18,7 +18,6 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import BIN_DIRECTORY
 from nuntwist.settings import DATA_FOLDER
-from nuntwist.storage.data_directory import make_directory
 
 _Result = TypeVar("_Result")
 
@@ -35,6 +34,9 @@ def prepare_environment(app_data: str) -> None:
     :raise StartError: if the folder cannot be created.
     """
     try:
+        # Import late: that module needs Unix, whereas `nun-db init` loads this one on Windows too.
+        from nuntwist.storage.data_directory import make_directory
+
         make_directory(app_data)
     except OSError as error:
         raise StartError(
