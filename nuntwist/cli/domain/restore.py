@@ -20,8 +20,9 @@ from nuntwist.cli.output import CliError, printable, say
 
 SETTINGS: Final = Path("/etc/nuntwist/nuntwist.env")
 ACCOUNTS_DATA: Final = Path("/var/lib/private/accounts")
+NODE_DIRECTORY: Final = Path("/var/lib/nuntwist")
 _NUN_DB: Final = (sys.executable, "-P", "-m", "nuntwist.cli")
-_USER: Final = "u nuntwist - - /var/lib/nuntwist"
+_USER: Final = f"u nuntwist - - {NODE_DIRECTORY}"
 
 
 @click.command("restore-server")
@@ -66,9 +67,12 @@ def restore_server(
         _run("systemctl", "disable", "--quiet", "--now", "caddy")
         _restore_installation(settings)
         if accounts is not None:
-            _restore_accounts(accounts)
+            _run("systemctl", "stop", "accounts")
         _run("systemctl", "restart", "nuntwist")
         _restore_data(data, options)
+        # If the data is refused, the current keys stay, and so must the accounts that own them.
+        if accounts is not None:
+            _restore_accounts(accounts)
         _run("systemctl", "enable", "--quiet", "nuntwist", "settings-backup")
         _run("systemctl", "enable", "--quiet", "--now", "caddy", "nuntwist-backup.timer")
         _run("sync", "--file-system", "/etc")
@@ -102,13 +106,13 @@ def _restore_data(archive: Path, options: list[str]) -> None:
         say("Trying again with the node stopped, which needs no memory for the current data.")
         _run("systemctl", "stop", "nuntwist")
         try:
-            _run(*restore, "--offline")
+            # Relative paths in the settings must mean what they mean to the node's unit.
+            _run(*restore, "--offline", cwd=NODE_DIRECTORY)
         finally:
             _run("systemctl", "start", "nuntwist")
 
 
 def _restore_accounts(archive: Path) -> None:
-    _run("systemctl", "stop", "accounts")
     ACCOUNTS_DATA.parent.mkdir(mode=0o700, exist_ok=True)
     if ACCOUNTS_DATA.exists():
         previous = ACCOUNTS_DATA.rename(f"{ACCOUNTS_DATA}-{int(time.time())}")
@@ -122,10 +126,12 @@ def _unpack_accounts(archive: Path, target: Path) -> None:
     _run("env", f"ACCOUNTS_DATA={target}", *_NUN_DB, "accounts", "restore", archive, capture=True)
 
 
-def _run(*command: str | Path, capture: bool = False) -> str:
+def _run(*command: str | Path, capture: bool = False, cwd: Path | None = None) -> str:
     """Run a program, which prints its own errors. With ``capture``, return its output."""
     output = subprocess.PIPE if capture else None
-    result = subprocess.run(command, stdout=output, errors="replace", umask=0o022, check=False)
+    result = subprocess.run(
+        command, cwd=cwd, stdout=output, errors="replace", umask=0o022, check=False
+    )
     if result.returncode != 0:
         raise CliError(printable(f"This step has failed: {shlex.join(map(str, command))}."))
     return result.stdout or ""

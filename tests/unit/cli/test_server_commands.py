@@ -84,3 +84,33 @@ def test_a_restore_begins_only_with_intact_backups_of_one_day(
     main(["restore-server", str(tmp_path), *options.split()])
     assert message in "".join(capsys.readouterr())
     assert ("systemctl" in programs) == has_begun
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_the_accounts_are_replaced_only_after_the_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_restored: bool
+) -> None:
+    offline_directories = []
+
+    def run(command: list[str], **options: object) -> subprocess.CompletedProcess[str]:
+        has_failed = "--with-rules" in command
+        if "--offline" in command:
+            offline_directories.append(options.get("cwd"))
+            has_failed = not is_restored
+        listing = "etc/systemd/system/accounts.service\n"
+        return subprocess.CompletedProcess(command, int(has_failed), listing)
+
+    accounts = tmp_path / "accounts"
+    accounts.mkdir()
+    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(shutil, "which", str)
+    monkeypatch.setattr(restore, "ACCOUNTS_DATA", accounts)
+    for kind, suffix in (("nuntwist", "nun"), ("settings", "tar.gz"), ("accounts", "zip")):
+        (tmp_path / f"{kind}-backups").mkdir()
+        (tmp_path / f"{kind}-backups/2026-01-01T1.{suffix}").touch()
+    main(["restore-server", str(tmp_path), "--force"])
+    assert accounts.exists() != is_restored
+    (directory,) = offline_directories
+    unit = Path(restore.__file__).parent / "templates/systemd/nuntwist.service"
+    assert f"\nWorkingDirectory={directory}\n" in unit.read_text()
