@@ -74,31 +74,12 @@ class Received:
 
 
 class IOplog(Interface):
-    """The operation log of a node: all log entries in one total order, stored in records."""
+    """The operation log of a node: all log entries in one total order, stored in records.
 
-    last = Attribute("The Position of the last entry; log_entry.START if there is none.")
-    last_stamp = Attribute("The highest stamp in the log; 0 if there is none.")
-    count = Attribute("The number of entries in the log.")
-    size = Attribute("The size of the log, in bytes.")
-    first = Attribute("The log index of the first entry; last.index + 1 if there is none.")
-    file_names = Attribute("The set of its files in the data directory, which must not disappear.")
-    appended = Attribute("Bytes appended since open().")
-    durable = Attribute("The last log index that is as durable as configured.")
-    committed = Attribute("The commit index that the last record held when the log was opened.")
-    refusal = Attribute(
-        "Why new writes must be refused now, such as a full disk; otherwise None. Writes that were"
-        " already accepted can still be appended."
-    )
-    failed = Attribute("Why new writes must be refused until a restart; otherwise None.")
-    progressed = Attribute(
-        "A function that is called when ``durable`` or ``refusal`` has changed outside of a call of"
-        " ``append`` or ``append_records``."
-    )
-    base = Attribute("The log index that the log begins after; 0 if it still has the first entry.")
-    written = Attribute(
-        "None, or a function that is called each time records have been written, with their first"
-        " and last log index and their bytes: it sends them to secondaries."
-    )
+    ``nuntwist.testing.OplogConformance`` tests an implementation.
+    """
+
+    # -- life cycle ------------------------------------------------------------------------------
 
     def open() -> None:
         """Verify the stored log, and prepare it for appending.
@@ -116,8 +97,31 @@ class IOplog(Interface):
         :raise StartError: if the position could not be written to disk.
         """
 
+    def tick() -> None:
+        """Do periodic work. The node calls this every second."""
+
+    def close() -> None:
+        """Close the log. Nothing can be appended after that."""
+
+    # -- what the log holds ----------------------------------------------------------------------
+
+    first = Attribute("The log index of the first entry; last.index + 1 if there is none.")
+    last = Attribute("The Position of the last entry; log_entry.START if there is none.")
+    base = Attribute("The log index that the log begins after; 0 if it still has the first entry.")
+    count = Attribute("The number of entries in the log.")
+    last_stamp = Attribute("The highest stamp in the log; 0 if there is none.")
+    committed = Attribute("The commit index that the last record held when the log was opened.")
+
     def read(after: int) -> Iterator[Sequence[LogEntry]]:
         """Return the entries with a log index above ``after``, in order, one record at a time."""
+
+    # -- appending and durability ----------------------------------------------------------------
+
+    durable = Attribute("The last log index that is as durable as configured.")
+    progressed = Attribute(
+        "A function that is called when ``durable`` or ``refusal`` has changed outside of a call of"
+        " ``append`` or ``append_records``."
+    )
 
     def append(epoch: Epoch, entries: Sequence[LogEntry], committed: int = 0) -> None:
         """Append entries as one record, which is atomic in a crash.
@@ -131,50 +135,29 @@ class IOplog(Interface):
         :param committed: the commit index.
         """
 
-    def append_records(records: Sequence[Received]) -> None:
-        """Append records of another node, byte for byte: all of them, or none. (After a crash only
-        the first ones may be there, each of them complete.)
-
-        :param records: one or more; their entries continue the log without a gap, and their epochs
-            never decrease.
-        :raise ValueError: if there is a gap, or an epoch is lower.
-        """
-
-    def refuse(reason: str) -> None:
-        """Refuse new writes until a restart: set ``failed`` and ``refusal``."""
-
-    def tick() -> None:
-        """Do periodic work. The node calls this every second."""
-
-    def records(after: int, limit: int) -> bytes:
-        """Return the encoded records that follow a log index. The result has only whole records,
-        and at least one unless the log ends there.
-
-        :param after: the last log index of a record, or the log index before the first entry.
-        :param limit: the maximum number of bytes to return; a first record that is longer is
-            returned alone.
-        :return: empty bytes at the end of the log.
-        :raise ValueError: if no record begins there.
-        :raise CorruptData: if the log was damaged after it was checked.
-        """
-
-    def epoch_at(index: int) -> Epoch | None:
-        """Return the epoch of the entry at a log index; None if it is unknown.
-
-        The epoch of the entry just before the first one is known too, if it was passed to
-        ``begin_after``, or if that entry was removed since the log was opened.
-        """
-
-    def latest_epochs(count: int) -> Sequence[tuple[Epoch, int]]:
-        """Return the last ``count`` epochs, ascending, each with the log index of its first
-        entry."""
-
     def sync() -> Deferred[None]:
         """Flush everything that was appended so far to the disk.
 
         :return: fires with None after the flush; fails with StorageUnavailable if the log is
             closed.
         """
+
+    # -- refusing new writes ---------------------------------------------------------------------
+
+    refusal = Attribute(
+        "Why new writes must be refused now, such as a full disk; otherwise None. Writes that were"
+        " already accepted can still be appended."
+    )
+    failed = Attribute("Why new writes must be refused until a restart; otherwise None.")
+
+    def refuse(reason: str) -> None:
+        """Refuse new writes until a restart: set ``failed`` and ``refusal``."""
+
+    # -- disk space and compaction ---------------------------------------------------------------
+
+    size = Attribute("The size of the log, in bytes.")
+    appended = Attribute("Bytes appended since open().")
+    file_names = Attribute("The set of its files in the data directory, which must not disappear.")
 
     def rotate() -> Deferred[int]:
         """Begin a new segment, so that ``forget`` can remove all present entries.
@@ -191,6 +174,47 @@ class IOplog(Interface):
         :return: fires with the number of bytes removed. A segment that cannot be removed stays, and
             the error is logged.
         """
+
+    # -- replication -----------------------------------------------------------------------------
+
+    written = Attribute(
+        "None, or a function that is called each time records have been written, with their first"
+        " and last log index and their bytes: it sends them to secondaries."
+    )
+
+    def records(after: int, limit: int) -> bytes:
+        """Return the encoded records that follow a log index. The result has only whole records,
+        and at least one unless the log ends there.
+
+        :param after: the last log index of a record, or the log index before the first entry.
+        :param limit: the maximum number of bytes to return; a first record that is longer is
+            returned alone.
+        :return: empty bytes at the end of the log.
+        :raise ValueError: if no record begins there.
+        :raise CorruptData: if the log was damaged after it was checked.
+        """
+
+    def append_records(records: Sequence[Received]) -> None:
+        """Append records of another node, byte for byte: all of them, or none. (After a crash only
+        the first ones may be there, each of them complete.)
+
+        :param records: one or more; their entries continue the log without a gap, and their epochs
+            never decrease.
+        :raise ValueError: if there is a gap, or an epoch is lower.
+        """
+
+    def epoch_at(index: int) -> Epoch | None:
+        """Return the epoch of the entry at a log index; None if it is unknown.
+
+        The epoch of the entry just before the first one is known too, if it was passed to
+        ``begin_after``, or if that entry was removed since the log was opened.
+        """
+
+    def latest_epochs(count: int) -> Sequence[tuple[Epoch, int]]:
+        """Return the last ``count`` epochs, ascending, each with the log index of its first
+        entry."""
+
+    # -- giving up entries after a failover or for a full sync -----------------------------------
 
     def cut(index: int, saved_as: str) -> int:
         """Truncate the log after a log index. The change is on disk when this returns.
@@ -228,9 +252,6 @@ class IOplog(Interface):
             log. If it raises OSError, the process exits.
         :raise StorageUnavailable: if the log cannot be replaced now; nothing has changed.
         """
-
-    def close() -> None:
-        """Close the log. Nothing can be appended after that."""
 
 
 class ISnapshotWriter(Interface):

@@ -10,8 +10,8 @@ test says so. Its clients send and receive the real bytes of all three protocols
 
 Nothing sleeps: ``send`` runs the simulated reactor of ``clock`` until no delayed call is due.
 
-``StorageConformance``, ``ElectionConformance`` and ``SharedLogConformance`` are the test suites for
-storage, election and engine plugins, in ``conformance/``. They need pytest, so they are imported on
+``StorageConformance``, ``OplogConformance``, ``ElectionConformance`` and ``SharedLogConformance``
+are the test suites of the interfaces, in ``conformance/``. They need pytest, so they are imported on
 first use.
 """
 
@@ -68,6 +68,7 @@ UPGRADE = (
 """The request that opens a WebSocket at a path."""
 _SUITES = {
     "ElectionConformance": "election",
+    "OplogConformance": "oplog",
     "SharedLogConformance": "shared_log",
     "StorageConformance": "storage",
 }

@@ -4,6 +4,7 @@ Each suite is a base class for a pytest test class (see docs/reference/plugins.m
 it from :mod:`nuntwist.testing`. These modules need pytest, so a node never imports them.
 
 - ``storage``: ``StorageConformance`` tests an ``IStorage``.
+- ``oplog``: ``OplogConformance`` tests an ``IOplog``; ``oplog_entries`` has its base class.
 - ``election``: ``ElectionConformance`` tests an ``IElectionKind``.
 - ``shared_log``: ``SharedLogConformance`` tests the engine that an ``ISharedLogKind`` opens.
 """
@@ -12,5 +13,8 @@ import pytest
 
 # Without this call, a failed assertion outside a test module does not show its values.
 pytest.register_assert_rewrite(
-    *(f"{__name__}.{name}" for name in ("election", "shared_log", "storage"))
+    *(
+        f"{__name__}.{name}"
+        for name in ("election", "oplog", "oplog_entries", "shared_log", "storage")
+    )
 )

@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -23,20 +24,22 @@ from nuntwist.storage.data_directory import DiskFiles, replace_durably, write_al
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.testing.conformance.oplog import OplogConformance
+from nuntwist.testing.conformance.oplog_entries import EPOCH, all_of, run
 from nuntwist.testing.conformance.storage import StorageConformance, entries, header, load
-from tests.support.conformance.oplog import EPOCH, OplogConformance, all_of, run
 
 
 class TestFileOplogOnDisk(OplogConformance):
     @pytest.fixture(autouse=True)
     def _directory(self, tmp_path: Path) -> None:
-        self.files = DiskFiles(str(tmp_path / "dbs"))
+        self.parent = tmp_path
 
     def make(self) -> IOplog:
+        self.files = DiskFiles(tempfile.mkdtemp(dir=self.parent))
         return FileOplog(self.files, 1)
 
     def again(self, log: IOplog) -> IOplog:
-        log = self.make()
+        log = FileOplog(self.files, 1)
         log.open()
         return log
 
@@ -197,7 +200,7 @@ from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from tests.support.conformance.oplog import EPOCH, run
+from nuntwist.testing.conformance.oplog_entries import EPOCH, run
 from nuntwist.testing.conformance.storage import entries, header, save
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, ({SIZE_LIMIT}, {SIZE_LIMIT}))
@@ -267,7 +270,7 @@ def test_the_log_of_a_killed_process_holds_every_append_that_returned(tmp_path: 
 import sys
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
-from tests.support.conformance.oplog import EPOCH, run
+from nuntwist.testing.conformance.oplog_entries import EPOCH, run
 log = FileOplog(DiskFiles(sys.argv[1]), 1)
 log.open()
 first = 1

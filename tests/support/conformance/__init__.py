@@ -1,4 +1,1 @@
-"""Conformance tests for ``IOplog``, the interface of the operation log.
-
-They are not part of ``nuntwist.testing``, because plugins cannot replace the log.
-"""
+"""Conformance tests for the stores of uploaded files, which plugins cannot replace."""

@@ -14,7 +14,7 @@ from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.peers.table import ReplicaSetOptions
 from nuntwist.testing import HeapClock, MemoryOplog
-from tests.support.conformance.oplog import run
+from nuntwist.testing.conformance.oplog_entries import run
 
 EPOCH = Epoch(4, 1)
 _HELLO = Hello(

@@ -21,8 +21,8 @@ from nuntwist.storage.data_directory import IN_MEMORY_RESERVE, DiskFiles, Stoppe
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import MemoryNode
-from tests.support.conformance.oplog import EPOCH, LATER, all_of, run
-from tests.support.conformance.records import RecordsConformance, received
+from nuntwist.testing.conformance.oplog import OplogConformance, received
+from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, run
 from tests.support.memory_nodes.faulty import FaultyFiles, Threads
 from tests.support.memory_nodes.oplogs import ENDS, opened
 
@@ -30,7 +30,7 @@ LIMIT = 3_000
 DURABILITIES = ("os", "interval", "disk")
 
 
-class _Flushed(RecordsConformance):
+class _Flushed(OplogConformance):
     durability: str
 
     def make(self) -> IOplog:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nuntwist.base.log_entry import Epoch
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
-from tests.support.conformance.oplog import run
+from nuntwist.testing.conformance.oplog_entries import run
 
 
 def test_the_epoch_of_each_entry_is_tracked_through_truncation_and_trimming() -> None:

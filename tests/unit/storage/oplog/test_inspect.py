@@ -26,8 +26,8 @@ from nuntwist.storage.oplog.segment import (
     segments_in,
     write_base,
 )
+from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, op, run
 from tests.support.cases import bits
-from tests.support.conformance.oplog import EPOCH, LATER, all_of, op, run
 
 ORIGIN = 0x55
 ONE, TWO, THREE = segment_name(1), segment_name(5), segment_name(8)

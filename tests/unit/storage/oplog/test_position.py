@@ -11,7 +11,7 @@ from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import INDEX_EVERY, segment_name
-from tests.support.conformance.oplog import EPOCH, all_of, op
+from nuntwist.testing.conformance.oplog_entries import EPOCH, all_of, op
 
 
 class Counted(io.BytesIO):

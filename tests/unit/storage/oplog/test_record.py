@@ -21,9 +21,9 @@ from nuntwist.storage.oplog.record import (
     encode,
     split,
 )
+from nuntwist.testing.conformance.oplog import received
+from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, op
 from tests.support.cases import bits
-from tests.support.conformance.oplog import EPOCH, LATER, op
-from tests.support.conformance.records import received
 
 U64 = st.integers(0, 2**64 - 1)
 

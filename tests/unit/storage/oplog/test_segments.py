@@ -21,16 +21,16 @@ from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
+from nuntwist.testing.conformance.oplog import OplogConformance
+from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, run
 from tests.support.cases import bits
-from tests.support.conformance.oplog import EPOCH, LATER, all_of, run
-from tests.support.conformance.records import RecordsConformance
 from tests.support.memory_nodes.faulty import Threads
 
 NAME = segment_name(1)
 ORIGIN = 0x55
 
 
-class TestFileOplog(RecordsConformance):
+class TestFileOplog(OplogConformance):
     def make(self) -> IOplog:
         self.files = MemoryFiles()
         return FileOplog(self.files, ORIGIN)

@@ -16,7 +16,7 @@ from nuntwist.storage.oplog.repair import carry_out, plan
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
 from nuntwist.storage.oplog.torn_writes import SECTOR
 from nuntwist.testing import memory_storage
-from tests.support.conformance.oplog import EPOCH, run
+from nuntwist.testing.conformance.oplog_entries import EPOCH, run
 
 NAME = segment_name(1)
 

@@ -15,7 +15,7 @@ from nuntwist.storage.oplog.inspect import Logged, read_entries
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.storage.oplog.segment import INDEX_EVERY, SEGMENT_HEAD, segment_name
-from tests.support.conformance.oplog import EPOCH, LATER, all_of, op, run
+from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, op, run
 from tests.support.memory_nodes.faulty import FaultyFiles, Threads
 from tests.support.memory_nodes.oplogs import ENDS, opened
 

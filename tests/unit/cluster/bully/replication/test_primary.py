@@ -14,7 +14,7 @@ from nuntwist.cluster.bully.replication.messages import Append, AppendReply, Log
 from nuntwist.cluster.bully.replication.primary import Primary
 from nuntwist.cluster.bully.replication.sender import Progress
 from nuntwist.errors import StorageUnavailable
-from tests.support.conformance.oplog import run
+from nuntwist.testing.conformance.oplog_entries import run
 from tests.support.memory_sets.lone_voter import EPOCH, LoneVoter, hello
 
 END = Position(EPOCH, 3)

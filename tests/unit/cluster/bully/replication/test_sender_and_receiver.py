@@ -25,7 +25,7 @@ from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import HeapClock, MemoryOplog
-from tests.support.conformance.oplog import all_of, op, run
+from nuntwist.testing.conformance.oplog_entries import all_of, op, run
 
 NUMBER = 9
 

@@ -1,4 +1,4 @@
-"""Conformance tests for ``IOplog``. Each implementation's test class inherits from them."""
+"""The part of the test suite of ``IOplog`` that appends and reads entries, and sample entries."""
 
 from __future__ import annotations
 
@@ -45,14 +45,15 @@ def all_of(log: IOplog, after: int = 0) -> list[LogEntry]:
     return [one for batch in log.read(after) for one in batch]
 
 
-class OplogConformance:
-    """Tests that every log must pass. Subclasses implement ``make`` to return an unopened log."""
+class LogEntryConformance:
+    """The base of ``OplogConformance``."""
 
     def make(self) -> IOplog:
+        """Return a log on new, empty storage, without opening it."""
         raise NotImplementedError
 
     def again(self, log: IOplog) -> IOplog:
-        """Reopen a log's storage, as a restart would, and return the new log."""
+        """Reopen a log's storage, as a restart would, and return the new, open log."""
         raise NotImplementedError
 
     def opened(self) -> IOplog:

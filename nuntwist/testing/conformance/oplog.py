@@ -1,4 +1,4 @@
-"""Conformance tests for the ``IOplog`` methods that replication uses."""
+"""The test suite of ``IOplog``."""
 
 from __future__ import annotations
 
@@ -8,10 +8,16 @@ from twisted.internet.defer import Deferred
 from nuntwist.base.log_entry import NO_EPOCH, Epoch, Position
 from nuntwist.errors import StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.data_directory import MemoryFiles
+from nuntwist.storage.data_directory import Files, pieces_of
 from nuntwist.storage.oplog.record import encode, split
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
-from tests.support.conformance.oplog import EPOCH, LATER, OplogConformance, all_of, run
+from nuntwist.testing.conformance.oplog_entries import (
+    EPOCH,
+    LATER,
+    LogEntryConformance,
+    all_of,
+    run,
+)
 
 OTHER_NODE = 0x77
 
@@ -29,19 +35,21 @@ def got(done: Deferred[int]) -> object:
     return fired[0]
 
 
-class RecordsConformance(OplogConformance):
-    """Extends ``OplogConformance`` with tests of raw records, epochs and truncation.
+class OplogConformance(LogEntryConformance):
+    """The tests that every ``IOplog`` must pass. A subclass implements ``make`` and ``again``.
 
-    :ivar files: the log's directory, if the implementation uses files.
+    The log's Deferreds must fire at once, so give it an ``in_thread`` that calls directly.
+
+    :ivar files: the directory that ``make`` has given to the log. Override :meth:`saved` instead if
+        the log saves removed entries elsewhere.
     """
 
-    files: MemoryFiles
+    files: Files
 
     def saved(self, log: IOplog, name: str) -> bytes | None:
         """Return the contents of a file in which ``cut`` or ``keep`` saved the end of the log, or
         None if the file does not exist."""
-        content = self.files.contents.get(name)
-        return None if content is None else bytes(content)
+        return b"".join(pieces_of(self.files, name, 0)) if name in self.files.names() else None
 
     def test_records_are_returned_as_they_were_appended(self) -> None:
         log = self.filled(run(1, 3), run(4, 1), run(5, 20))
