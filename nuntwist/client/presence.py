@@ -64,7 +64,7 @@ class EphemeralKeys:
     def _record(self, operation: dict[str, Any], value: Raw) -> None:
         method = operation["op"]
         key = operation["key"]
-        if method == "remove" or (method == "set" and not operation.get("keep_ttl")):
+        if method == "remove" or not operation.get("keep_ttl", method != "set"):
             self._own.pop(key, None)
         before = self._own.get(key)
         if method not in _SETS or not (before or operation.get("ephemeral")):

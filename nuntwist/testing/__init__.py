@@ -11,8 +11,8 @@ test says so. Its clients send and receive the real bytes of all three protocols
 Nothing sleeps: ``send`` runs the simulated reactor of ``clock`` until no delayed call is due.
 
 ``StorageConformance``, ``OplogConformance``, ``ElectionConformance`` and ``SharedLogConformance``
-are the test suites of the interfaces, in ``conformance/``. They need pytest, so they are imported on
-first use.
+are the test suites of the interfaces, in ``conformance/``. They need pytest, so they are imported
+on first use.
 """
 
 from __future__ import annotations

@@ -56,7 +56,7 @@ export class Presence {
     let isEphemeral = false;
     for (const { op = "set", key, ephemeral, keep_ttl } of operationsOf(call)) {
       if (ephemeral) this.#claimed.add(key);
-      else if (op === "set" && !keep_ttl) this.#claimed.delete(key);
+      else if (!(keep_ttl ?? op !== "set")) this.#claimed.delete(key);
       isEphemeral ||= op !== "check" && this.#claimed.has(key);
       if (op === "remove") this.#claimed.delete(key);
     }
@@ -78,7 +78,7 @@ export class Presence {
     }
     const sums = [...(result.values ?? [result.value])];
     for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of operationsOf(request)) {
-      if (op === "remove" || (op === "set" && !keep_ttl)) this.owned.delete(key);
+      if (op === "remove" || !(keep_ttl ?? op !== "set")) this.owned.delete(key);
       const own = this.owned.get(key);
       // The sum is null for a client that may not read the key.
       let next = op === "increment" ? (sums.shift() ?? undefined) : value;

@@ -145,7 +145,8 @@ class Context(ReadContext):
         compute = KINDS["merge"].compute
         assert compute is not None
         merged = compute(self._read(name), Write("json", "merge", name, bytes(patch)))
-        self._set(name, merged, options, keep_ttl=True, patch=bytes(patch))
+        keep_ttl = options.get("keep_ttl") is not False
+        self._set(name, merged, options, keep_ttl=keep_ttl, patch=bytes(patch))
 
     def remove(self, key: str, **options: Unpack[ContextConditions]) -> None:
         """Remove a key, if it exists."""

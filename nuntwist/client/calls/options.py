@@ -56,7 +56,8 @@ class Conditions(Timed, total=False):
 class WriteOptions(Lifetime, Conditions, total=False):
     """The options of ``set``, ``merge`` and ``increment``.
 
-    :ivar keep_ttl: whether a ``set`` preserves the key's existing lifetime.
+    :ivar keep_ttl: whether the key keeps its lifetime. By default ``merge`` and ``increment`` keep
+        it, and ``set`` does not.
     """
 
     keep_ttl: bool | None

@@ -42,7 +42,7 @@ def attempt_of(write: Write, has_lifetime: bool) -> Attempt:
         reads=not kind.replaces,
         only_creates=write.if_exists is False,
         sets_lifetime=has_lifetime,
-        keeps_lifetime=not kind.replaces or write.keep_ttl or write.renew,
+        keeps_lifetime=kind.keeps_lifetime(write),
         is_ephemeral=write.ephemeral,
     )
 

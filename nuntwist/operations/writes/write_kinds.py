@@ -53,6 +53,10 @@ class WriteKind:
         uses["renew"] = stores and self.replaces
         return tuple(name for name, is_used in uses.items() if not is_used)
 
+    def keeps_lifetime(self, write: Write) -> bool:
+        """Whether a write of this kind leaves its key's TTL and ephemeral owner in place."""
+        return write.keep_ttl or write.renew or not (self.replaces or write.clears_ttl)
+
 
 def given_text(write: Write) -> bytes:
     """Return the value of a write as it would be stored.

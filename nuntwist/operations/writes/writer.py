@@ -528,7 +528,7 @@ class Writer:
             expires = int(self.clock.wall() * 1000.0) + write.ttl_ms
         if write.ephemeral:
             owner = author.owner
-        keeps = not KINDS[write.kind].replaces or write.keep_ttl or write.renew
+        keeps = KINDS[write.kind].keeps_lifetime(write)
         if keeps and (lifetime := database.lifetimes.of(old)) is not None:
             # The owner id of an ephemeral key includes a node address. If the owning session
             # writes, update the id, because the session may have reconnected to another node.

@@ -38,6 +38,8 @@ class Write(Struct, array_like=True, tag=True, gc=False):
         ``arbiter`` and ``node``, the version to store.
     :ivar lifetime: for a write that an admin replays after a failover has lost it, the original
         expiry time of the key (milliseconds since 1970) and the session that owned it.
+    :ivar clears_ttl: whether the client has explicitly turned ``keep_ttl`` off, so that ``merge``
+        and ``increment`` end the lifetime too. Nodes of 2.0.0 send False for an omitted option.
     """
 
     source: WriteSource
@@ -53,6 +55,7 @@ class Write(Struct, array_like=True, tag=True, gc=False):
     renew: bool = False
     version: int = ANY_VERSION
     lifetime: tuple[int, bytes] | None = None
+    clears_ttl: bool = False
 
 
 class JobWrite(Write, gc=False):

@@ -274,6 +274,7 @@ def write_method(kind: str, takes: str, gives: str, help: str, unused: Sequence[
         if params.pattern is None:
             return call(params)
         numbers = {name: getattr(params, name) for name in Numbered.__struct_fields__}
+        params.keep_ttl = params.keep_ttl or None
         if params != RemoveParams(pattern=params.pattern, **numbers):
             raise wrong_parameters("`pattern` takes no `key`, and no conditions")
         return remove_matching(params.pattern, numbering_of(params))

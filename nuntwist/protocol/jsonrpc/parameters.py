@@ -46,7 +46,7 @@ class Change(Struct, forbid_unknown_fields=True, gc=False):
     if_exists: bool | None = None
     ttl_ms: Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)] | None = None
     ephemeral: bool = False
-    keep_ttl: bool = False
+    keep_ttl: bool | None = None
     renew: bool = False
 
     def write(self, kind: str, unused: Sequence[str]) -> Write:
@@ -56,7 +56,8 @@ class Change(Struct, forbid_unknown_fields=True, gc=False):
         :raise CommandError: if one of them is given. An option that is off counts as not given.
         """
         for name in unused:
-            if getattr(self, name) is not _DEFAULTS[name]:
+            given = getattr(self, name)
+            if given is not _DEFAULTS[name] and given is not False:
                 raise wrong_parameters(f"`{kind}` takes no `{name}`")
         return Write(
             "json",
@@ -68,8 +69,9 @@ class Change(Struct, forbid_unknown_fields=True, gc=False):
             self.if_exists,
             self.ttl_ms,
             self.ephemeral,
-            self.keep_ttl,
+            self.keep_ttl is True,
             self.renew,
+            clears_ttl=self.keep_ttl is False,
         )
 
 

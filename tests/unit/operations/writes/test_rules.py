@@ -142,6 +142,7 @@ def test_a_lifetime_needs_the_right_to_delete() -> None:
     for more in ({"ttl_ms": 1}, {"ephemeral": True}):
         assert refused(page.call("set", key="a/2", value=1, **more))[2] == "delete"
     assert refused(page.call("set", key="a/1", value=2))[2] == "delete"
+    assert refused(page.call("increment", key="a/1", keep_ttl=False))[2] == "delete"
     assert "version" in page.call("set", key="a/1", value=2, keep_ttl=True)
 
 
