@@ -98,7 +98,7 @@ def _restore_installation(archive: Path) -> None:
 
 
 def _restore_data(archive: Path, options: list[str]) -> None:
-    restore = ("/usr/local/bin/nun-db", "restore", *options, archive)
+    restore: tuple[str | Path, ...] = ("/usr/local/bin/nun-db", "restore", *options, archive)
     try:
         # A replica set, and a release with the packages of 2.0.0, can only restore online.
         _run(*restore)
