@@ -8,6 +8,7 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 
 - ``connection`` tries the URLs, logs in, detects dead connections, and dispatches messages.
 - ``requests`` gives writes sequence numbers, keeps them in order, and retries pending requests.
+- ``mistakes`` reports, during development, the calls that probably lose data.
 - ``presence`` restores the ephemeral keys after a reconnect.
 - ``state`` keeps the watches and their resume tokens, and collects the changes for each watch.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 
 from msgspec import Raw, json
 
+from nuntwist.client import mistakes
 from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import (
     Conditions,
@@ -37,6 +39,7 @@ from nuntwist.client.files.calls import FileCalls
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.state import CallWatch, Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
+from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.client.values.unset import encode_arguments, encode_patch
 from nuntwist.client.watches import (
     CallResult,
@@ -135,13 +138,15 @@ def _naming(key: object, error: NuntwistError) -> NuntwistError:
     return type(error)(f"{key}: {error}", {**error.data, "key": key})
 
 
-def _batches(pairs: Iterable[object], shared: dict[str, Any]) -> Iterator[list[dict[str, Any]]]:
+def _batches(
+    pairs: Iterable[object], shared: dict[str, Any], reads: TypedReads
+) -> Iterator[list[dict[str, Any]]]:
     """Encode the writes of ``set_many``. The error of an invalid pair is raised after the writes
     before it have been yielded."""
     batch: list[dict[str, Any]] = []
     for pair in pairs:
         try:
-            batch.append(_write_of(pair) | shared)
+            batch.append(_write_of(pair, reads) | shared)
         except Invalid:
             if batch:
                 yield batch
@@ -153,7 +158,7 @@ def _batches(pairs: Iterable[object], shared: dict[str, Any]) -> Iterator[list[d
         yield batch
 
 
-def _write_of(pair: Any) -> dict[str, Any]:
+def _write_of(pair: Any, reads: TypedReads) -> dict[str, Any]:
     is_sequence = isinstance(pair, Iterable) and not isinstance(pair, str | bytes | Mapping)
     if not is_sequence or len(pair := tuple(pair)) != 2:
         raise WrongType("`values` takes a dict, or pairs of a key and a value")
@@ -161,6 +166,7 @@ def _write_of(pair: Any) -> dict[str, Any]:
     try:
         if not isinstance(key, str):
             raise WrongType(f"a key is a str, not {type(key).__name__}")
+        reads.note_set(key, pair[1])
         return {"key": key, "value": encode(pair[1])}
     except Invalid as error:
         raise _naming(key, error) from None
@@ -217,6 +223,7 @@ class Database(FileCalls):
     def __init__(self, driver: Driver) -> None:
         super().__init__(driver)
         self._key_locks = _KeyLocks()
+        self._typed_reads = TypedReads()
 
     @classmethod
     async def start(cls, driver: NetworkDriver, wait: bool) -> Self:
@@ -289,7 +296,7 @@ class Database(FileCalls):
         """Return the value of a key, or ``default`` if the key does not exist."""
         self._refuse_pattern(key, "query")
         found = await self._call("get", {"key": key}, options, RequestKind.READ)
-        return decode(key, found.value, type) if found.value else default
+        return self._typed_reads.decode(key, found.value, type) if found.value else default
 
     async def get_versioned(
         self, key: str, *, type: builtins.type[T] | None = None, **options: Unpack[Timed]
@@ -299,7 +306,7 @@ class Database(FileCalls):
         found = await self._call("get", {"key": key}, options, RequestKind.READ)
         if found.version is None:
             return None
-        return Versioned(decode(key, found.value, type), found.version)
+        return Versioned(self._typed_reads.decode(key, found.value, type), found.version)
 
     async def query(
         self, pattern: str, *, type: builtins.type[T] | None = None, **query: Unpack[TimedQuery]
@@ -314,7 +321,8 @@ class Database(FileCalls):
         while True:
             response = await self._call("get", params, query, RequestKind.READ)
             entries.update(
-                (entry.key, decode(entry.key, entry.value, type)) for entry in response.entries
+                (entry.key, self._typed_reads.decode(entry.key, entry.value, type))
+                for entry in response.entries
             )
             entries.prefixes.update((level.prefix, level.count) for level in response.prefixes)
             entries.next = response.next
@@ -350,7 +358,18 @@ class Database(FileCalls):
     async def set(self, key: str, value: object, **options: Unpack[WriteOptions]) -> str:
         """Set a key; return its version."""
         params = {"key": key, "value": encode(value), **params_of(options)}
-        return (await self._call("set", params, options)).version or ""
+        response = await self._call("set", params, options)
+        if mistakes.is_enabled():
+            self._typed_reads.note_set(key, value)
+            await self._report_lost_fields(options)
+        return response.version or ""
+
+    async def _report_lost_fields(self, options: Timed) -> None:
+        for key in self._typed_reads.suspects():
+            stored = MISSING
+            with suppress(NuntwistError):
+                stored = (await self._call("get", {"key": key}, options, RequestKind.READ)).value
+            self._typed_reads.verify(key, bytes(stored))
 
     async def set_many(
         self,
@@ -363,8 +382,9 @@ class Database(FileCalls):
         with the ``key`` in its ``data``; the keys before it are set, and up to 999 after it may be.
         """
         pairs = values.items() if isinstance(values, Mapping) else values
-        for batch in _batches(pairs, params_of(options)):
+        for batch in _batches(pairs, params_of(options), self._typed_reads):
             await self._driver.wait(partial(self._set_all, batch), self._timeout(options))
+        await self._report_lost_fields(options)
 
     def _set_all(self, writes: list[dict[str, Any]], reply: Reply) -> GiveUp:
         errors: list[NuntwistError] = []
@@ -437,8 +457,14 @@ class Database(FileCalls):
         self, operations: Iterable[Operation], **options: Unpack[Timed]
     ) -> Written:
         """Apply up to 1,000 operations atomically."""
+        operations = list(operations)
         params = {"operations": [operation_params_of(operation) for operation in operations]}
         response = await self._call("transaction", params, options)
+        if mistakes.is_enabled():
+            for operation in operations:
+                if operation.get("op", "set") == "set":
+                    self._typed_reads.note_set(operation["key"], operation.get("value"))
+            await self._report_lost_fields(options)
         return Written(response.version, [json.decode(value) for value in response.values])
 
     async def update(

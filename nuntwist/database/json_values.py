@@ -239,11 +239,17 @@ def whole_number(text: bytes, low: int, high: int) -> int | None:
 
 
 def merge(value: bytes, patch: bytes) -> bytes:
-    """Apply a JSON merge patch (RFC 7396). Both texts must pass :func:`is_json`."""
+    """Apply a JSON merge patch (RFC 7396). Both texts must pass :func:`is_json`.
+
+    :raise CommandError: if a name in the patch is evidently meant as a dotted path.
+    """
     if patch[:1] != b"{":
         return patch
     merged = _fields(value) if value[:1] == b"{" else {}
-    for name, field in _fields(patch).items():
+    changes = _fields(patch)
+    if b"." in patch:
+        _refuse_paths(merged, changes)
+    for name, field in changes.items():
         new = bytes(field)
         if new == b"null":
             merged.pop(name, None)
@@ -252,6 +258,27 @@ def merge(value: bytes, patch: bytes) -> bytes:
         else:
             merged[name] = field
     return json.encode(merged)
+
+
+def _refuse_paths(stored: dict[str, Raw], changes: dict[str, Raw]) -> None:
+    """Refuse a new field such as ``fav.color`` beside a stored object ``fav``."""
+    objects: dict[str, dict[str, Raw]] = {}
+    for name, change in changes.items():
+        head, _, rest = name.partition(".")
+        if not rest or name in stored or head not in stored or "@" in name or " " in name:
+            continue
+        if memoryview(stored[head])[:1].tobytes() != b"{":
+            continue
+        if head not in objects:
+            objects[head] = _fields(bytes(stored[head]))
+        # In a map of objects, `ann.lee` may be added or removed beside `ann`.
+        may_be_sibling = bytes(change).startswith((b"{", b"null"))
+        if not may_be_sibling or rest.partition(".")[0] in objects[head]:
+            reason = (
+                f"`merge` does not read `{name:.80}` as a path: nest the field in the object"
+                f" `{head:.80}`, or use `set` to store that literal name"
+            )
+            raise CommandError(reason.encode())
 
 
 # -- keys and versions ---------------------------------------------------------------------------

@@ -7,12 +7,14 @@ application does nothing, and no line is written twice.
 from __future__ import annotations
 
 import logging
+import os
 from typing import Final
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel
 from twisted.python.failure import Failure
 
 from nuntwist.base.error_reports import LOGGER_NAME
+from nuntwist.client import mistakes
 
 CHATTY_LIBRARIES: Final = ("azure", "botocore", "httpx", "httpx2", "stripe")
 """Libraries that log routine work at ``INFO``, often with request URLs that may contain API keys.
@@ -83,7 +85,9 @@ def _event_of(record: logging.LogRecord) -> LogEvent:
 
 def capture_python_logging(observer: ILogObserver) -> None:
     """Send all records of Python's ``logging`` to an observer, which filters them by the node's log
-    level."""
+    level. With ``NUN_LOG_LEVEL=debug``, these include the reports of likely mistakes."""
+    if os.environ.get("NUN_LOG_LEVEL") == "debug":
+        mistakes.enable()
     root = logging.getLogger()
     root.addHandler(ServerLogHandler(observer))
     # Never enable DEBUG, because many libraries log credentials and request bodies at that level.

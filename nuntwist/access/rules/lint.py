@@ -29,8 +29,9 @@ _COMPUTED: Final = "{...}"
 
 
 def warnings_of(rules: Rules) -> list[str]:
-    """Return a warning for each key or pattern that the rules look up and no template matches, and
-    for each loophole, which only the rules stored by an earlier release can have."""
+    """Return a warning for each key or pattern that the rules look up and no template matches, for
+    each loophole, which only the rules stored by an earlier release can have, and for each schema
+    with a ``default``."""
     templates = [rule.template for rule in rules.keys]
     places: dict[str, str] = {}
     for place, key in _lookups(rules):
@@ -46,6 +47,12 @@ def warnings_of(rules: Rules) -> list[str]:
     warnings += rules.loopholes[:MAX_WARNINGS]
     if len(rules.loopholes) > MAX_WARNINGS:
         warnings.append("further settings allow more than they seem to")
+    with_default = [rule for rule in rules.keys if rule.schema and rule.schema.has_default]
+    warnings += [
+        f'[keys."{rule.template.text}"] has a schema with `default`, which is never applied;'
+        " remove it, and supply the value in the code that writes or reads the key"
+        for rule in with_default[:MAX_WARNINGS]
+    ]
     return warnings
 
 

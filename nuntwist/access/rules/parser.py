@@ -38,7 +38,7 @@ from nuntwist.access.rules.definitions import (
 from nuntwist.access.rules.expressions import Expression
 from nuntwist.access.rules.issuers import TENANT, checked_issuers, checked_tenants, checked_url
 from nuntwist.access.rules.lookups import MAX_STRING, FieldTest, as_state
-from nuntwist.access.rules.schema_keywords import find_mistakes
+from nuntwist.access.rules.schema_keywords import find_mistakes, has_default
 from nuntwist.access.rules.schemas import Schema, compile_schema
 from nuntwist.access.rules.templates import ME, NO_VARIABLES, KeyForm, Template
 from nuntwist.database.catalogue import STAGED
@@ -652,4 +652,4 @@ def _schema(is_stored: bool, unseen: tuple[str, ...], value: object) -> Schema:
     ignored, untyped = find_mistakes(given, unseen)
     if ignored and not is_stored:
         raise ValueError(ignored)
-    return replace(schema, ignored=ignored, untyped=untyped)
+    return replace(schema, ignored=ignored, untyped=untyped, has_default=has_default(given))

@@ -111,6 +111,15 @@ def find_mistakes(schema: dict[str, Any], unseen: Collection[str]) -> tuple[str,
     return ignored, tuple(search.untyped.values())
 
 
+def has_default(schema: dict[str, Any]) -> bool:
+    """Whether a schema has the keyword ``default``, at any depth."""
+    return "default" in schema or any(
+        has_default(subschema)
+        for keyword in {*APPLICATORS, *DEFINITIONS} & schema.keys()
+        for _, subschema in subschemas(keyword, schema[keyword])
+    )
+
+
 def _suggestion(word: str, known: Collection[str]) -> str:
     by_lower = {spelling.lower(): spelling for spelling in known}
     near = difflib.get_close_matches(word.lower(), by_lower, 1)

@@ -62,6 +62,7 @@ class Schema:
     :ivar unbounded: why the validation time has no upper bound; empty if it is bounded.
     :ivar ignored: describes a part of the schema that has no effect; empty if there is none.
     :ivar untyped: describes each subschema with a keyword whose type nothing enforces.
+    :ivar has_default: whether it has the keyword ``default``, which is never applied.
     """
 
     _validator: Any
@@ -69,6 +70,7 @@ class Schema:
     unbounded: str = ""
     ignored: str = ""
     untyped: tuple[str, ...] = ()
+    has_default: bool = False
 
     def failure(self, value: Any) -> tuple[str, str] | None:
         """Check a value; return None if it is valid, and else a JSON Pointer and the reason."""

@@ -30,10 +30,13 @@ from msgspec.inspect import type_info
 from nuntwist.access.rules.templates import MAX_SEGMENT
 from nuntwist.app.signatures.argument_errors import locate
 from nuntwist.app.signatures.argument_limits import ArgumentMeter, LimitExceeded
+from nuntwist.client import mistakes
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
 from nuntwist.client.values.defaults import field_names, fill_defaults, loses_defaults
+from nuntwist.client.values.dropped_fields import report_unknown_arguments
 from nuntwist.client.values.hints import Survey, is_declaration
+from nuntwist.client.values.integers import with_integers
 from nuntwist.client.values.models import Adapter, SharedMeta, is_field, is_pydantic_type
 from nuntwist.client.values.unset import encode_arguments
 from nuntwist.errors import CommandError, ErrorKind, shorten, wrong_parameters
@@ -87,6 +90,12 @@ class Arguments:
         :param is_limited: whether they come from a visitor, so that ``argument_limits`` applies.
         :raise CommandError: if an argument is missing, unknown, too large or of the wrong type.
         """
+        arguments = self._decode(text, is_limited)
+        if mistakes.is_enabled():
+            report_unknown_arguments(self._name, text, arguments)
+        return arguments
+
+    def _decode(self, text: bytes, is_limited: bool) -> dict[str, Any]:
         try:
             if is_limited:
                 ArgumentMeter(self._nested).check(text, self._type_info, self.adapters)
@@ -145,19 +154,28 @@ class Arguments:
             names = self._needing_defaults(arguments, sparse, complete, is_limited)
             chosen = sparse | {name: complete[name] for name in names}
         text = json.encode(chosen)
-        return text, self._changed(arguments, self.decode(text, is_limited))
+        try:
+            decoded = self.decode(text, is_limited)
+        except CommandError:
+            # An argument may come from a stored value, in which 300.0 counts as an integer.
+            rewritten = with_integers(text)
+            if rewritten is None:
+                raise
+            text = rewritten
+            decoded = self.decode(text, is_limited)
+        return text, self._changed(arguments, decoded)
 
     def _needing_defaults(
         self, arguments: dict[str, object], sparse: object, complete: object, is_limited: bool
     ) -> list[str]:
         try:
-            decoded = self.decode(json.encode(sparse), is_limited)
+            decoded = self._decode(json.encode(sparse), is_limited)
         except CommandError:
             return list(arguments)
         names = self._changed(arguments, decoded)
         with suppress(CommandError):
             # Without its defaults, a model may be taken for another member of a union.
-            expected = self.decode(json.encode(complete), is_limited)
+            expected = self._decode(json.encode(complete), is_limited)
             names += [
                 name for name in arguments if _classes(decoded[name]) != _classes(expected[name])
             ]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from functools import partial
 from types import GenericAlias
 from typing import Any, Final, Never, NoReturn, get_args, get_origin
 
@@ -31,6 +32,7 @@ from nuntwist.client.values.conversion import (
 )
 from nuntwist.client.values.defaults import fill_defaults, loses_defaults, records_in
 from nuntwist.client.values.hints import Survey
+from nuntwist.client.values.integers import decode_with_integers
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
 from nuntwist.client.values.table_models import load_fields
 
@@ -95,7 +97,8 @@ class ResultType:
 
     def _convert_with_msgspec(self, value: object, detour: _Detour) -> object:
         text = encode(value, detour.dump)
-        converted = json.decode(text, type=self.hint, dec_hook=detour.load)
+        decode = partial(json.decode, type=self.hint, dec_hook=detour.load)
+        converted: object = decode_with_integers(decode, text)
         if self._renames_fields:
             check_renamed_fields(value, converted)
         if self._has_post_init:
@@ -112,7 +115,7 @@ class ResultType:
             converted = adapter.convert(value, from_attributes=self._allows_extra)
             # Pydantic only warns if a field was assigned another type, and does not filter it.
             return dump_with(adapter.dump, converted, warnings="error")
-        decoded = adapter.decode(encode(value, detour.dump))
+        decoded = decode_with_integers(adapter.decode, encode(value, detour.dump))
         return dump_with(adapter.dump, decoded, warnings="error")
 
 

@@ -116,6 +116,7 @@ class Context(ReadContext):
         if options:
             self._check_options(name, ContextWriteOptions, options)
         self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))
+        self._staged.typed_reads.note_set(key, value)
 
     def add(
         self,

@@ -15,7 +15,6 @@ from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.client.calls.options import Query, Range, params_of
 from nuntwist.client.database import Entries
-from nuntwist.client.values import decode
 from nuntwist.client.watches import T
 from nuntwist.database.json_values import check_length, key_of, parsed, to_json
 from nuntwist.database.queries.query import Selection
@@ -91,7 +90,7 @@ class ReadContext:
         :param type: a dataclass, a struct or another type to decode the value into.
         """
         text = self._read(self._single_key(key, instead="query"))
-        return default if text is None else decode(key, Raw(text), type)
+        return default if text is None else self._staged.typed_reads.decode(key, Raw(text), type)
 
     def query(
         self, pattern: str, *, type: builtins.type[T] | None = None, **options: Unpack[Query]
@@ -117,7 +116,9 @@ class ReadContext:
                 text = entry[VALUE] or b""
                 self._charge_read(size=len(text))
                 entries[key] = (
-                    parsed(text) if type is None else decode(key, Raw(to_json(text)), type)
+                    parsed(text)
+                    if type is None
+                    else self._staged.typed_reads.decode(key, Raw(to_json(text)), type)
                 )
         return entries
 

@@ -10,6 +10,7 @@ from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import Attempt, VisitorPolicy, rule_error
 from nuntwist.app.transactions.node_fields import carry_node_fields
 from nuntwist.base.log_entry import VALUE
+from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.database.json_values import key_of, to_json
 from nuntwist.errors import DENIED, CommandError, Error, UsageError
 from nuntwist.operations.common import selected
@@ -41,6 +42,7 @@ class StagedWrites:
         the session.
     :ivar job_run: the run of a job that has made the call, if one has.
     :ivar writes: the last write of each key, which is a ``set`` or a ``remove``.
+    :ivar typed_reads: decodes the values that the call reads.
     :ivar failure: the error with which the call was aborted, if it was.
     """
 
@@ -49,6 +51,7 @@ class StagedWrites:
     ) -> None:
         self.writes: dict[bytes, Write] = {}
         self.failure: Error | None = None
+        self.typed_reads = TypedReads()
         self._may_write = may_write
         self._reads = reads
         self._session = session
@@ -134,6 +137,8 @@ class StagedWrites:
             if result.index is not None:
                 result = self._without_hidden_fields(result, writes[result.index].key)
             return structs.replace(result, index=None)
+        for key in self.typed_reads.suspects():
+            self.typed_reads.verify(key, self.database.value(key.encode()) or b"")
         return Written(result.version, () if returned is None else (to_json(returned).decode(),))
 
     def _without_hidden_fields(self, error: Error, key: bytes) -> Error:

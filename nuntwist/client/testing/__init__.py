@@ -21,12 +21,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from nuntwist.client import mistakes
 from nuntwist.client.blocking import Admin, Database, connect
 from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.env_file import env_file_variables, is_ignored
 from nuntwist.client.errors import Invalid, NotFound, Unavailable
 from nuntwist.client.testing.accounts import FakeAccounts
-from nuntwist.client.testing.child_node import RUN_COMMAND_LINE, ChildNode
+from nuntwist.client.testing.child_node import POLL_SECONDS, RUN_COMMAND_LINE, ChildNode
 from nuntwist.client.testing.job_waiter import JobFailed as JobFailed
 from nuntwist.client.testing.job_waiter import JobWaiter
 
@@ -46,6 +47,9 @@ ROUTINE_LINE: Final = re.compile(
     r"|warn +nuntwist\.server\.(app_folder|\w+: No credentials))"
 )
 """The lines of the server log that are of no use to the developer of an application."""
+_MISTAKE_LINE: Final = re.compile(
+    rf"^\S+ warn +{re.escape(mistakes.LOGGER_NAME)}: (.*)", re.MULTILINE
+)
 _USER: Final = "admin"
 
 
@@ -270,21 +274,39 @@ class TemporaryNode:
 
     @contextmanager
     def database(self, name: str | None = None) -> Iterator[TemporaryDatabase]:
-        """Create a database and connect to it; drop it at the end.
+        """Create a database and connect to it; drop it at the end, and issue a ``UserWarning`` for
+        each likely mistake that the node or a client in this process has reported.
 
         :param name: by default a new one, which no client of an earlier test can reach.
         """
         name = name or f"test-{secrets.token_hex(6)}"
         token = secrets.token_hex(16)
         self._admin.create_database(name, token)
+        position = self.log_position()
         try:
-            with TemporaryDatabase(
-                self.url, name, token, self._password, self._accounts
-            ) as database:
+            with (
+                mistakes.collected() as reports,
+                TemporaryDatabase(
+                    self.url, name, token, self._password, self._accounts
+                ) as database,
+            ):
                 yield database
         finally:
             with suppress(NotFound):  # The test may have dropped the database itself.
                 self._admin.drop_database(name)
+        for message in dict.fromkeys(reports + self._mistakes_since(position)):
+            warnings.warn(message, stacklevel=3)
+
+    def _mistakes_since(self, position: int) -> list[str]:
+        """Return the reports in the server log, once that shows the drop of the database."""
+        deadline = time.monotonic() + LOG_WAITS * LOG_QUIET_SECONDS
+        while True:
+            with self._log.open("rb") as log:
+                log.seek(position)
+                text = log.read().decode(errors="replace")
+            if mistakes.DROP_MARK in text or time.monotonic() > deadline:
+                return _MISTAKE_LINE.findall(text)
+            time.sleep(POLL_SECONDS)
 
     def stop(self) -> None:
         """Kill the node, since its data is disposable, and wait for it to exit."""

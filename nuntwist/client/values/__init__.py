@@ -1,9 +1,11 @@
 """The messages of a node as structs, and the encoding of values.
 
-Five modules help to decode a value into the type that an application asks for:
+These modules help to decode a value into the type that an application asks for:
 
 - ``conversion``  finds what the conversion to a type has lost
 - ``defaults``  gives dataclasses their defaults
+- ``dropped_fields``  reports the fields that are lost because a type lacks them
+- ``integers``  accepts ``300.0`` as an integer
 - ``hints``   finds the constraints in a type hint, and the library that enforces them
 - ``models``  lets Pydantic validate and describe its own types
 - ``table_models``  validates the classes of SQLModel that would skip their validation
@@ -27,6 +29,7 @@ from msgspec import MsgspecError, Raw, Struct, convert, field, json, to_builtins
 from nuntwist.client.errors import Invalid, NotJSON, WrongType
 from nuntwist.client.values.defaults import SCALARS, fill_defaults, loses_defaults
 from nuntwist.client.values.hints import Survey
+from nuntwist.client.values.integers import decode_with_integers
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
 from nuntwist.client.values.table_models import load_fields
 
@@ -290,6 +293,11 @@ def decoder(kind: Any) -> Callable[[Any], Any]:
 
 @lru_cache(256)
 def _decoder(kind: Any) -> Callable[[Any], Any]:
+    decode_text = _strict_decoder(kind)
+    return decode_text if kind is None else partial(decode_with_integers, decode_text)
+
+
+def _strict_decoder(kind: Any) -> Callable[[Any], Any]:
     survey = Survey(kind)
     survey.check()
     if survey.uses_pydantic:

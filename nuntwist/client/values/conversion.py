@@ -10,9 +10,12 @@ import dataclasses
 from collections import deque
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec import Struct, structs
+
+FieldPath: TypeAlias = tuple[str, ...]
+"""The names that lead to a field, without the positions in arrays."""
 
 
 def has_one_way_alias(schema: object) -> bool:
@@ -74,6 +77,55 @@ def undo_second_post_init(source: object, value: object) -> None:
             after = getattr(record, name, None)
             if type(before) is type(after) and not _has_fields(before) and before != after:
                 assign(record, name, before)
+
+
+def unknown_fields(
+    source: Any, value: Any, unless_chosen: bool = False, path: FieldPath = ()
+) -> Iterator[FieldPath]:
+    """Yield the fields of the JSON value ``source`` that were ignored in building ``value``.
+
+    :param unless_chosen: whether to omit those of a model that states ``extra="ignore"``.
+    """
+    if getattr(value, "__pydantic_root_model__", False):
+        value = value.root
+    if isinstance(source, list) and isinstance(value, list | tuple | deque):
+        for given, item in zip(source, value, strict=False):
+            yield from unknown_fields(given, item, unless_chosen, path)
+    if not isinstance(source, dict):
+        return
+    if isinstance(value, dict):
+        known = value
+        is_checked = all(type(name) is str for name in value)
+        if not is_checked and len(source) == len(value):
+            known = dict(zip(source, value.values(), strict=True))
+    else:
+        known = _readable_fields(value)
+        config = getattr(value, "model_config", None) or getattr(value, "__pydantic_config__", {})
+        extra = config.get("extra") if isinstance(config, dict) else None
+        is_checked = bool(known) and extra != "allow" and not (extra and unless_chosen)
+    for name, given in source.items():
+        if name in known:
+            yield from unknown_fields(given, known[name], unless_chosen, (*path, name))
+        elif is_checked:
+            yield (*path, name)
+
+
+def _readable_fields(record: Any) -> dict[str, Any]:
+    """Map the names from which an object may have read its fields to the values of the fields."""
+    names = _json_names(record.__class__)
+    known = {json_name: getattr(record, name, None) for name, json_name in names.items()}
+    if isinstance(record, Struct) and (tag_field := record.__struct_config__.tag_field):
+        known[tag_field] = None
+    for name, info in _pydantic_fields(type(record)).items():
+        value = getattr(record, name, None)
+        if name in getattr(record, "model_fields_set", names):
+            known[name] = value
+        for alias in getattr(info.validation_alias, "choices", [info.validation_alias]):
+            if isinstance(alias, str):
+                known[alias] = value
+            elif alias is not None:
+                known[alias.path[0]] = None
+    return known
 
 
 def _has_fields(value: Any) -> bool:

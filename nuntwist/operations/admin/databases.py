@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import CREATE_DATABASE, DROP_DATABASE
+from nuntwist.client import mistakes
 from nuntwist.database.catalogue import STRATEGIES, Catalogue
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, ErrorKind, shorten
@@ -81,6 +82,7 @@ class Databases:
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be dropped")
         self.state.decide(DROP_DATABASE, database.number, name)
+        mistakes.mark_drop()
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def snapshot(self, session: Session, reclaim: bytes, names: bytes) -> Deferred[None]:

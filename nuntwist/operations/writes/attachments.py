@@ -16,15 +16,18 @@ from msgspec import MsgspecError, Struct, json, structs
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.client import mistakes
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import FILE_FIELD, FileRecord, named_file, safe_name
 from nuntwist.database.json_values import parsed
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.files.signing import receipt_of
 from nuntwist.files.upload_limits import check_file
-from nuntwist.operations.writes.plan import Author, WritePlan
+from nuntwist.operations.writes.plan import Author, PlannedChange, WritePlan
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
+MAX_EXAMINED_FILES: Final = 8
+"""How many of the files that a request deletes are examined for a failed move."""
 _HOW_TO_REMOVE: Final = 'to remove the file, `merge` {"file": null}'
 _FOREIGN: Final = (
     "a file belongs to one key: upload it, or move it with a transaction that also takes it from"
@@ -178,6 +181,44 @@ def check_moves(database: StoredDatabase, plan: WritePlan) -> None:
         if file_id in released and named_file(database.value(key) or b"") != file_id:
             plan.position = positions[key]
             _check_destination(plan.key_rules.get(key), database.files.records[file_id])
+    if released and mistakes.is_enabled():
+        _report_lost_files(database, plan, released)
+
+
+def _report_lost_files(database: StoredDatabase, plan: WritePlan, deleted: set[str]) -> None:
+    """Report the first deletion of a file that looks like an attempt to move it."""
+    sources = [key for key in plan.changes if database.file_of(key) in deleted]
+    for source in sources[:MAX_EXAMINED_FILES]:
+        for key, change in plan.changes.items():
+            if key not in sources and _resembles_move(database, plan, source, change):
+                mistakes.report(
+                    f"the file of {source.decode()!r} is deleted, not moved to {key.decode()!r}:"
+                    " to move it, keep `file` at the top of the value and in its `type`, and give"
+                    " the new key's rules the setting `file`; in an audit copy, omit `file.id`"
+                )
+                return
+
+
+def _resembles_move(
+    database: StoredDatabase, plan: WritePlan, source: bytes, change: PlannedChange
+) -> bool:
+    """Whether a change names the file of ``source``, or could have taken that file and either
+    creates its key or copies fields of ``source``."""
+    if change.value is None or change.key.startswith(b"$"):
+        return False
+    if (database.file_of(source) or "").encode() in change.value:
+        return True
+    rule = plan.key_rules.get(change.key)
+    if rule is None or rule.file is None or named_file(change.value):
+        return False
+    if change.old is None:
+        return True
+    texts = database.value(source), database.value(change.key), change.value
+    original, before, after = (parsed(text or b"{}") for text in texts)
+    if not (isinstance(original, dict) and isinstance(before, dict) and isinstance(after, dict)):
+        return False
+    is_copied = any(item == after.get(name) != before.get(name) for name, item in original.items())
+    return is_copied or original | {FILE_FIELD: None} == after | {FILE_FIELD: None}
 
 
 def file_field(text: bytes | None) -> object:
