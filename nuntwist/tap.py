@@ -29,7 +29,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, ClassVar, TextIO
+from typing import TYPE_CHECKING, Any, ClassVar, TextIO
 
 from twisted.application.service import IService, MultiService
 from twisted.logger import ILogObserver, Logger, LogLevel
@@ -44,10 +44,15 @@ from nuntwist.server.logger import LineWriter, make_observer, renderer, write_un
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.settings import Setting
 
+if TYPE_CHECKING:
+    from nuntwist.operations.in_process.local_database import LocalDatabase
+
 PID_FILE = "twistd.pid"
 """The default name of twistd's pid file."""
 TwistdSettings = Mapping[str, Any]
 """The options of twistd itself, by name: logfile, syslog, nodaemon, …"""
+_NodeSettings = NodeConfig | Mapping[str, str | None]
+"""A complete configuration, or the options that override the environment."""
 
 
 def _parameter(setting: Setting) -> list[str | None]:
@@ -132,12 +137,21 @@ class TwistdNode(MultiService):
     def __init__(self, node: IService, config: NodeConfig, output: Any) -> None:
         super().__init__()
         node.setServiceParent(self)
+        self._node: Any = node
         self._file = output if isinstance(output, LogFile) else None
         self._writer: LineWriter | None = None
         if output is not None:
             put = output.write if self._file else partial(write_unbuffered, output.fileno())
             self._writer = LineWriter(put, renderer(config))
             self.observer = make_observer(config, self._writer.write)
+
+    def database(self, name: str) -> LocalDatabase:
+        """Return a database for reads and writes inside the process.
+
+        This may be called before the start; requests fail as ``unavailable`` until then.
+        """
+        database: LocalDatabase = self._node.database(name)
+        return database
 
     def setServiceParent(self, parent: Any) -> None:
         """Join the application, and set its ``ILogObserver``."""
@@ -210,31 +224,40 @@ def _make_for_twist(options: dict[str, str | None], twist: usage.Options) -> ISe
 
 
 def make_tac_service(
-    arguments: Sequence[str],
+    config: NodeConfig | Sequence[str] | None = None,
     plugins: Sequence[object] = (),
     oplog_factory: Callable[..., Any] | None = None,
-) -> IService:
-    """Build the node for a .tac file; all settings come from the environment.
+    *,
+    arguments: Sequence[str] | None = None,
+) -> TwistdNode:
+    """Build the node of ``twistd nundb`` for a .tac file. A process can have only one such node.
 
-    :param arguments: the command line of twistd, without its name.
+    :param config: the settings; by default they come from the environment. Older .tac files pass
+        ``arguments`` in this position.
     :param plugins: plugins and applications, in addition to those that the settings name.
     :param oplog_factory: as for :class:`nuntwist.NodeService`.
+    :param arguments: the command line of twistd, without its name; by default that of the process.
     :raise SystemExit: if a setting is wrong.
+    :raise TypeError: if ``config`` is something else, such as a dict or a list of plugins.
     """
-    return _make({}, twistd_settings(arguments), plugins=plugins, oplog_factory=oplog_factory)
+    if isinstance(config, Sequence) and all(isinstance(word, str) for word in config):
+        arguments = config
+        config = None
+    if config is not None and not isinstance(config, NodeConfig):
+        raise TypeError("Call make_tac_service(NodeConfig(...), plugins=[...]).")
+    twistd = twistd_settings(sys.argv[1:] if arguments is None else arguments)
+    return _make(config or {}, twistd, plugins=plugins, oplog_factory=oplog_factory)
 
 
-def _make(options: Mapping[str, str | None], twistd: TwistdSettings, **extensions: Any) -> IService:
-    node, config = _make_program(options, **extensions)
+def _make(settings: _NodeSettings, twistd: TwistdSettings, **extensions: Any) -> TwistdNode:
+    node, config = _make_program(settings, **extensions)
     return TwistdNode(node, config, log_stream(twistd))
 
 
-def _make_program(
-    options: Mapping[str, str | None], **extensions: Any
-) -> tuple[IService, NodeConfig]:
+def _make_program(settings: _NodeSettings, **extensions: Any) -> tuple[IService, NodeConfig]:
     try:
         require_unix("A node")
-        config = make_config(options, os.environ)
+        config = settings if isinstance(settings, NodeConfig) else make_config(settings, os.environ)
         # Import late, because --help and errors about settings do not need the node.
         from nuntwist.server.program import NodeProgram
 

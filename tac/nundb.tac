@@ -3,11 +3,9 @@
 All settings come from the environment (NUN_USER, NUN_PWD, ...: see docs/reference/settings.md).
 """
 
-import sys
-
 from twisted.application.service import Application
 
 from nuntwist import make_tac_service
 
 application = Application("nundb")
-make_tac_service(sys.argv[1:]).setServiceParent(application)
+make_tac_service().setServiceParent(application)

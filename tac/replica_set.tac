@@ -1,6 +1,7 @@
 """A replica set of three in one process, for development: ``twistd -ny tac/replica_set.tac``.
 
 Each member has its own directory and ports. They share a process, so a crash stops all three.
+None of them owns the process, so each is a ``NodeService``; one node uses ``make_tac_service``.
 """
 
 from twisted.application.service import Application

@@ -6,7 +6,7 @@ In the database ``board``, each card needs a text, and the node records who has 
 from twisted.application.service import Application
 from zope.interface import implementer
 
-from nuntwist import NodeConfig, NodeService
+from nuntwist import NodeConfig, make_tac_service
 from nuntwist.interfaces import IWriteValidator
 from nuntwist.plugins import Refused
 
@@ -33,4 +33,4 @@ config = NodeConfig(
     tcp_endpoints=["127.0.0.1:3014"],
 )
 application = Application("board")
-NodeService(config, plugins=[Cards()]).setServiceParent(application)
+make_tac_service(config, plugins=[Cards()]).setServiceParent(application)

@@ -15,7 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
-from nuntwist import NodeConfig, NodeService
+from nuntwist import NodeConfig, make_tac_service
 from nuntwist.client import NuntwistError
 
 
@@ -50,7 +50,7 @@ class Votes(Resource):
 
 application = Application("poll")
 config = NodeConfig(http_endpoints=["127.0.0.1:3013"], websocket_endpoints=(), tcp_endpoints=())
-node = NodeService(config)
+node = make_tac_service(config)
 node.setServiceParent(application)
 
 db = node.database("poll")

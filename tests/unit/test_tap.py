@@ -253,3 +253,23 @@ def test_the_wrapper_passes_start_and_stop_on() -> None:
     assert node.running
     service.stopService()
     assert not node.running
+
+
+def test_a_tac_file_passes_a_configuration_and_no_command_line(
+    made: list[FakeNode], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log_files: list[str] = []
+    monkeypatch.setattr(LogFile, "fromFullPath", log_files.append)
+    monkeypatch.setattr(sys, "argv", ["twistd", "-l", "x.log", "-y", "a.tac"])
+    monkeypatch.setenv("NUN_DBS_DIR", "elsewhere")
+    tap.make_tac_service(NodeConfig(dbs_dir="here"))
+    tap.make_tac_service()
+    tap.make_tac_service(arguments=["-l", "y.log"])
+    assert [node.config.dbs_dir for node in made] == ["here", "elsewhere", "elsewhere"]
+    assert log_files == ["x.log", "x.log", "y.log"]
+
+
+@pytest.mark.parametrize("mistake", [{"dbs_dir": "d"}, [object()]])
+def test_a_tac_file_cannot_pass_something_else_as_its_configuration(mistake: Any) -> None:
+    with pytest.raises(TypeError, match="NodeConfig"):
+        tap.make_tac_service(mistake)

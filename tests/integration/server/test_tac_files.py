@@ -36,7 +36,7 @@ def running(name: str, directory: Path, nodes: int = 1) -> Iterator[dict[int, tu
         process.send_signal(signal.SIGTERM)
         process.wait()
     assert "Traceback" not in process.log, process.log
-    assert process.log.count("] stopped") == nodes
+    assert len(re.findall(r"[]:] stopped$", process.log, re.MULTILINE)) == nodes
 
 
 @pytest.mark.smoke
