@@ -5,8 +5,8 @@
 :class:`TwistdNode`, which handles what is special about twistd:
 
 - Logging. twistd uses the ILogObserver of the application, if there is one. ``setServiceParent``
-  sets it, so that even the first line has nuntwist's format. ``--logger`` and ``--syslog`` are left
-  alone; ``--logfile`` and the ``twistd.log`` of a daemon are written in that format.
+  sets it, so that even the first line has nuntwist's format. ``--logger`` is left alone;
+  ``--syslog``, ``--logfile`` and the ``twistd.log`` of a daemon are written in that format.
 - Errors. A start that fails ends with one sentence and exit status 1.
 - The pid file. In the foreground there is none by default, because a file left by a killed
   container would prevent the next start. A lock already keeps two nodes from using the same data
@@ -25,6 +25,7 @@ import atexit
 import contextlib
 import getopt
 import os
+import re
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -122,6 +123,39 @@ class StartFailed(SystemExit, StartError):
         self.code = 1
 
 
+class SyslogOutput:
+    """Sends the server log to syslog, under the name ``prefix``."""
+
+    def __init__(self, prefix: str) -> None:
+        # Import late, because Windows lacks this module.
+        import syslog
+
+        syslog.openlog(prefix)
+        self._send = syslog.syslog
+        self._priorities = {
+            "debug": syslog.LOG_DEBUG,
+            "info": syslog.LOG_INFO,
+            "warn": syslog.LOG_WARNING,
+            "error": syslog.LOG_ERR,
+            "critical": syslog.LOG_CRIT,
+        }
+
+    def write(self, text: str) -> None:
+        """Send a rendered event. In both formats, only the time precedes its level."""
+        level = re.search("|".join(self._priorities), text)
+        priority = self._priorities[level[0] if level else "info"]
+        for line in text.encode(errors="backslashreplace").decode().splitlines():
+            self._send(priority, line)
+
+
+def _is_readable(path: str) -> bool:
+    try:
+        with open(path, "rb"):
+            return True
+    except OSError:
+        return False
+
+
 class TwistdNode(MultiService):
     """Wraps a node for twistd: sets up logging, and reports a failed start in one sentence.
 
@@ -138,10 +172,12 @@ class TwistdNode(MultiService):
         super().__init__()
         node.setServiceParent(self)
         self._node: Any = node
+        self._program_files = list(filter(_is_readable, (sys.executable, re.__file__, __file__)))
         self._file = output if isinstance(output, LogFile) else None
         self._writer: LineWriter | None = None
         if output is not None:
-            put = output.write if self._file else partial(write_unbuffered, output.fileno())
+            is_stream = not isinstance(output, LogFile | SyslogOutput)
+            put = partial(write_unbuffered, output.fileno()) if is_stream else output.write
             self._writer = LineWriter(put, renderer(config))
             self.observer = make_observer(config, self._writer.write)
 
@@ -163,7 +199,7 @@ class TwistdNode(MultiService):
         super().setServiceParent(parent)
 
     def privilegedStartService(self) -> None:
-        """Start the writer of the server log, recover the node, and listen."""
+        """Start the writer of the server log, and reserve the node's ports."""
         self._is_open = True
         if self._writer is not None:
             self._writer.start()
@@ -172,7 +208,7 @@ class TwistdNode(MultiService):
             super().privilegedStartService()
 
     def startService(self) -> None:
-        """Start the node's timers. Under ``twist``, which never calls ``privilegedStartService``,
+        """Start the node. Under ``twist``, which never calls ``privilegedStartService``,
         call that first."""
         if not self._is_open:
             self.privilegedStartService()
@@ -181,7 +217,27 @@ class TwistdNode(MultiService):
             rotate = self._file.rotate
             signal.signal(signal.SIGUSR1, lambda *_: call(rotate))
         with self._failing_clearly():
+            self._check_process()
             super().startService()
+
+    def _check_process(self) -> None:
+        """Check what ``--chroot`` and ``--uid`` have left, so that the node does not fail later."""
+        for path in self._program_files:
+            if not _is_readable(path):
+                raise StartError(
+                    f"After --chroot or --uid, the node cannot read {path}, but it imports modules"
+                    " and starts processes while it runs: make Python and its packages readable"
+                    " at the same paths, or leave the option out."
+                )
+        if os.getuid() != os.geteuid():
+            self._logger.warn(
+                "with --euid, functions and their subprocesses can regain root; use --uid alone"
+            )
+        if self._file is not None and not os.access(self._file.path, os.W_OK):
+            self._logger.warn(
+                "{path} is not rotated until the node's user owns it and its directory",
+                path=self._file.path,
+            )
 
     @contextlib.contextmanager
     def _failing_clearly(self) -> Iterator[None]:
@@ -267,17 +323,19 @@ def _make_program(settings: _NodeSettings, **extensions: Any) -> tuple[IService,
     return node, config
 
 
-def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | None:
+def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | SyslogOutput | None:
     """Open the output of the server log; None if twistd itself handles it.
 
     :raise SystemExit: if the log file cannot be opened.
     """
     name = twistd.get("logfile") or ""
     foreground = bool(twistd.get("nodaemon"))
-    if twistd.get("logger") or twistd.get("syslog") or (name == "-" and not foreground):
+    if twistd.get("logger"):
         return None
+    if twistd.get("syslog"):
+        return SyslogOutput(twistd.get("prefix") or "twisted")
     if name == "-":
-        return sys.stdout
+        return sys.stdout if foreground else None
     if not name and foreground:
         return sys.stderr
     try:

@@ -25,6 +25,7 @@ connection_slots   which connection is refused or closed when there are too many
 timeouts           one timer for many connections; lingering close; TCP keep-alive
 tls                reloading and expiry of certificates; explanations of failed handshakes
 tls_transport      decrypts input in pieces, and charges the time to the client
+reserved_ports     binds low ports and reads TLS keys before twistd gives up root
 proxy              the address of a client behind a proxy
 origins            which web pages may connect
 clock              the timers of a node, which follow the monotonic clock

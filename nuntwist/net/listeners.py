@@ -33,6 +33,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.connection_slots import Slot
 from nuntwist.net.fast_reactor import CountedPort, CountedTransport, FastPort
 from nuntwist.net.proxy import BadHeader, read_header
+from nuntwist.net.reserved_ports import ReservedPort
 from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext
 from nuntwist.net.tls_transport import TlsTransport
 
@@ -220,6 +221,8 @@ class ListeningReactor:
         if self._inherited is not None:
             with socket.socket(fileno=self._inherited) as handed:
                 handed.setblocking(False)
+                # A reserved socket is only bound so far.
+                handed.listen(backlog)
                 port = self._adopt(handed.fileno(), handed.family, factory, InheritedUnixPort)
                 port.path = handed.getsockname()
             # Twisted calls listen() again on the shared socket, which would reset the backlog for
@@ -304,6 +307,7 @@ class Listeners(Service):
         spare: bool = False,
         nodes: bool = False,
         inherited: int | None = None,
+        reserved: ReservedPort | None = None,
     ) -> IListeningPort:
         """Listen on an endpoint.
 
@@ -312,6 +316,7 @@ class Listeners(Service):
         :param nodes: whether other nodes connect to this endpoint. Only then is a client
             certificate requested, because a browser would prompt its user for one.
         :param inherited: the descriptor of the socket that the parent process has opened for it.
+        :param reserved: the endpoint as it was prepared while the process had its privileges.
         :raise StartError: if it cannot be listened on.
         """
         below = endpoint.removeprefix(PROXIED)
@@ -322,7 +327,7 @@ class Listeners(Service):
             proxied=below != endpoint,
             spare=spare,
             peer_ca=peer_ca,
-            inherited=inherited,
+            inherited=inherited if reserved is None else reserved.detach(),
         )
         if inherited is not None and below.startswith("systemd:"):
             # The socket is inherited, and only the parent process has systemd's environment
@@ -330,7 +335,10 @@ class Listeners(Service):
             below = "tcp:0"
         outcome: list[Any] = []
         try:
-            serverFromString(reactor, below).listen(factory).addBoth(outcome.append)
+            if reserved is None:
+                serverFromString(reactor, below).listen(factory).addBoth(outcome.append)
+            else:
+                reserved.listen(reactor, factory).addBoth(outcome.append)
         except ENDPOINT_ERRORS as error:
             outcome.append(Failure(error))
         port = outcome[0] if outcome else Failure(OSError("it did not open at once"))

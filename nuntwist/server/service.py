@@ -3,9 +3,9 @@
 :class:`NodeService` is a node that may share its process with other services and other nodes. It
 has these steps:
 
-- ``privilegedStartService`` opens the data directory, recovers, joins its replica set,
-  and listens. If that fails, it raises a StartError with one sentence for the operator.
-- ``startService`` starts the child services, and the parts of the node.
+- ``privilegedStartService`` only reserves the ports, because twistd may still run as root.
+- ``startService`` opens the data directory, recovers, joins its replica set, listens, and starts
+  the child services. If that fails, it raises a StartError with one sentence for the operator.
 - ``stopService`` gives running jobs a few seconds, hands over to another member, stops listening,
   sends the last responses, closes WebSockets with a close frame, takes a snapshot and closes the
   log.
@@ -33,7 +33,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
-from nuntwist.base.addresses import listening_name
+from nuntwist.base.addresses import PROXIED, listening_name
 from nuntwist.base.heap import freeze_heap, tune_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
@@ -51,6 +51,7 @@ from nuntwist.errors import (
     CorruptData,
     StartError,
     damaged_file,
+    reason_of,
 )
 from nuntwist.files.stores import open_store
 from nuntwist.files.threads import FILE_THREADS
@@ -63,8 +64,9 @@ from nuntwist.net.http.monitoring import Monitoring, host_metrics
 from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import Listeners, share_port
+from nuntwist.net.reserved_ports import ReservedPort, reserve_ports
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.tls import Certificates
+from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, read_context
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
@@ -137,6 +139,20 @@ def _check_embedded_settings(config: NodeConfig) -> None:
             )
 
 
+def _check_keys_for_workers(config: NodeConfig) -> None:
+    """Raise StartError if workers, which never have twistd's privileges, cannot read a TLS key."""
+    for endpoint in (*config.websocket_endpoints, *config.http_endpoints):
+        below = endpoint.removeprefix(PROXIED)
+        if below.startswith("ssl:"):
+            try:
+                read_context(below)
+            except ENDPOINT_ERRORS as error:
+                raise StartError(
+                    f"Workers cannot listen on {endpoint}: {reason_of(error)}. Let the node's user"
+                    " read the key and the certificate."
+                ) from None
+
+
 class NodeService(MultiService):
     """A node as a Twisted service, whose children are its listeners, timers and workers.
 
@@ -190,6 +206,8 @@ class NodeService(MultiService):
         self._clock = MonotonicClock(reactor)
         self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
         self._is_open = self._started = False
+        self._reserved_ports: dict[str, ReservedPort] = {}
+        self._had_privileged_start = False
 
     def database(self, name: str) -> LocalDatabase:
         """Return a database for reads and writes inside the process.
@@ -203,6 +221,25 @@ class NodeService(MultiService):
     # -- starting ----------------------------------------------------------------------------
 
     def privilegedStartService(self) -> None:
+        """Bind the ports that need root, and read the TLS keys. This touches no data, and runs no
+        code of the application. :meth:`startService` reports a failure."""
+        config = self.config
+        self._reserved_ports = reserve_ports(
+            *config.tcp_endpoints,
+            *config.websocket_endpoints,
+            *config.http_endpoints,
+            *config.metrics_endpoints,
+        )
+        self._had_privileged_start = True
+        super().privilegedStartService()
+
+    def _release_reserved_ports(self) -> None:
+        for reserved in self._reserved_ports.values():
+            reserved.close()
+        self._reserved_ports = {}
+        self._had_privileged_start = False
+
+    def _open(self) -> None:
         """Open the data directory, recover and listen.
 
         :raise StartError: if the node cannot start.
@@ -238,7 +275,8 @@ class NodeService(MultiService):
             self._budget.log()
         self._is_open = True
         freeze_heap()
-        super().privilegedStartService()
+        if not self._had_privileged_start:
+            super().privilegedStartService()
 
     def _add(self, child: Service) -> None:
         """Add a child service until the node stops, because the next start builds a new one."""
@@ -484,7 +522,10 @@ class NodeService(MultiService):
             spare = what in ("TCP", "metrics")
             for endpoint in endpoints:
                 handed = next(self._inherited, None)
-                port = listeners.listen(endpoint, factory, variable, spare, what == "TCP", handed)
+                reserved = self._reserved_ports.pop(endpoint, None)
+                port = listeners.listen(
+                    endpoint, factory, variable, spare, what == "TCP", handed, reserved
+                )
                 if what in ("WebSocket", "HTTP"):
                     self._shared_ports.append(port)
                 if what == "HTTP":
@@ -505,6 +546,7 @@ class NodeService(MultiService):
         node = self.node
         if config.workers == 1:
             return
+        _check_keys_for_workers(config)
         accept = self._replicas.accept_worker
         if accept is None:
             is_member = config.role == "member" and not config.oplog_url
@@ -565,7 +607,10 @@ class NodeService(MultiService):
         :raise StartError: if the node cannot start. Nothing is left open then.
         """
         if not self._is_open:
-            self.privilegedStartService()
+            try:
+                self._open()
+            finally:
+                self._release_reserved_ports()
         self._started = True
         if self._fast_loop is not None:
             self._fast_loop.install()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import sys
+import syslog
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -176,7 +177,7 @@ def test_the_application_gets_our_log_observer(made: list[FakeNode]) -> None:
     assert service.parent is IService(application)
 
 
-@pytest.mark.parametrize("twistd", [{"syslog": 1}, {"logger": "x"}])
+@pytest.mark.parametrize("twistd", [{"syslog": 1, "logger": "x"}, {"logger": "x"}])
 def test_a_logger_chosen_with_twistd_stays(made: list[FakeNode], twistd: dict[str, Any]) -> None:
     application = Application("x")
     tap.makeService(options(**twistd)).setServiceParent(application)
@@ -273,3 +274,27 @@ def test_a_tac_file_passes_a_configuration_and_no_command_line(
 def test_a_tac_file_cannot_pass_something_else_as_its_configuration(mistake: Any) -> None:
     with pytest.raises(TypeError, match="NodeConfig"):
         tap.make_tac_service(mistake)
+
+
+def test_syslog_gets_each_line_with_its_priority(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[object] = []
+    monkeypatch.setattr(syslog, "openlog", sent.append)
+    monkeypatch.setattr(syslog, "syslog", lambda *message: sent.append(message))
+    output = tap.log_stream({"syslog": True, "prefix": "shop"})
+    assert isinstance(output, tap.SyslogOutput)
+    output.write("12:00 error a: info\n    b\n")
+    assert sent == ["shop", (syslog.LOG_ERR, "12:00 error a: info"), (syslog.LOG_ERR, "    b")]
+
+
+def test_a_node_that_has_lost_access_to_python_does_not_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    python = tmp_path / "python"
+    python.touch()
+    monkeypatch.setattr(sys, "executable", str(python))
+    node = FakeNode(NodeConfig())
+    service = tap.TwistdNode(node, NodeConfig(), None)
+    python.unlink()
+    with pytest.raises(tap.StartFailed, match="--chroot"):
+        service.startService()
+    assert not node.running

@@ -65,13 +65,13 @@ class ServedNode(NodeProgram):
             self._accounts = AccountsService(environment, listener, reactor, self._clock)
             self._accounts.setServiceParent(self)
 
-    def privilegedStartService(self) -> None:
+    def _open(self) -> None:
         """Open the data directory and the ports.
 
         :raise StartError: if that fails.
         """
         try:
-            super().privilegedStartService()
+            super()._open()
         except StartError as error:
             # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
             if self.config.http_endpoints[0] not in str(error):

@@ -395,6 +395,7 @@ def made(address, reactor):
 def refused(service):
     try:
         service.privilegedStartService()
+        service.startService()
     except StartError as error:
         print(error)
 

@@ -230,3 +230,39 @@ def test_a_node_does_not_change_the_timers_or_the_clock_of_other_services(tmp_pa
     assert (process.returncode, output) == (0, "stopped\n"), errors
     logged = (tmp_path / "access.log").read_text().partition("[")[2].partition("]")[0]
     assert abs(datetime.strptime(logged, "%d/%b/%Y:%H:%M:%S %z").timestamp() - time.time()) < 3600
+
+
+PHASES = """
+import os, socket
+from twisted.application.service import Application, Service
+from nuntwist import make_tac_service
+from nuntwist.net import reserved_ports
+
+reserved_ports.PRIVILEGED_PORTS = range(1, 65536)
+address = "127.0.0.1", int(os.environ["NUN_TCP_ADDR"].split(":")[1])
+
+class Probe(Service):
+    def privilegedStartService(self):
+        assert not os.path.exists("dbs")
+        assert socket.socket().connect_ex(address) != 0
+        try:
+            socket.socket().bind(address)
+        except OSError:
+            print("the port is bound")
+
+    def startService(self):
+        socket.create_connection(address).close()
+
+application = Application("phases")
+make_tac_service().setServiceParent(application)
+Probe().setServiceParent(application)
+"""
+
+
+def test_the_privileged_phase_only_binds_ports(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    (tmp_path / "a.tac").write_text(PHASES)
+    node = stopped_once_ready("-ny", "a.tac", cwd=tmp_path, NUN_TCP_ADDR=f"127.0.0.1:{port}")
+    with node as (status, _, lines):
+        assert status == 0, "".join(lines)
+        assert "the port is bound" in "".join(lines)
