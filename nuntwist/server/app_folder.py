@@ -41,6 +41,13 @@ def app_plugins(config: NodeConfig) -> list[App]:
     return [app]
 
 
+def warn_of_env_file(config: NodeConfig) -> None:
+    """Log a warning if the application has a ``.env``. ``nun-db dev`` and the test fixture pass
+    its variables to the node, and hide the warnings of this module."""
+    if config.app and os.path.isfile(os.path.join(config.app, ".env")):
+        _logger.warn(".env is not read; set its variables in the environment")
+
+
 def warn_of_other_rules(config: NodeConfig, catalogue: Catalogue) -> None:
     """Log a warning if the database's access rules differ from the application's ``rules.toml``.
 

@@ -71,7 +71,12 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
-from nuntwist.server.app_folder import RULES_FILE, app_plugins, warn_of_other_rules
+from nuntwist.server.app_folder import (
+    RULES_FILE,
+    app_plugins,
+    warn_of_env_file,
+    warn_of_other_rules,
+)
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.data_loading import accept_torn_write, load_data
@@ -245,6 +250,8 @@ class NodeService(MultiService):
         :raise StartError: if the node cannot start.
         """
         self._warn_of_settings(self.config.warnings)
+        if not self._is_worker:
+            warn_of_env_file(self.config)
         if self._plugins and self.config.workers > 1:
             raise StartError(
                 "Workers cannot be given plugins as objects: install the plugins and name them in"

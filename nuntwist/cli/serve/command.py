@@ -14,7 +14,6 @@ from nuntwist.base.addresses import ip_address, is_local
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.serve import restart_loop
-from nuntwist.client.env_file import ENV_FILE
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.settings import WELL_KNOWN
 
@@ -49,8 +48,6 @@ def serve(folder: Path, name: str, port: int, bind: str) -> None:
     environment = node_environment(os.environ, address)
     environment |= {"NUN_APP": str(folder), "NUN_APP_DB": name}
     os.chdir(folder)
-    if (folder / ENV_FILE).is_file():
-        remark(f"Warning: {ENV_FILE} is not read; set its variables in the environment.")
     home_page = Path(make_config({}, environment).public_dir, "index.html")
     if (folder / "package.json").is_file() and not home_page.is_file():
         remark(printable(f"Warning: there is no {home_page}; run npm run build before you deploy."))

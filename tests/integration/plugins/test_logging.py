@@ -32,6 +32,7 @@ def test_each_process_logs_once_with_level_and_name(tmp_path: Path) -> None:
     (folder / "public").mkdir(parents=True)
     (folder / "rules.toml").touch()
     (folder / "functions.py").write_text(FUNCTIONS)
+    (folder / ".env").touch()
     with Process(tmp_path, f"--app={folder}", "--workers=2") as node:
         wait_until(lambda: node.log.count("    ValueError: sold out\n") == 2, "both tracebacks")
         assert "info  shop: opened" in node.log
@@ -39,6 +40,7 @@ def test_each_process_logs_once_with_level_and_name(tmp_path: Path) -> None:
         assert "warn  shop: no stamps" in node.log
         assert node.log.count('opened till=7 api_token="<hidden>"\n') == 2
         assert "with a key" not in node.log
+        assert node.log.count(".env is not read") == 1
         assert "a detail" not in node.log
 
 
