@@ -1,14 +1,17 @@
 """Sends the records of Python's ``logging`` to the server log, if the node is its own program.
 
-The handler is installed before an application is loaded. So a ``logging.basicConfig`` in the
-application does nothing, and no line is written twice.
+The handler is installed before an application is loaded. Python's ``logging.basicConfig`` silently
+does nothing once there is a handler, so it is wrapped: it applies ``level``, and warns of the rest.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from typing import Final
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel
 from twisted.python.failure import Failure
@@ -83,6 +86,27 @@ def _event_of(record: logging.LogRecord) -> LogEvent:
     return event
 
 
+def _basic_config(original: Callable[..., None], /, **options: Any) -> None:
+    root = logging.getLogger()
+    if options.pop("force", False) or not root.handlers:
+        original(force=True, **options)
+        return
+    ignored = {name for name, value in options.items() if value is not None}
+    if "level" in ignored:
+        with suppress(TypeError, ValueError):
+            root.setLevel(options["level"])
+            ignored.remove("level")
+    if ignored:
+        logger = logging.getLogger("logging")
+        # The level that was just set must not hide the warning.
+        logger.setLevel(logging.WARNING)
+        logger.warning(
+            "basicConfig applies only a valid level, and has ignored: %s. Records go to the server"
+            " log; for another destination or format, call logging.getLogger().addHandler",
+            ", ".join(sorted(ignored)),
+        )
+
+
 def capture_python_logging(observer: ILogObserver) -> None:
     """Send all records of Python's ``logging`` to an observer, which filters them by the node's log
     level. With ``NUN_LOG_LEVEL=debug``, these include the reports of likely mistakes."""
@@ -90,7 +114,8 @@ def capture_python_logging(observer: ILogObserver) -> None:
         mistakes.enable()
     root = logging.getLogger()
     root.addHandler(ServerLogHandler(observer))
-    # Never enable DEBUG, because many libraries log credentials and request bodies at that level.
+    vars(logging)["basicConfig"] = partial(_basic_config, logging.basicConfig)
+    # DEBUG is off, because many libraries log credentials and request bodies at that level.
     root.setLevel(logging.INFO)
     for name in CHATTY_LIBRARIES:
         logging.getLogger(name).setLevel(logging.WARNING)

@@ -20,6 +20,8 @@ from nuntwist.app import App
 
 app = App()
 logging.basicConfig(level=logging.DEBUG)
+assert logging.getLogger("shop").isEnabledFor(logging.DEBUG)
+logging.basicConfig(filename="/absent/own.log", level="loud")
 logging.getLogger("httpx").info("GET with a key")
 logging.debug("a detail")
 logging.getLogger("shop").info("opened", extra={"till": 7, "api_token": "sk"})
@@ -41,6 +43,7 @@ def test_each_process_logs_once_with_level_and_name(tmp_path: Path) -> None:
         assert node.log.count('opened till=7 api_token="<hidden>"\n') == 2
         assert "with a key" not in node.log
         assert node.log.count(".env is not read") == 1
+        assert node.log.count("has ignored: filename, level.") == 2
         assert "a detail" not in node.log
 
 
