@@ -6,7 +6,6 @@ with the token that ``POLL_TOKEN`` had at the first start.
 """
 
 import os
-import secrets
 
 from twisted.application import strports
 from twisted.application.service import Application
@@ -54,6 +53,6 @@ node = make_tac_service(config)
 node.setServiceParent(application)
 
 db = node.database("poll")
-reactor.callWhenRunning(db.create, os.environ.get("POLL_TOKEN") or secrets.token_hex(16))
+reactor.callWhenRunning(db.create, os.environ.get("POLL_TOKEN") or None)
 site = Site(Votes(db))
 strports.service("tcp:8080:interface=127.0.0.1", site).setServiceParent(application)

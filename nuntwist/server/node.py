@@ -401,7 +401,7 @@ class Node:
         info = self.info
         own = partial(NodeSession, self.pipeline)
         self.local_requests = LocalRequests(
-            own, catalogue, journal, self.registry, limits.line, self.files
+            own, catalogue, journal, self.registry, limits.line, self.files, self.secrets
         )
         calls = self.plugin_calls
         executors = {

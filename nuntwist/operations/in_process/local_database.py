@@ -7,10 +7,12 @@ module adds ``create`` and ``request``.
 from __future__ import annotations
 
 import json
+import secrets
 from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.client import database, errors, twisted
@@ -19,6 +21,8 @@ from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.classic import parser as classic
+
+_logger = Logger()
 
 
 class _AnyKey(database.Database):
@@ -44,19 +48,22 @@ class LocalDatabase(twisted.Database):
         self, name: str, requests: Callable[[], LocalRequests | None], clock: IClock
     ) -> None:
         self.name = name
+        self._local_requests = requests
         self._driver = LocalDriver(requests=requests, name=name.encode(), clock=clock)
         super().__init__(_AnyKey(self._driver))
 
-    def create(self, token: str, strategy: str = "none") -> Deferred[bool]:
+    def create(self, token: str | None = None, strategy: str = "none") -> Deferred[bool]:
         """Create the database unless it exists; fires with whether it was created.
 
-        :param token: the token with which clients log in. An existing database keeps its token.
+        :param token: the token with which clients log in; by default a random one. An existing
+            database keeps its token, and a warning is logged if the given one differs.
         :param strategy: how version conflicts in NunDB's classic protocol are resolved: ``none``,
             ``newer`` or ``arbiter``.
         """
+        new_token = secrets.token_hex(16) if token is None else token
 
         def make(requests: LocalRequests) -> Call:
-            words = [word.encode() for word in ("create-db", self.name, token, strategy)]
+            words = [word.encode() for word in ("create-db", self.name, new_token, strategy)]
             if any(word.split() != [word] for word in words):
                 raise CommandError(b"a name or a token must not be empty, or contain spaces")
             return classic.parse(b" ".join(words), requests.registry.commands)
@@ -65,10 +72,23 @@ class LocalDatabase(twisted.Database):
             try:
                 await self._driver.run(make)
             except errors.Conflict:
+                if token is not None:
+                    await self._warn_of_other_token(token)
                 return False
             return True
 
         return Deferred.fromCoroutine(create())
+
+    async def _warn_of_other_token(self, token: str) -> None:
+        # Replacing the token would undo a rotation, and lock out the clients of a program that
+        # passes a new random token at each start.
+        requests = self._local_requests()
+        if requests and await requests.has_other_token(self.name.encode(), token.encode()):
+            _logger.warn(
+                "create() has not set the given token, because the database {name} exists with"
+                " another one; change it with the command set-token, or call create() without one",
+                name=self.name,
+            )
 
     def request(self, method: str, /, **params: Any) -> Deferred[dict[str, Any]]:
         """Call ``get``, a write, ``publish`` or a plugin's command. The parameters and the result

@@ -12,6 +12,7 @@ from nuntwist.base.lifecycle import NodePart
 from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.database import TOKEN_KEY
 from nuntwist.errors import (
     NO_DATABASE,
     NO_SUCH_DATABASE,
@@ -27,6 +28,8 @@ from nuntwist.protocol.jsonrpc.parser import call_of
 from nuntwist.sessions.identity import JobRun
 
 if TYPE_CHECKING:
+    from nuntwist.access.tokens.secrets import ScryptSecrets
+
     # The file stores need Unix, and `nun-db init`, `types` and `apply` also run on Windows.
     from nuntwist.files.transfers import FileTransfers
 
@@ -51,6 +54,7 @@ class LocalRequests(NodePart):
     registry: Registry
     longest: int
     files: FileTransfers
+    secrets: ScryptSecrets
     _sessions: dict[tuple[bytes, str, JobRun | None], NodeSession] = field(default_factory=dict)
     _has_stopped: bool = False
 
@@ -105,6 +109,18 @@ class LocalRequests(NodePart):
             if refusal.error == NO_DATABASE:
                 raise CommandError(NO_SUCH_DATABASE) from None
             raise
+
+    async def has_other_token(self, name: bytes, token: bytes) -> bool:
+        """Whether this node knows that a database has another token than the given one."""
+        database = self.catalogue.by_name.get(name)
+        stored = None if database is None else database.value(TOKEN_KEY)
+        if not stored:
+            return False
+        try:
+            return not await self.secrets.verify(token, stored)
+        except CommandError:
+            # Too many checks are waiting.
+            return False
 
     async def move_chunk(self, name: bytes, request: ChunkRequest) -> ChunkResponse:
         """Store or read a chunk of a file of a database; raise CommandError if that fails."""

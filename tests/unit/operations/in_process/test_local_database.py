@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist import NodeConfig, NodeService, client
 from nuntwist.operations.in_process import local_requests
@@ -160,3 +161,15 @@ def test_requests_fail_when_the_node_is_not_started_isolated_or_stopped() -> Non
     assert waiting.called
     assert kind_of(nodes.clock, waiting) == "outcome_unknown"
     assert kind_of(nodes.clock, node.database("d").get("a")) == "unavailable"
+
+
+@pytest.mark.parametrize(("token", "warnings"), [("first", 0), (None, 0), ("s3cret", 1)])
+def test_create_warns_if_the_database_keeps_another_token(token: str | None, warnings: int) -> None:
+    node = node_with()
+    db = node.database("new")
+    assert result(node.clock, db.create("first"))
+    with capturedLogs() as events:
+        assert not result(node.clock, db.create(token))
+    text = "".join(map(formatEvent, events))
+    assert text.count("set-token") == warnings
+    assert "s3cret" not in text
