@@ -91,9 +91,11 @@ class NodeConfig(Settings):
         if self.app:
             is_given = "public_dir" in sources
             public = self.public_dir if is_given else os.path.join(self.app, self.public_dir)
-            # Store an absolute path. It differs from the default, so a copy made with
-            # ``dataclasses.replace`` treats it as given, and does not join it to ``app`` again.
-            put("public_dir", os.path.abspath(public))
+            # The path must differ from the default, so that a copy made with
+            # ``dataclasses.replace`` does not join it to ``app`` again. It stays relative, because
+            # twistd changes to its ``--rundir`` only later.
+            is_bare_name = not os.path.dirname(public)
+            put("public_dir", os.path.join(os.curdir, public) if is_bare_name else public)
         reword = str if _origin else _with_field_names
         try:
             _check_credentials(self, sources)

@@ -500,7 +500,7 @@ class NodeService(MultiService):
             pipeline,
             allowed,
             monitoring.by_path,
-            config.public_dir,
+            os.path.abspath(config.public_dir) if config.app else config.public_dir,
             local_only,
             self.node.routes,
             config.route_hosts,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from dataclasses import replace
@@ -52,7 +51,9 @@ def test_a_copy_of_the_configuration_for_workers_keeps_the_public_directory(
     given: str | None, served: str
 ) -> None:
     config = make_config({"app": "notes", "public-dir": given}, {})
-    assert config.public_dir == replace(config).public_dir == os.path.abspath(served)
+    assert config.public_dir == replace(config).public_dir
+    # twistd changes to its --rundir after the configuration is made.
+    assert Path("/rundir", config.public_dir) == Path("/rundir", served)
 
 
 def test_a_database_without_an_application_is_refused() -> None:
