@@ -100,7 +100,10 @@ TYPES: Final = {
 differs between versions of Python."""
 _COMPRESSIBLE: Final = re.compile(r"^text/|(json|xml|wasm|/[ot]tf)$")
 _HASHED_FOLDERS: Final = ("_app/immutable/", "_astro/", "_next/static/")
-_HASHED_ASSET: Final = re.compile(r"(?:assets|static)/.*[-.]([0-9a-f]{8,32}|[\w-]{8})\.\w+")
+_HASHED_ASSET: Final = re.compile(
+    r"(?:assets|static)/.*[-.]([0-9a-f]{8,32}|[\w-]{8}(?=\.(?:m?js|css|wasm|woff2?)$))\.\w+"
+)
+_YEAR: Final = re.compile(r"(?:19|20)[0-9]{2}")
 _WORDS: Final = re.compile(
     r"[0-9]*(?:[A-Z]?[a-z]{2,}+)*[0-9]*|[0-9]*[A-Z]*[0-9]*|[0-9]*[a-z][0-9]*"
 )
@@ -166,13 +169,17 @@ def _is_hashed(names: Sequence[str]) -> bool:
     """Whether a bundler has put a hash of the file's content into its name.
 
     A browser would keep any other file for a year too, so a suffix that could be words or a date,
-    as in ``Roboto-SemiBold.ttf``, does not count.
+    as in ``Roboto-SemiBold.ttf``, does not count. People name documents and images too freely to
+    tell (``hero-iPhone15.png``), so these need a hexadecimal hash.
     """
     path = "/".join(names)
     if path.startswith(_HASHED_FOLDERS):
         return True
     match = _HASHED_ASSET.fullmatch(path)
-    return match is not None and not all(map(_WORDS.fullmatch, re.split("[-_]", match[1])))
+    if match is None:
+        return False
+    parts = re.split("[-_]", match[1])
+    return not any(map(_YEAR.fullmatch, parts)) and not all(map(_WORDS.fullmatch, parts))
 
 
 def _is_navigation(request: Request, names: Sequence[str]) -> bool:

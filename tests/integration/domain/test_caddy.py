@@ -41,7 +41,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     with Process(place / "node", variables=settings(place)) as node:
         (place / "v1/public/200.html").write_text("deep link")
         (place / "v1/public/assets").mkdir()
-        (place / "v1/public/assets/app-1.js").write_text("// a script\n" * 500)
+        (place / "v1/public/assets/app-B3x9kPq1.js").write_text("// a script\n" * 500)
+        (place / "v1/public/assets/prices.pdf").touch()
         node.create("app")
         yield node
 
@@ -70,10 +71,10 @@ def test_deep_links_get_the_page_but_scripts_and_api_paths_do_not(web: httpx.Cli
 
 
 def test_only_assets_that_exist_are_cached(web: httpx.Client) -> None:
-    headers = web.get("/assets/app-1.js", headers={"Accept-Encoding": "gzip"}).headers
+    headers = web.get("/assets/app-B3x9kPq1.js", headers={"Accept-Encoding": "gzip"}).headers
     assert headers["content-encoding"] == "gzip"
     assert headers["cache-control"] == "public, max-age=31536000, immutable"
-    for path in ("/", "/assets/app-2.js", "/assets/missing"):
+    for path in ("/", "/assets/app-2.js", "/assets/missing", "/assets/prices.pdf"):
         assert "max-age" not in web.get(path, headers=NAVIGATION).headers.get("cache-control", "")
 
 
