@@ -73,8 +73,8 @@ def test_the_rules_protect_users_visits_seats_and_presence() -> None:
         (ann, "remove", {"key": "seats/1"}, "forbidden"),
         (ann, "set", {"key": "seats/2", "value": ANN}, "ok"),
         (bob, "remove", {"key": "seats/2"}, "ok"),
-        (ann, "set", {"key": f"online/{ANN}", "value": True}, "ok"),
-        (ann, "set", {"key": f"online/{BOB}", "value": True}, "forbidden"),
+        (ann, "set", {"key": f"online/{ANN}/tab", "value": True}, "ok"),
+        (ann, "set", {"key": f"online/{BOB}/tab", "value": True}, "forbidden"),
         (guest, "get", {"pattern": "online/*"}, "ok"),
     )
 

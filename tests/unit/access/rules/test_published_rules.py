@@ -46,7 +46,8 @@ def test_the_recipes_protect_notes_posts_votes_and_presence() -> None:
         (bob, f"votes/1/{BOB}", True, False),
     )
     assert site.value("ideas/1") == {"text": "a", "votes": 1}
-    assert outcome(ann, "set", key=f"online/{ANN}", value="Ann", ephemeral=True) == "ok"
+    for tab in ("a", "b"):
+        assert outcome(ann, "set", key=f"online/{ANN}/{tab}", value="Ann", ephemeral=True) == "ok"
 
 
 def test_only_a_moderator_approves_a_task() -> None:
