@@ -394,6 +394,15 @@ def test_a_key_is_added_with_a_ttl_and_removed_after_confirmation(stored: Stored
     expect(keys(page)).to_have_count(0)
 
 
+def test_an_export_has_only_the_keys_of_the_filter(stored: Stored) -> None:
+    stored.run('set e/1 {"n":1}', 'set e/2 {"n":2}')
+    page = stored.open("data", "prefix=e/&where=n%3D2")
+    with page.expect_download() as download:
+        press(page, "Export")
+    entries = read_lines(Path(download.value.path()).read_bytes().splitlines(keepends=True))
+    assert [op[KEY] for op in entries] == [b"e/2"]
+
+
 def test_an_export_of_many_keys_can_be_imported(stored: Stored) -> None:
     texts = {f"e/{n:05}": f'{{"value":[{n},"}},"]}}' for n in range(12_000)}
     odd = ["12345678901234567891", "plain text", '"42"', '"a\\nb"', '"<Empty>"', "null", "{bad"]

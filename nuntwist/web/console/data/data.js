@@ -108,7 +108,9 @@ class Data {
         "Data",
         `The keys of ${context.database}, as they are now.`,
         hasRules && h("a", { class: "button", href: check }, "Check values"),
-        button("Export", () => exportKeys(context, this.#place.prefix), { icon: "download" }),
+        button("Export", () => exportKeys(context, this.#place.prefix, this.#place.where), {
+          icon: "download",
+        }),
         button("New key", () => this.#add(), { icon: "plus", kind: "primary" }),
       ),
       h(

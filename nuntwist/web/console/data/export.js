@@ -2,6 +2,7 @@
 
 import { fill, h } from "../ui/dom.js";
 import { tokensOf } from "../ui/json.js";
+import { filterOf } from "./filter.js";
 import { within } from "./paging.js";
 import { button, counted, dialog, download, number, toast } from "../ui/ui.js";
 
@@ -26,9 +27,11 @@ function* valuesOf(response) {
   }
 }
 
-/** Page through all keys of a prefix, and let the browser save them.
- * @param {import("../views.js").Context} context @param {string} prefix */
-export async function exportKeys({ session, database, db, signal: outer }, prefix) {
+/** Page through all keys of a prefix that match a filter, and let the browser save them.
+ * @param {import("../views.js").Context} context @param {string} prefix
+ * @param {string} filter It may be empty. */
+export async function exportKeys({ session, database, db, signal: outer }, prefix, filter) {
+  const where = filterOf(filter);
   const life = within(outer);
   const { signal } = life;
   const bar = h("progress", { "aria-label": "Exported keys" });
@@ -42,13 +45,14 @@ export async function exportKeys({ session, database, db, signal: outer }, prefi
   box.addEventListener("close", () => life.abort());
   try {
     const pattern = `${prefix}*`;
-    const total = await db.count(pattern, { signal });
+    const total = await db.count(pattern, { where, signal });
     // The browser may keep a Blob on its disk, so a large export need not fit into memory.
     const parts = [];
     let done = 0;
     let after = "";
     do {
       const query = new URLSearchParams({ pattern, limit: "10000", ...(after && { after }) });
+      if (filter) query.set("where", JSON.stringify(where));
       const text = await (await session.rest(database, `keys?${query}`, { signal })).text();
       const { entries, next } = JSON.parse(text);
       const lines = [...valuesOf(text)].map(
