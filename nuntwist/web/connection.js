@@ -238,11 +238,26 @@ export class Connection {
     this.#events.onLosing();
     // `onLosing` calls watch callbacks, which may have closed the database.
     if (this.ended) return;
+    this.#warnIfUnreachable();
     this.#disconnect();
     // With full jitter, thousands of clients reconnect over several seconds and not all at once.
     const most = Math.min(this.#backOffLimit(), FIRST_RETRY_MS * 2 ** this.#failures++);
     this.#retry = setTimeout(() => this.#open(), least + Math.random() * most);
     this.#setStatus(status);
+  }
+
+  /** Warn once if every URL has failed before the first login, which suggests a wrong address.
+   * Unlike a browser, Node.js does not log a failed WebSocket. */
+  #warnIfUnreachable() {
+    const { url } = this.#settings;
+    const isEndOfFirstRound = !this.login && this.#failures === url.length - 1;
+    if (globalThis.document || !isEndOfFirstRound) return;
+    if (!url.every((address) => this.#unreachable.has(address))) return;
+    // A URL may contain the password of a proxy.
+    const addresses = url.map((address) => address.replace(/\/\/[^/]*@/, "//")).join(", ");
+    console.warn(
+      `nuntwist: cannot reach ${addresses}; retrying. Check that the node runs, and that "url" has its HTTP port.`,
+    );
   }
 
   /** The longest back-off after the attempt that has just failed, in milliseconds. */

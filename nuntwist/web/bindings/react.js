@@ -133,12 +133,24 @@ function watchStore(db, start, texts, history) {
   function subscribe(onChange) {
     notify = onChange;
     isSubscribed = true;
-    if (!instability) begin();
+    let isMounting = !watch;
+    queueMicrotask(() => {
+      isMounting = false;
+    });
+    if (!instability && !watch) begin();
     return () => {
       isSubscribed = false;
-      watch?.end();
-      watch = undefined;
+      notify = () => {};
+      // StrictMode subscribes again at once. A second watch would count against a function's rate.
+      if (isMounting) queueMicrotask(endIfUnused);
+      else endIfUnused();
     };
+  }
+
+  function endIfUnused() {
+    if (isSubscribed) return;
+    watch?.end();
+    watch = undefined;
   }
 
   /** @type {Watched} */

@@ -134,3 +134,21 @@ test("a store that cannot be read is reported once, and keeps its user", async (
   assert.deepEqual(warnings, ['nuntwist: "storage" has failed:']);
   assert.equal(await userOf(launch()({ storage })), user);
 });
+
+test("a script that reaches no node is warned once", async () => {
+  const logged = [];
+  const connect = launch({ console: { ...console, warn: (text) => logged.push(text) } });
+  await new Promise((resolve) => {
+    let attempts = 0;
+    class RefusedSocket {
+      constructor() {
+        if (++attempts === 3) resolve();
+        else setTimeout(() => this.onerror());
+      }
+      close() {}
+    }
+    connect({ url: "http://ann:secret@localhost:1", WebSocket: RefusedSocket });
+  });
+  assert.equal(logged.length, 1);
+  assert.match(logged[0], /cannot reach ws:..localhost:1.*HTTP port/);
+});

@@ -84,7 +84,7 @@ test("a pattern stays current in StrictMode, and its watch ends with the compone
   await db.set("strict/1", { text: "milk" });
   const view = mount(useWatch, db, "strict/*");
   assert.deepEqual(withoutRetry(view.last), LOADING);
-  assert.deepEqual(db.watches, { begun: 2, open: 1 });
+  assert.deepEqual(db.watches, { begun: 1, open: 1 });
   const first = (await view.loaded()).data;
   assert.deepEqual([...first], [["strict/1", { text: "milk" }]]);
   await other.set("strict/2", { text: "tea" });
