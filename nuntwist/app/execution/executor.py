@@ -84,7 +84,7 @@ class Executor:
 
     def may_start(self, name: str) -> bool:
         """Whether a task with this ``name`` can start now."""
-        return self._count_abandoned(name) < MAX_ABANDONED
+        return self.count_abandoned(name) < MAX_ABANDONED
 
     def start(self, execution: Execution) -> None:
         """Start a task.
@@ -97,7 +97,7 @@ class Executor:
         """Give up a task that has not ended. The caller closes its driver."""
         execution.on_end = None
         self.abandoned.add(execution)
-        if self._count_abandoned(execution.task.name) == MAX_ABANDONED:
+        if self.count_abandoned(execution.task.name) == MAX_ABANDONED:
             _logger.error(
                 "the {name} is not started again while {count} of its threads are still blocked"
                 " after their runs have ended; give its network calls a timeout",
@@ -105,7 +105,8 @@ class Executor:
                 count=MAX_ABANDONED,
             )
 
-    def _count_abandoned(self, name: str) -> int:
+    def count_abandoned(self, name: str) -> int:
+        """Return how many threads of the tasks with this ``name`` have outlived their runs."""
         return sum(execution.task.name == name for execution in self.abandoned)
 
     def _finish(self, execution: Execution, outcome: object | Failure) -> None:

@@ -367,8 +367,11 @@ class Runner:
 
     def _may_run(self, name: str) -> bool:
         job = self._jobs[name]
-        runs = (run.job is job for run in self.running.values())
-        has_room = job.concurrency is None or sum(runs) < job.concurrency
+        runs = sum(run.job is job for run in self.running.values())
+        # Nothing ends an abandoned thread of the node itself, so it could keep its slot for ever.
+        if not self._is_in_node(job):
+            runs += self._executor.count_abandoned(thread_name(job))
+        has_room = job.concurrency is None or runs < job.concurrency
         return has_room and (job.is_async or self._executor.may_start(thread_name(job)))
 
     def _choose(self) -> QueuedJob | None:

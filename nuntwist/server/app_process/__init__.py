@@ -15,6 +15,7 @@ In the child:
 - ``__main__``     ties the life of the process to the node
 - ``child``        loads the application, and runs each task in a thread
 - ``relay``        the ``db`` of a run, whose requests go to the node
+- ``subprocesses`` kills the subprocess for which an abandoned run is waiting
 
 ``messages`` has what both send to each other. Read it first.
 """

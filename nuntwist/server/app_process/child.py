@@ -31,6 +31,7 @@ from nuntwist.server.app_process.messages import (
     encode,
 )
 from nuntwist.server.app_process.relay import RelayDriver
+from nuntwist.server.app_process.subprocesses import kill_awaited_subprocess
 from nuntwist.server.logger import record_of, write_unbuffered
 from nuntwist.server.process_setup import CHANNEL, end_forks_with_their_parent, exit_now
 from nuntwist.server.python_logging import capture_python_logging
@@ -50,6 +51,7 @@ class TaskServer:
         self._pid = os.getpid()
         self._send_lock = threading.Lock()
         self._drivers: dict[int, RelayDriver] = {}
+        self._threads: dict[int, threading.Thread] = {}
         self._has_garbage = threading.Event()
 
     def serve(self) -> None:
@@ -64,6 +66,8 @@ class TaskServer:
                         self._start(run, task)
                     case "close", run if driver := self._drivers.get(run):
                         driver.close()
+                        if thread := self._threads.get(run):
+                            kill_awaited_subprocess(thread)
                     case ("ping",):
                         self._send("pong")
                         if self._drivers:
@@ -89,6 +93,7 @@ class TaskServer:
             self._send("end", run, ErrorReport.of(error))
 
     def _run(self, run: int, task: Task) -> None:
+        self._threads[run] = threading.current_thread()
         db = Database(self._drivers[run], task.job_id, task.attempt)
         function = (self._app.jobs if task.kind == "job" else self._app.routes).get(task.key)
         try:
@@ -100,6 +105,7 @@ class TaskServer:
                 report_exception(error, task.kind, function.name)
             self._send("end", run, ErrorReport.of(error))
         finally:
+            del self._threads[run]
             self._drivers.pop(run).close()
             self._has_garbage.set()
 

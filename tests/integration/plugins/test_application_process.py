@@ -228,13 +228,14 @@ def test_a_segfault_fails_only_its_own_job(node: Process, db: Database) -> None:
     assert " in segfault\n" in node.log
 
 
-def test_a_timeout_ends_subprocesses_after_the_other_runs(node: Process, db: Database) -> None:
+def test_a_timeout_ends_its_subprocess_and_no_other_run(node: Process, db: Database) -> None:
     gate = start_neighbour(node, db, "retired")
     retired = db.get("neighbour")
     assert fetch(node, "/hang")[0] == 504
+    wait_for_exit(logged_pid(node, "sleeping as"))
     wait_until(lambda: application_pid(node) != retired, "the replacement")
     gate.touch()
-    wait_for_exit(retired, logged_pid(node, "sleeping as"))
+    wait_for_exit(retired)
     assert db.get("finished") == 1
     assert gate.with_name(f"exited-{retired}").exists()
 

@@ -161,3 +161,22 @@ def test_asyncio_works_in_a_plain_job_and_an_async_job_names_the_remedy() -> Non
     errors = {job["name"]: job["error"] for job in jobs(node)}
     assert "declare the job with `def`" in errors["awaited"]
     assert "asyncio.run(...)" in errors["forgot_to_run"]
+
+
+def test_an_abandoned_thread_of_an_application_process_keeps_its_slot(
+    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(executor.Executor, "is_in_node", False)
+    app = new_app()
+
+    @app.job(timeout=1, concurrency=1)
+    def convert(db: Database) -> None:
+        gate.wait(LIMIT)
+
+    node = start(app)
+    schedule(node, "convert")
+    node.clock.advance(1.1)
+    node.clock.advance(2.1)
+    assert len(application_threads("job")) == 1
+    gate.set()
+    node.run_threads(until=lambda: states(node) == [])
