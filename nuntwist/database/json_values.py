@@ -238,9 +238,10 @@ def whole_number(text: bytes, low: int, high: int) -> int | None:
     return number if number is not None and low <= number <= high else None
 
 
-def merge(value: bytes, patch: bytes) -> bytes:
+def merge(value: bytes, patch: bytes, keeps_nulls: bool = False) -> bytes:
     """Apply a JSON merge patch (RFC 7396). Both texts must pass :func:`is_json`.
 
+    :param keeps_nulls: whether a null is stored, instead of removing its field.
     :raise CommandError: if a name in the patch is evidently meant as a dotted path.
     """
     if patch[:1] != b"{":
@@ -251,10 +252,10 @@ def merge(value: bytes, patch: bytes) -> bytes:
         _refuse_paths(merged, changes)
     for name, field in changes.items():
         new = bytes(field)
-        if new == b"null":
+        if new == b"null" and not keeps_nulls:
             merged.pop(name, None)
         elif new[:1] == b"{":
-            merged[name] = Raw(merge(bytes(merged.get(name, b"null")), new))
+            merged[name] = Raw(merge(bytes(merged.get(name, b"null")), new, keeps_nulls))
         else:
             merged[name] = field
     return json.encode(merged)

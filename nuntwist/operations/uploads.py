@@ -25,12 +25,12 @@ from nuntwist.database.file_records import (
     record_key,
     safe_name,
 )
-from nuntwist.database.json_values import merge, to_text
+from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signing import ticket_of, url_signature
 from nuntwist.files.upload_limits import CHUNK_BYTES, UploadQuotas, check_file
 from nuntwist.operations.common import selected
-from nuntwist.operations.writes.attachments import value_to_keep
+from nuntwist.operations.writes.attachments import merge_upload, value_to_keep
 from nuntwist.operations.writes.growth import Cost
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
@@ -89,7 +89,7 @@ class FileOperations:
             value_checks.Meter().add(rule, value, "write", held)
             self._check_visitor(author, database, rules, rule, value)
         if value:
-            text = to_text(value) if held is None else merge(held, to_text(value))
+            text = to_text(value) if held is None else merge_upload(rule, held, to_text(value))
             value_checks.check(rule, text, "write", author.principal.is_visitor)
         self.quotas.check(database, rules, rule, record)
         self._charge_memory(author, database, rules, record)

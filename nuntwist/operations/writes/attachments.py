@@ -15,11 +15,12 @@ from msgspec import MsgspecError, Struct, json, structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule
+from nuntwist.access.rules.value_checks import failure_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.client import mistakes
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import FILE_FIELD, FileRecord, named_file, safe_name
-from nuntwist.database.json_values import parsed
+from nuntwist.database.json_values import merge, parsed
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.files.signing import receipt_of
 from nuntwist.files.upload_limits import check_file
@@ -47,6 +48,10 @@ class _Upload(Struct):
 _decode_upload: Final = json.Decoder(_Upload).decode
 
 
+class UploadMerge(Write, gc=False):
+    """The ``merge`` that ends an upload to an existing key."""
+
+
 class Attachment(NamedTuple):
     """The file of a planned value.
 
@@ -67,6 +72,15 @@ def value_to_keep(author: Author, database: StoredDatabase, key: bytes) -> bytes
     return held if held and isinstance(parsed(held), dict) else None
 
 
+def merge_upload(rule: KeyRule, held: bytes, patch: bytes) -> bytes:
+    """Merge the value of an upload into a stored object. A null removes its field, unless the
+    schema refuses the result; then the nulls are stored, as by the first upload."""
+    merged = merge(held, patch)
+    if b"null" not in patch or failure_of(rule, merged, "write") is None:
+        return merged
+    return merge(held, patch, keeps_nulls=True)
+
+
 def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Write:
     """Convert the ``set`` that ends an upload to a ``merge``, if there are fields to keep.
 
@@ -83,7 +97,7 @@ def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Wr
     record = database.files.records.get(file.receipt.partition(".")[0])
     is_upload = file.merge and record is not None and record.key.encode() == write.key
     if is_upload and value_to_keep(author, database, write.key) is not None:
-        return structs.replace(write, kind="merge")
+        return UploadMerge(**(structs.asdict(write) | {"kind": "merge"}))
     return write
 
 

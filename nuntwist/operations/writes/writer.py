@@ -56,17 +56,24 @@ from nuntwist.database.database import (
     StoredDatabase,
 )
 from nuntwist.database.file_records import record_key
+from nuntwist.database.json_values import to_json
 from nuntwist.database.versions import ANY_VERSION, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.links.site_registry import Sites
 from nuntwist.operations.writes import rule_checks
-from nuntwist.operations.writes.attachments import attachment_of, check_moves, resolve_upload
+from nuntwist.operations.writes.attachments import (
+    UploadMerge,
+    attachment_of,
+    check_moves,
+    merge_upload,
+    resolve_upload,
+)
 from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
 from nuntwist.operations.writes.plan import NODE, Author, PlannedChange, WritePlan
 from nuntwist.operations.writes.validators import Validators
-from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.operations.writes.write_kinds import KINDS, given_text
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Write
@@ -265,6 +272,8 @@ class Writer:
             raise CommandError(b"the values to merge into are too long", ErrorKind.TOO_LARGE)
         value = None if kind.compute is None else kind.compute(held, write)
         rule = plan.key_rules.get(key)
+        if rule is not None and held and isinstance(write, UploadMerge):
+            value = merge_upload(rule, to_json(held), given_text(write))
         now = 0.0 if rule is None else self.clock.wall()
         if write.source != "node":
             recreates = isinstance(write, StagedSet) and write.recreates

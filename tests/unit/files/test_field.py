@@ -152,3 +152,15 @@ def test_an_upload_merges_for_those_who_may_read(site: Site, key: str, title: st
     page.call("set", key=key, value={"file": {"receipt": receipt, "merge": True}})
     assert (site.value(key).get("title"), content(site.node, key)) == (title, b"new")
     assert bool(database.lifetimes.of(database.find(key.encode()))) == bool(title)
+
+
+def test_a_second_upload_stores_a_null_that_the_schema_requires(site: Site) -> None:
+    page = site.visitor("ann")
+    key = "titled/1"
+    database = site.node.node.catalogue.by_name[b"d"]
+    receipt = receipt_of(database, upload(site.node, page, key, b"new"))
+    site.admin.call("set", key=key, value={"title": "old", "likes": 1})
+    assert "url" in page.call("upload", key=key, size=1, value={"title": None})
+    page.call("set", key=key, value={"title": None, "file": {"receipt": receipt, "merge": True}})
+    assert (site.value(key)["title"], site.value(key)["likes"]) == (None, 1)
+    assert content(site.node, key) == b"new"
