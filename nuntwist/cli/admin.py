@@ -12,7 +12,8 @@ import click
 
 from nuntwist import client
 from nuntwist.access.rules import parser
-from nuntwist.access.rules.lint import warnings_of
+from nuntwist.access.rules.definitions import Rules
+from nuntwist.access.rules.lint import warnings_of, warnings_of_change
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import (
@@ -81,19 +82,26 @@ def list_databases(node: RemoteNode, as_json: bool) -> None:
 @yes_option
 @click.pass_obj
 def drop_database(node: RemoteNode, name: str, as_json: bool, yes: bool) -> None:
-    """Remove a database with all its keys and users, after confirmation."""
+    """Remove a database with all its keys and users, after confirmation. Uploaded files stay."""
     if not yes:
         require_terminal("Dropping a database")
         confirm(f"Drop the database {name} with all its keys and users?")
     with client_errors():
         try:
-            admin(node, node.urls).drop_database(name)
+            calls = admin(node, node.urls)
+            stored = _parsed_rules(calls.get_rules(name))
+            calls.drop_database(name)
         except client.NotFound:
             raise CliError(f"There is no database {printable(name)}.") from None
     if as_json:
         say_json({"name": name, "dropped": True})
     else:
         say(f"Dropped the database {printable(name)}.")
+    if stored is not None and stored.has_files:
+        remark(
+            "Its uploaded files stay. To delete them, create a database of that name, run"
+            f" `nun-db files purge -d {printable(name)}`, and drop it again."
+        )
 
 
 @click.group(no_args_is_help=False)
@@ -103,11 +111,29 @@ def rules() -> None:
 
 def warn_of_rules(text: str) -> None:
     """Print a warning to standard error for each likely mistake in the given access rules."""
+    if (given := _parsed_rules(text)) is not None:
+        for warning in warnings_of(given):
+            remark(printable(f"Warning: {warning}"))
+
+
+def warn_of_change(calls: client.Admin, name: str, text: str) -> None:
+    """Print a warning if replacing the rules of a database with ``text`` would cost its users their
+    keys. Call this before the rules are stored."""
+    new = _parsed_rules(text)
+    if new is None or not new.accounts:
+        return
+    with suppress(client.NotFound):
+        for warning in warnings_of_change(_parsed_rules(calls.get_rules(name)), new):
+            remark(f"Warning: {warning}")
+
+
+def _parsed_rules(text: str | None) -> Rules | None:
     # Ignore parse errors: a node of a newer release may accept rules that this program cannot
     # parse.
-    with suppress(CommandError):
-        for warning in warnings_of(parser.parse(text, is_stored=True)):
-            remark(printable(f"Warning: {warning}"))
+    try:
+        return None if text is None else parser.parse(text, is_stored=True)
+    except CommandError:
+        return None
 
 
 @rules.command("set")
@@ -123,6 +149,7 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
     with client_errors():
         calls = admin(node, node.urls)
         is_first = calls.get_rules(name) is None
+        warn_of_change(calls, name, text)
         try:
             calls.set_rules(name, text)
         except client.Invalid as error:

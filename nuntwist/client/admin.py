@@ -108,9 +108,15 @@ class Admin:
 
     async def databases(self) -> dict[str, dict[str, Any]]:
         """Return the databases by name, each with its ``keys``, ``bytes``, ``connections`` and the
-        other fields of ``debug list-dbs json``. This makes the node count all keys."""
+        other fields of ``debug list-dbs json``. ``keys`` counts the keys that ``*`` matches."""
         listed = json.decode(await self._run("$admin", "debug list-dbs json"))
-        return {database["name"]: database for database in listed if database["name"] != "$admin"}
+        reports = (await self._call("$admin", "databases", RequestKind.READ)).databases
+        counts = {report["name"]: report["keys"] for report in reports}
+        return {
+            database["name"]: database | {"keys": counts[database["name"]]}
+            for database in listed
+            if database["name"] in counts
+        }
 
     async def status(self) -> dict[str, Any]:
         """Return the status of the node and its replica set, as reported by the command

@@ -145,3 +145,14 @@ def _remedy(key: str, templates: Sequence[Template]) -> str:
 
 def _shape(text: str) -> str:
     return _VARIABLE.sub("*", text)[:_COMPARED]
+
+
+def warnings_of_change(old: Rules | None, new: Rules) -> list[str]:
+    """Return a warning if ``new`` turns accounts on in a database that admits anonymous users."""
+    if old is None or old.anonymous is None or old.accounts or not new.accounts:
+        return []
+    return [
+        "[auth.accounts] gives the existing anonymous users new ids as soon as their page connects"
+        " with accounts, so they lose access to their keys; if you have real users, keep"
+        " auth.anonymous and the former page until you can move their keys"
+    ]

@@ -10,7 +10,7 @@ import click
 
 from nuntwist import client
 from nuntwist.access.rules import parser
-from nuntwist.cli.admin import report_invalid_values, warn_of_rules
+from nuntwist.cli.admin import report_invalid_values, warn_of_change, warn_of_rules
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.options import database_option, folder_argument
@@ -77,6 +77,7 @@ def store_rules(calls: client.Admin, name: str, text: str) -> bool:
     """
     _refuse_new_loopholes(calls, name, text)
     warn_of_rules(text)
+    warn_of_change(calls, name, text)
     try:
         if calls.get_rules(name) == text:
             return False

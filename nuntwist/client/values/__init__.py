@@ -115,6 +115,7 @@ class Body(Struct, gc=False):
     invalid: int = 0
     examples: dict[str, str] | None = None
     refusals: tuple[dict[str, Any], ...] = ()
+    databases: tuple[dict[str, Any], ...] = ()
     warnings: tuple[str, ...] = ()
     url: str = ""
     chunk_bytes: int = 0

@@ -15,7 +15,7 @@ from nuntwist.access.policy import Action
 from nuntwist.access.rule_compatibility import refuse_unreadable
 from nuntwist.access.rules import parser, value_checks
 from nuntwist.access.rules.definitions import Condition, KeyRule, Rules, ranges_of
-from nuntwist.access.rules.lint import warnings_of
+from nuntwist.access.rules.lint import warnings_of, warnings_of_change
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import (
     Attempt,
@@ -84,9 +84,10 @@ class RuleOperations(NodePart):
         # Storing unchanged rules, as every deployment does, must not trigger a write or a recount.
         if stored != database.value(RULES_KEY):
             refuse_unreadable(stored, self.journal.log.rule_settings())
+            warnings = warnings_of(rules) + warnings_of_change(parser.rules_of(database), rules)
             self.writer.decide(database, RULES_KEY, stored)
             self.recount(database)
-            for warning in warnings_of(rules):
+            for warning in warnings:
                 _logger.warn(
                     "in the rules of the database {name}, {warning}",
                     name=database.name.decode(),

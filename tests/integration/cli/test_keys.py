@@ -183,6 +183,31 @@ def test_removing_a_pattern_or_a_database_asks_for_confirmation(run: Run, db: Da
     assert "d" not in [one["name"] for one in lines(run("dbs", "--json"))]
 
 
+def test_dbs_counts_the_keys_that_ls_lists(run: Run, db: Database) -> None:
+    db.set_many({"a": 1, "b": 2})
+    counts = {listed["name"]: listed["keys"] for listed in lines(run("dbs", "--json"))}
+    assert counts["d"] == len(lines(run("ls", "-d", "d", "--json"))) == 2
+
+
+def test_dropping_says_that_uploads_stay(run: Run, db: Database, tmp_path: Path) -> None:
+    rules = tmp_path / "rules.toml"
+    rules.write_text('[keys."photos/{id}"]\nread = "anyone"\nfile = {}')
+    assert run("rules", "set", "-d", "d", str(rules)).status == 0
+    assert "files purge -d d" in run("drop-db", "-d", "d", "--yes").err
+
+
+def test_turning_accounts_on_warns_of_anonymous_users(
+    run: Run, db: Database, tmp_path: Path
+) -> None:
+    rules = tmp_path / "rules.toml"
+    store = ("rules", "set", "-d", "d", str(rules))
+    rules.write_text('[auth]\nanonymous = "10/hour"')
+    assert run(*store).status == 0
+    rules.write_text("[auth.accounts]")
+    assert "new ids" in run(*store).err
+    assert "new ids" not in run(*store).err
+
+
 def test_publish_reaches_a_listener(run: Run, db: Database) -> None:
     with db.listen("chat") as received:
         assert run("publish", "-d", "d", "chat", '"a;b"') == (0, "", "")
