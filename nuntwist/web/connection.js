@@ -251,7 +251,9 @@ export class Connection {
   #warnIfUnreachable() {
     const { url } = this.#settings;
     const isEndOfFirstRound = !this.login && this.#failures === url.length - 1;
-    if (globalThis.document || !isEndOfFirstRound) return;
+    // On a phone, it is normal to start offline.
+    const isNodeJs = Reflect.get(globalThis, "process")?.versions?.node;
+    if (!isNodeJs || !isEndOfFirstRound) return;
     if (!url.every((address) => this.#unreachable.has(address))) return;
     // A URL may contain the password of a proxy.
     const addresses = url.map((address) => address.replace(/\/\/[^/]*@/, "//")).join(", ");

@@ -137,7 +137,7 @@ test("a store that cannot be read is reported once, and keeps its user", async (
 
 test("a script that reaches no node is warned once", async () => {
   const logged = [];
-  const connect = launch({ console: { ...console, warn: (text) => logged.push(text) } });
+  const connect = launch({ process, console: { ...console, warn: (text) => logged.push(text) } });
   await new Promise((resolve) => {
     let attempts = 0;
     class RefusedSocket {
