@@ -34,7 +34,8 @@ class ReservedPort:
 
     def _reserve(self, endpoint: str) -> Deferred[Any]:
         reactor: Any = self
-        return serverFromString(reactor, endpoint).listen(Factory())
+        listening: Deferred[Any] = serverFromString(reactor, endpoint).listen(Factory())
+        return listening
 
     def listenTCP(self, port: int, factory: Any, **options: Any) -> None:
         """Record the call, and bind the port if that needs root."""

@@ -27,8 +27,8 @@ def test_removing_a_reason_leaves_the_others_in_force() -> None:
         blocked.block(left)
         blocked.unblock(removed)
         blocked.resume_reading()
-        assert blocked.may_run == (left in (Reason.HELD_OUTPUT, Reason.RATE))
-        is_paused = left in (Reason.TRANSPORT_FULL, Reason.HELD_OUTPUT, Reason.RATE)
+        assert blocked.may_run == (left in (Reason.HELD_OUTPUT, Reason.RATE, Reason.MEMORY))
+        is_paused = left in (Reason.TRANSPORT_FULL, Reason.HELD_OUTPUT, Reason.RATE, Reason.MEMORY)
         assert reader.resume_reading.called != is_paused
 
 
