@@ -56,6 +56,16 @@ class _Items(SortedList[bytes]):
         inner._len += len(items)
         inner._index.clear()
 
+    def count_between(self, low: bytes, high: bytes) -> int:
+        """Count the items from ``low`` up to, but without, ``high``."""
+        inner: Any = self
+        place = bisect_left(inner._maxes, low)
+        if place < len(inner._maxes) and high <= inner._maxes[place]:
+            # A range within one sublist does not need the slow table of positions.
+            sublist = inner._lists[place]
+            return bisect_left(sublist, high) - bisect_left(sublist, low)
+        return self.bisect_left(high) - self.bisect_left(low)
+
 
 class PrefixObserver(Protocol):
     """An observer of the writes to keys with a given prefix."""
@@ -86,13 +96,20 @@ class SortedIndex:
         """Return the database key to which an entry of this index refers."""
         return item
 
-    def _current(self) -> SortedList[bytes]:
+    def items_for(self, key: bytes, value: bytes) -> list[bytes]:
+        """Return the items that this index would hold for a key with the given stored text."""
+        return [key]
+
+    def _current(self) -> _Items:
         return self._items
 
     def count(self, ranges: Ranges) -> int:
         """Count the index entries in the given ranges, without reading them."""
-        place = self._current().bisect_left
-        return sum([place(high) - place(low) for low, high in ranges])
+        items = self._current()
+        total = 0
+        for low, high in ranges:
+            total += items.count_between(low, high)
+        return total
 
     def scan(self, ranges: Ranges, limit: int, reverse: bool = False) -> list[bytes]:
         """Return the first ``limit`` index entries in the given ranges. With ``reverse``, return
@@ -277,7 +294,7 @@ class KeyIndex(SortedIndex):
             if left:
                 yield None
 
-    def _current(self) -> SortedList[bytes]:
+    def _current(self) -> _Items:
         if self._waiting:
             waiting, self._waiting = self._waiting, {}
             self._merge(waiting)

@@ -75,5 +75,7 @@ def common_prefix(ranges: Ranges) -> bytes:
     """Return a prefix that all keys in a set of ranges have. The set must not be empty."""
     low = ranges[0][0]
     high = ranges[-1][1]
+    if high.startswith(low):
+        return low
     differing = (at for at, pair in enumerate(zip(low, high, strict=False)) if pair[0] != pair[1])
     return low[: next(differing, len(low))]

@@ -109,7 +109,7 @@ class QueryContext(ReadContext):
         self, pattern: str, params: dict[str, Any], limit: int
     ) -> tuple[Selection, list[bytes]]:
         selection = self._select(pattern, params)
-        names = selection.names(limit)
+        names = selection.names(limit) if limit else []
         ranges = selection.ranges
         if not ranges:
             return selection, names

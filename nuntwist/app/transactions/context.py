@@ -12,12 +12,15 @@ from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.transactions.generated_keys import GENERATOR
 from nuntwist.app.transactions.read_context import MAX_READS, ReadContext
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.calls.options import require_object
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_patch
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, version_of
+from nuntwist.database.key_index import SortedIndex
+from nuntwist.database.queries.overlay import IndexOverlay
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError
 from nuntwist.operations.writes.write_kinds import KINDS
@@ -91,6 +94,9 @@ class Context(ReadContext):
         # How many stored jobs this call adds for each address; negative if it removes them.
         self._added_jobs = Counter[str]()
         self._written_bytes = 0
+        # The key of each write so far, and a view with those writes of each queried index.
+        self._write_order: list[bytes] = []
+        self._overlays: dict[SortedIndex, IndexOverlay] = {}
 
     def set(
         self,
@@ -158,8 +164,8 @@ class Context(ReadContext):
     def remove_matching(self, pattern: str) -> int:
         """Remove all keys that match a pattern, including those that this call has set, and return
         how many were removed."""
-        stored = self._select(pattern, {}).names(MAX_WRITES + 1)
-        keys = dict.fromkeys(stored + self._written_keys(pattern))
+        selection, names = self._scan(pattern, {}, MAX_WRITES + 1)
+        keys = list(map(selection.sorted_index.key_of, names))
         self._charge_read(keys=len(keys) or 1)
         removed = sum(map(self._exists, keys))
         for key in keys:
@@ -253,26 +259,30 @@ class Context(ReadContext):
         self._policy.check(Action.READ, key)
         return self._reads.get(self._session, key) is not None
 
-    def _written_keys(self, pattern: str) -> list[bytes]:
-        prefix = pattern.removesuffix("*").encode()
-        if not pattern.endswith("*"):
-            return [prefix] if prefix in self._staged.writes else []
-        writes = self._staged.writes.items()
-        return [
-            key for key, write in writes if key.startswith(prefix) and type(write) is not JobWrite
-        ]
-
     def _caller(self, member: str) -> Principal:
         return self.principal
 
     def _scan(
         self, pattern: str, params: dict[str, Any], limit: int
     ) -> tuple[Selection, list[bytes]]:
-        if self._written_keys(pattern):
-            reason = "this call has written to the pattern that it queries: query before writing"
-            raise UsageError(reason, pattern)
         selection = self._select(pattern, params)
-        return selection, selection.names(limit)
+        if self._write_order:
+            selection.sorted_index = self._with_own_writes(selection.sorted_index)
+        return selection, selection.names(limit) if limit else []
+
+    def _with_own_writes(self, stored: SortedIndex) -> IndexOverlay:
+        if stored not in self._overlays:
+            self._overlays[stored] = IndexOverlay(stored)
+        overlay = self._overlays[stored]
+        for key in self._write_order[overlay.write_count :]:
+            overlay.write(key, self._database.value(key), self._staged.writes[key].value)
+        return overlay
+
+    def _find(self, key: bytes) -> LogEntry | None:
+        write = self._staged.writes.get(key)
+        if write is None:
+            return super()._find(key)
+        return write.value, 0, 0, 0, SET, self._database.number, key
 
     def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
         selection = self._find_index(pattern, params, keys_at_once=MAX_READS)
@@ -325,6 +335,8 @@ class Context(ReadContext):
     def _stage(self, write: Write) -> None:
         earlier = self._staged.writes.get(write.key)
         self._staged.add(write)
+        if type(write) is not JobWrite:
+            self._write_order.append(write.key)
         self._written_bytes += len(write.value or b"")
         if earlier is not None:
             self._written_bytes -= len(earlier.value or b"")

@@ -7,19 +7,19 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Unpack, overload
 
-from msgspec import Raw, json
+from msgspec import Raw
 
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.client.calls.arguments import check_fields
-from nuntwist.client.calls.options import Query, Range, params_of
+from nuntwist.client.calls.options import Query, Range, comparable_options
 from nuntwist.client.database import Entries
 from nuntwist.client.watches import T
 from nuntwist.database.json_values import check_length, key_of, parsed, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import Error, ErrorKind, UsageError
-from nuntwist.protocol.jsonrpc.queries import cursor_of, query_with
+from nuntwist.protocol.jsonrpc.queries import build_query, cursor_of
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -97,9 +97,9 @@ class ReadContext:
     ) -> Entries[T]:
         """Return the keys of a pattern with their values: all, or up to ``limit``.
 
-        :raise ValueError: if this call has written to a key of the pattern.
+        The result reflects the earlier writes of this call.
         """
-        params = params_of(check_fields(Query, options, "query()"))
+        params = comparable_options(check_fields(Query, options, "query()")) if options else {}
         limit = min(options.get("limit") or MAX_READS + 1, MAX_READS + 1)
         selection, names = self._scan(pattern, params, limit + 1)
         entries: Entries[T] = Entries()
@@ -125,10 +125,10 @@ class ReadContext:
     def count(self, pattern: str, **options: Unpack[Range]) -> int:
         """Return the number of keys of a pattern, or of a range of them. This counts as one read.
 
-        :raise ValueError: if this call has written to a key of the pattern.
+        The result reflects the earlier writes of this call.
         """
         self._charge_read(keys=1)
-        params = params_of(check_fields(Range, options, "count()"))
+        params = comparable_options(check_fields(Range, options, "count()")) if options else {}
         selection, _ = self._scan(pattern, params | {"count": True}, limit=0)
         return selection.count()
 
@@ -179,7 +179,7 @@ class ReadContext:
     def _find_index(
         self, pattern: str, params: dict[str, Any], keys_at_once: int | None
     ) -> Selection | Deferred[None]:
-        query = query_with(pattern, json.encode(params))
+        query = build_query(pattern, **params)
         check_length(self._reads.limits, query.pattern)
         self._policy.check(Action.LIST, query.pattern)
         return self._reads.indexes.select(

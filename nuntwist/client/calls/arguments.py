@@ -34,11 +34,15 @@ class _Parameter:
         self._scalars = {choice for choice in self._choices if choice in _SCALARS}
         if float in self._scalars:
             self._scalars.add(int)
+        # The types whose values need no further check.
+        self._plain_types = self._scalars - {float}
+        if Mapping in map(get_origin, self._choices):
+            self._plain_types.add(dict)
 
     def take(self, value: object) -> object:
         """Check an argument, and return it. A NumPy scalar, or an instance of a subclass of
         ``str``, ``int`` or ``float``, is converted to the built-in type."""
-        if self._takes_all or (type(value) in self._scalars and type(value) is not float):
+        if self._takes_all or type(value) in self._plain_types:
             return value
         value = plain_scalar(value)
         if isinstance(value, float) and math.isnan(value):

@@ -138,6 +138,27 @@ def params_of(options: Mapping[str, object]) -> dict[str, Any]:
     return params
 
 
+def comparable_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Prepare checked options for a query inside a node, in place. Only the values that are not
+    plain JSON scalars, such as dates, are encoded."""
+    for name, value in options.items():
+        if name in ("from_", "to", "equal") and not _is_plain(value):
+            options[name] = _bound(name, value)
+        elif name == "where":
+            for field, wanted in value.items():
+                if type(field) is not str or not _is_plain(wanted):
+                    options[name] = _filter(value)
+                    break
+    return options
+
+
+def _is_plain(value: object) -> bool:
+    """Whether JSON is certain to carry a value unchanged."""
+    if type(value) is str:
+        return value.isascii()
+    return value is None or type(value) is bool or (type(value) is int and abs(value) < 1 << 53)
+
+
 def live_params_of(query: Mapping[str, object]) -> dict[str, Any]:
     """Convert the options of a live query into request parameters, omitting those that have their
     default value.

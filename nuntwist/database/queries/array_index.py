@@ -32,6 +32,7 @@ from nuntwist.database.queries.field_index import (
     sort_key_of_fields,
 )
 from nuntwist.database.ranges import NEXT, Ranges
+from nuntwist.errors import CommandError, ErrorKind
 
 MAX_ELEMENTS: Final = 256
 """The maximum length of an indexed array."""
@@ -123,6 +124,12 @@ class ArrayIndex(FieldIndex):
         self.oversized: dict[bytes, None] = {}
         # The items of long values, so that a removal need not parse the JSON again.
         self._items_of_long: dict[bytes, list[bytes]] = {}
+
+    def _items_of_value(self, key: bytes, value: object) -> list[bytes]:
+        items = items_of(key, value, self._paths)
+        if items is None:
+            raise CommandError(f"a queried array may have {LIMITS}".encode(), ErrorKind.TOO_LARGE)
+        return items
 
     def _items_of(self, entry: LogEntry) -> list[bytes] | None:
         # A filter on a secret would let a client guess its value.

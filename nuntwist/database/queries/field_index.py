@@ -155,6 +155,17 @@ class FieldIndex(SortedIndex):
     def key_of(self, item: bytes) -> bytes:
         return item[self._skip_sort_keys(item).end() :]
 
+    def items_for(self, key: bytes, value: bytes) -> list[bytes]:
+        if not self._covers(key):
+            return []
+        return self._items_of_value(key, None if is_secret(key) else parsed(value))
+
+    def _items_of_value(self, key: bytes, value: object) -> list[bytes]:
+        return [sort_key_of_fields(value, self._paths) + key]
+
+    def _covers(self, key: bytes) -> bool:
+        return bool(clip(self._ranges, key, key + NEXT) and (not self._shows or self._shows(key)))
+
     def _item(self, entry: LogEntry) -> bytes:
         key = entry[KEY]
         if not self._paths:
@@ -169,11 +180,8 @@ class FieldIndex(SortedIndex):
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """Move a changed key to its new place in the index, and notify the affected live
         queries."""
-        if key >= self._built_to:
-            return
-        if not clip(self._ranges, key, key + NEXT) or (self._shows and not self._shows(key)):
-            return
-        self._update(key, old, new)
+        if key < self._built_to and self._covers(key):
+            self._update(key, old, new)
 
     def _update(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         before = None if old is None else self._of_long.pop(key, None) or self._item(old)

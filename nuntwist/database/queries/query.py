@@ -11,6 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec import Struct
+
 from nuntwist.database.key_index import BATCH, SortedIndex
 from nuntwist.database.ranges import END, NEXT, Ranges, clip
 
@@ -21,8 +23,7 @@ MAX_WHERE: Final = 4
 """The maximum number of fields in the filter (``where``) of a query."""
 
 
-@dataclass(frozen=True, slots=True)
-class IndexQuery:
+class IndexQuery(Struct, frozen=True):
     """The parameters of a query. Equal queries have the same result under the same rights.
 
     :ivar name: the id of a live query, which also names the subscription to it. It contains a
@@ -78,7 +79,8 @@ class Selection:
 
     def __post_init__(self) -> None:
         query = self.query
-        self.ranges = clip(self.ranges, query.low, query.high)
+        if query.low or query.high != END:
+            self.ranges = clip(self.ranges, query.low, query.high)
         if query.after:
             self.ranges = self._beyond(self.name_of(query.after))
 

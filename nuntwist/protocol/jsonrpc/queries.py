@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import re
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Annotated, Final
 
@@ -14,7 +16,7 @@ from nuntwist.database.json_values import is_json, query_pattern_of
 from nuntwist.database.queries.array_index import check_paths, is_array
 from nuntwist.database.queries.field_index import MAX_STRING, range_of_type, sort_key
 from nuntwist.database.queries.query import MAX_IN_WINDOW, MAX_WHERE, IndexQuery
-from nuntwist.database.ranges import END, NEXT
+from nuntwist.database.ranges import END, NEXT, Range
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 
 MISSING: Final = Raw()
@@ -30,7 +32,8 @@ MAX_CACHED_BYTES: Final = 1_024
 ``CACHED_QUERIES`` is the maximum number of cached queries."""
 _cached: Final[dict[bytes, IndexQuery]] = {}
 _Paths = tuple[tuple[str, ...], ...]
-_Text = Annotated[str, Meta(max_length=20_000)]
+_MAX_CURSOR: Final = 20_000
+_Text = Annotated[str, Meta(max_length=_MAX_CURSOR)]
 
 
 class QueryParams(Struct, forbid_unknown_fields=True):
@@ -71,46 +74,79 @@ def query_of(params: QueryParams) -> IndexQuery:
 def _parse(params: QueryParams) -> IndexQuery:
     if params.pattern is None:
         raise wrong_parameters("a query needs `pattern`")
-    path = None if params.order_by is None else _field_path("order_by", params.order_by)
-    where, wanted = _filter(params.where or {})
-    try:
-        check_paths(where, [path or ()])
-    except ValueError as error:
-        raise wrong_parameters(str(error)) from None
-    if params.shallow and path is not None:
+    options = {name: getattr(params, name) for name in QueryParams.__struct_fields__}
+    return build_query(name=_name(params), **options)
+
+
+def build_query(
+    pattern: str,
+    *,
+    name: bytes = b"",
+    limit: int | None = None,
+    reverse: bool | None = False,
+    after: str | None = "",
+    order_by: str | None = None,
+    from_: object = MISSING,
+    to: object = MISSING,
+    equal: object = MISSING,
+    count: bool = False,
+    shallow: bool | None = False,
+    where: Mapping[str, object] | None = None,
+) -> IndexQuery:
+    """Do as :func:`query_of`, for options of the right types. Each bound, and each value of
+    ``where``, is a JSON scalar or its ``Raw`` text.
+
+    :param name: the id of a live query.
+    """
+    if limit is not None and limit < 1:
+        raise wrong_parameters("`limit` must be at least 1")
+    path, fields, paths = _paths_of(order_by, *(where or ()))
+    wanted = b""
+    if where:
+        for field_name, field_path in zip(fields, paths, strict=True):
+            wanted += _bound("where", where[field_name], field_path)
+    if shallow and path is not None:
         raise wrong_parameters("`shallow` lists in the order of keys, so it takes no `order_by`")
-    if params.shallow and where:
+    if shallow and where:
         raise wrong_parameters("`shallow` lists levels without values, so it takes no `where`")
-    if params.count and (params.shallow or params.limit is not None):
+    if count and (shallow or limit is not None):
         raise wrong_parameters("`count` counts all keys, so it takes no `limit` and no `shallow`")
-    if params.equal and (params.from_ or params.to):
-        raise wrong_parameters("give either `equal`, or `from` and `to`")
-    first = ("equal", params.equal) if params.equal else ("from", params.from_)
-    last = ("equal", params.equal) if params.equal else ("to", params.to)
-    low = _bound(*first, path) if first[1] else b""
-    high = _bound(*last, path) + (NEXT if path is None else END) if last[1] else END
-    if path is not None and params.from_ and not params.to:
-        _, high = range_of_type(low)
-    if path is not None and params.to and not params.from_:
-        low, _ = range_of_type(high)
-    after = _item_of(params.after, path, where, wanted)
-    if params.count and (low, high, after) == (b"", END, b""):
+    low, high = _range(path, from_, to, equal)
+    cursor = _item_of(after, path, paths, wanted) if after else b""
+    if count and (low, high, cursor) == (b"", END, b""):
         path = None  # Sorting cannot change the count, so no index is built for it.
     return IndexQuery(
-        name=_name(params),
-        pattern=query_pattern_of(params.pattern),
-        limit=params.limit or MAX_IN_WINDOW,
-        reverse=params.reverse,
+        name=name,
+        pattern=query_pattern_of(pattern),
+        limit=limit or MAX_IN_WINDOW,
+        reverse=bool(reverse),
         field=path,
         low=wanted + low,
         high=wanted + high,
-        after=after and wanted + after,
-        count=params.count,
-        shallow=params.shallow,
-        where=where,
+        after=cursor and wanted + cursor,
+        count=count,
+        shallow=bool(shallow),
+        where=paths,
         wanted=wanted,
-        has_limit=params.limit is not None,
+        has_limit=limit is not None,
     )
+
+
+def _range(path: tuple[str, ...] | None, from_: object, to: object, equal: object) -> Range:
+    """Return the range of sort keys that the bounds of a query select."""
+    beyond = NEXT if path is None else END
+    if equal is not MISSING:
+        if from_ is not MISSING or to is not MISSING:
+            raise wrong_parameters("give either `equal`, or `from` and `to`")
+        low = _bound("equal", equal, path)
+        return low, low + beyond
+    low = b"" if from_ is MISSING else _bound("from", from_, path)
+    high = END if to is MISSING else _bound("to", to, path) + beyond
+    if path is not None and from_ is not MISSING and to is MISSING:
+        _, high = range_of_type(low)
+    if path is not None and to is not MISSING and from_ is MISSING:
+        low, _ = range_of_type(high)
+    return low, high
 
 
 def query_with(pattern: str, options: bytes) -> IndexQuery:
@@ -134,17 +170,20 @@ def _name(params: QueryParams) -> bytes:
     return b"query " + blake2b(repr(given).encode(), digest_size=10).hexdigest().encode()
 
 
-def _filter(given: dict[str, Raw]) -> tuple[_Paths, bytes]:
-    """Return the sorted paths of ``where``, and the concatenated sort keys of their values."""
-    if not given:
-        return (), b""
-    if len(given) > MAX_WHERE:
+@lru_cache(maxsize=CACHED_QUERIES)
+def _paths_of(
+    order_by: str | None, *where: str
+) -> tuple[tuple[str, ...] | None, tuple[str, ...], _Paths]:
+    """Return the path of ``order_by``, and the fields of ``where`` with their paths, sorted."""
+    if len(where) > MAX_WHERE:
         raise wrong_parameters(f"`where` takes at most {MAX_WHERE} fields")
-    if max(map(len, given)) > _MAX_PATH:
-        raise wrong_parameters(f"a field of `where` has at most {_MAX_PATH} characters")
-    values = {_field_path("where", name): value for name, value in given.items()}
-    paths = tuple(sorted(values))
-    return paths, b"".join([_bound("where", values[path], path) for path in paths])
+    path = None if order_by is None else _field_path("order_by", order_by)
+    fields = dict(sorted((_field_path("where", name), name) for name in where))
+    try:
+        check_paths(fields, [path or ()])
+    except ValueError as error:
+        raise wrong_parameters(str(error)) from None
+    return path, tuple(fields.values()), tuple(fields)
 
 
 def cursor_of(query: IndexQuery, item: bytes) -> str:
@@ -164,8 +203,10 @@ def _tag(path: tuple[str, ...] | None, where: _Paths, wanted: bytes) -> str:
 
 
 def _item_of(cursor: str, path: tuple[str, ...] | None, where: _Paths, wanted: bytes) -> bytes:
+    if len(cursor) > _MAX_CURSOR:
+        raise wrong_parameters("`after` is longer than any cursor")
     parts = _CURSOR.fullmatch(cursor)
-    if parts is None and (path is None or not cursor):
+    if parts is None and path is None:
         return cursor.encode()
     if parts is not None and parts[1] == _tag(path, where, wanted):
         with suppress(ValueError):
@@ -178,26 +219,32 @@ def _item_of(cursor: str, path: tuple[str, ...] | None, where: _Paths, wanted: b
 
 
 def _field_path(name: str, text: str) -> tuple[str, ...]:
+    if len(text) > _MAX_PATH:
+        raise wrong_parameters(f"a field of `{name}` has at most {_MAX_PATH} characters")
     names = () if text == "." else tuple(text.split("."))
     if not all(names):
         raise wrong_parameters(f'`{name}` takes a field, such as "votes" or "a.b", or "."')
     return names
 
 
-def _bound(name: str, given: Raw, path: tuple[str, ...] | None) -> bytes:
-    if len(given) > _MAX_BOUND:
-        raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
+def _decoded(given: Raw, path: tuple[str, ...] | None) -> object:
     text = bytes(given)
     if path and is_array(path) and text[:1] == b"[":
         # Clients send the element in a list of one.
         text = text[1:-1].strip()
     # A list or an object is not a valid bound, so do not spend time on decoding one.
-    value = json.decode(text) if text[:1] not in b"[{" and is_json(text) else []
+    return json.decode(text) if text[:1] not in b"[{" and is_json(text) else []
+
+
+def _bound(name: str, given: object, path: tuple[str, ...] | None) -> bytes:
+    if isinstance(given, (Raw, str)) and len(given) > _MAX_BOUND:
+        raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
+    value = _decoded(given, path) if isinstance(given, Raw) else given
     if path is None:
         if not isinstance(value, str):
             raise wrong_parameters(f"without `order_by`, `{name}` takes a key")
         return value.encode()
-    if isinstance(value, list | dict):
+    if isinstance(value, (list, dict)):
         raise wrong_parameters(f"`{name}` takes null, a boolean, a number or a string")
     if isinstance(value, str) and len(value.encode()) >= MAX_STRING:
         raise wrong_parameters(f"`{name}` takes a string of less than {MAX_STRING} bytes")

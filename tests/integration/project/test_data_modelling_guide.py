@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist.client.testing import TemporaryNode
 from tests.support.browsers.browser import browser, pytestmark
 from tests.support.documents import ROOT, blocks
 from tests.support.processes.terminals import ACTIVATE, run, running
@@ -36,3 +37,22 @@ def test_the_browser_logs_what_the_guide_shows(browser: Any, tmp_path: Path) -> 
         page = browser.new_page()
         page.goto(URL)
         assert page.evaluate(script) == "".join(blocks(GUIDE, "text")).splitlines()
+
+
+def test_the_cascading_removal_exceeds_the_limit_of_a_transaction(tmp_path: Path) -> None:
+    (tmp_path / "rules.toml").write_text("\n".join(blocks(GUIDE, "toml")))
+    (tmp_path / "functions.py").write_text("\n".join(blocks(GUIDE, "python")))
+    (tmp_path / "node").mkdir()
+    node = TemporaryNode(tmp_path / "node", tmp_path)
+    try:
+        with node.database("app") as db:
+            db.set_rules(tmp_path / "rules.toml")
+            founder = db.visitor()
+            founder.call("create_group", {"name": "trip"})
+            expense = {"text": "Tea", "cents": 1, "day": "2026-05-01"}
+            db.set_many({f"expenses/trip/{number}": expense for number in range(2_500)})
+            founder.call("remove_group", {"group": "trip"})
+            db.wait_for_jobs()
+            assert db.count("*") == 0
+    finally:
+        node.stop()

@@ -201,8 +201,6 @@ def test_a_failed_call_changes_and_reveals_nothing(step: Callable[[Any], Any], k
 @pytest.mark.parametrize(
     ("step", "reason"),
     [
-        (lambda context: context.count("secret/*"), "query before writing"),
-        (lambda context: context.query("secret/*"), "query before writing"),
         (lambda context: context.get("secret/*"), "use query()"),
         (lambda context: context.remove("secret/*"), "use remove_matching()"),
         (lambda context: context.schedule("secret"), "not declared with @app.job"),
