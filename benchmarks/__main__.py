@@ -43,6 +43,7 @@ from benchmarks.web_pages import (
     hostile,
     json_dialect,
     query_functions,
+    range_reads,
     rules,
     small_machine,
 )
@@ -80,6 +81,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Delay on engines", {"engines"}, engines.run),
         ("Large audiences", {"crowd"}, crowd.run),
         ("Query functions", {"functions"}, query_functions.run),
+        ("Small range reads", {"ranges"}, range_reads.run),
         ("Jobs", {"jobs"}, jobs.run),
         ("A small machine", {"small"}, small_machine.run),
         ("Backups on a small machine", {"small-backup"}, small_machine.run_backup),

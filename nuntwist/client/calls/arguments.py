@@ -36,7 +36,7 @@ class _Parameter:
             self._scalars.add(int)
         # The types whose values need no further check.
         self._plain_types = self._scalars - {float}
-        if Mapping in map(get_origin, self._choices):
+        if any(get_origin(choice) is Mapping for choice in self._choices):
             self._plain_types.add(dict)
 
     def take(self, value: object) -> object:

@@ -52,7 +52,7 @@ def test_the_cascading_removal_exceeds_the_limit_of_a_transaction(tmp_path: Path
             expense = {"text": "Tea", "cents": 1, "day": "2026-05-01"}
             db.set_many({f"expenses/trip/{number}": expense for number in range(2_500)})
             founder.call("remove_group", {"group": "trip"})
-            db.wait_for_jobs()
+            db.run_jobs()
             assert db.count("*") == 0
     finally:
         node.stop()
