@@ -12,6 +12,8 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``views``      tokens, the public key, and the deletion of an account
 - ``codes``      sign-in with a mailed code
 - ``sign_in``    sign-in with GitHub and Google; ``providers`` reads their users' e-mail addresses
+- ``profiles``   the name and the picture from such a provider
+- ``passwords``  sign-in with a password, and the page that sets one
 - ``sessions``   how long sessions last, and the deletion of expired data
 - ``limits``     counts events, running requests and log records; ``guards`` enforces the limits
 - ``appearance`` the application's name and style sheet

@@ -54,5 +54,5 @@ current = Appearance(settings.CONFIG.app)
 
 
 def template_variables(request: HttpRequest) -> dict[str, object]:
-    """Return the variable ``application`` for a template, with its name and its style sheet."""
-    return {"application": current.values()}
+    """Return the application's name and style sheet, and whether it has passwords."""
+    return {"application": current.values(), "has_passwords": settings.CONFIG.passwords}

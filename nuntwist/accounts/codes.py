@@ -71,7 +71,7 @@ class AddressForm(RequestLoginCodeForm):
         unconfirmed user, which becomes an account when the right code is entered."""
         email = self.cleaned_data["email"].lower()
         known = EmailAddress.objects.filter(email=email)
-        if not _is_plain(email) and not known.filter(verified=True).exists():
+        if not is_plain(email) and not known.filter(verified=True).exists():
             raise ValidationError("This address has unusual characters. Use another one.")
         guards.count_mail(allauth_context.request, email)
         with transaction.atomic():
@@ -85,7 +85,7 @@ class AddressForm(RequestLoginCodeForm):
             return super().clean_email()
 
 
-def _is_plain(email: str) -> bool:
+def is_plain(email: str) -> bool:
     """Whether mail to this address is sure to be delivered to exactly this address, so that access
     rules can trust it."""
     local, _, domain = email.rpartition("@")
@@ -103,6 +103,7 @@ class AccountAdapter(DefaultAccountAdapter):
 
     error_messages: ClassVar[dict[str, str]] = DefaultAccountAdapter.error_messages | {
         "incorrect_code": "Incorrect code. Only the newest code that you asked for works.",
+        "email_password_mismatch": "The address or the password is not correct.",
         "too_many_login_attempts": "Too many failed attempts. Ask for another code.",
     }
 
@@ -129,6 +130,11 @@ class AccountAdapter(DefaultAccountAdapter):
             _logger.error("A code was not sent: %r. If this repeats, check ACCOUNTS_MAIL.", error)
             reason = "We could not send the code. Check the address, or try again later."
             guards.refuse(self.request, reason, status=503)
+
+    def set_password(self, user: User, password: str) -> None:
+        """Store only the password, so that an account that was deleted meanwhile stays deleted."""
+        user.set_password(password)
+        User.objects.filter(pk=user.pk).update(password=user.password)
 
     def is_safe_url(self, url: str) -> bool:
         """Whether it is safe to redirect to the parameter ``next``, which may not be a valid

@@ -40,6 +40,7 @@ VARIABLES = (
     "ACCOUNTS_MAILS_A_DAY",
     "ACCOUNTS_NODE",
     "ACCOUNTS_ORIGIN",
+    "ACCOUNTS_PASSWORDS",
     "ACCOUNTS_SENDER",
 )
 
@@ -68,6 +69,7 @@ class Config:
     github_url: str | None
     guests_an_hour: int
     mails_a_day: int
+    passwords: bool
 
     @property
     def is_development(self) -> bool:
@@ -108,6 +110,7 @@ def read(environ: Mapping[str, str]) -> Config:
         # The minimum is 20, because the hourly limit for one client is a twentieth of this number,
         # and must not be 0.
         mails_a_day=_count(given, "ACCOUNTS_MAILS_A_DAY", 2000, least=20),
+        passwords=_is_on(given, "ACCOUNTS_PASSWORDS"),
     )
 
 
@@ -212,6 +215,13 @@ def _clients(given: Mapping[str, str]) -> dict[str, dict[str, str]]:
                 "secret": _required(given, f"{prefix}SECRET", "the secret of your OAuth client"),
             }
     return clients
+
+
+def _is_on(given: Mapping[str, str], name: str) -> bool:
+    text = given.get(name, "off")
+    if text not in ("on", "off"):
+        raise AccountsStartError(f"{name} must be on or off.")
+    return text == "on"
 
 
 def _count(given: Mapping[str, str], name: str, default: int, *, least: int) -> int:

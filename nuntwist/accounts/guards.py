@@ -6,6 +6,7 @@ lock out other users. In development, the limits per client and per mailbox are 
 
 from __future__ import annotations
 
+import hashlib
 import json
 import logging
 import math
@@ -53,6 +54,29 @@ MAIL_OF_CLIENT_TO_MAILBOX = RateLimit(
     advice="A client has asked for too many codes for one mailbox. If many clients do, check that"
     " the mail arrives.",
 )
+PASSWORD_FORMS = RateLimit(
+    {HOUR: 600},
+    refusal="Too many passwords have come from your network. You can still sign in with a code.",
+    advice="A client has sent too many passwords. If this repeats, block it in the proxy.",
+)
+_TOO_MANY_GUESSES = "Too many wrong passwords were entered. You can still sign in with a code."
+GUESSES_OF_CLIENT = RateLimit(
+    {HOUR: 100, DAY: 400},
+    refusal=_TOO_MANY_GUESSES,
+    advice="A client has sent too many wrong passwords. If this repeats, block it in the proxy.",
+)
+GUESSES_AT_MAILBOX = RateLimit(
+    {HOUR: 40, DAY: 100},
+    refusal=_TOO_MANY_GUESSES,
+    advice="Several clients have sent too many wrong passwords for one mailbox. If this repeats,"
+    " block them in the proxy.",
+)
+GUESSES_OF_CLIENT_AT_MAILBOX = RateLimit(
+    {HOUR: 10, DAY: 25},
+    refusal=_TOO_MANY_GUESSES,
+    advice="A client has sent too many wrong passwords for one mailbox. If this repeats, block it"
+    " in the proxy.",
+)
 GUESTS = RateLimit(
     {HOUR: settings.CONFIG.guests_an_hour},
     refusal="Too many guests have come from your network. You can still sign in.",
@@ -79,11 +103,13 @@ REQUESTS = RateLimit(
 # One client, which may be a whole class, cannot fill the queue.
 QUEUE = Slots(for_each=MAX_QUEUED * 4 // 5, total=MAX_QUEUED)
 # Requests that wait for one external service may occupy at most a quarter of the working threads.
-# With three services, a quarter always remains for token requests.
+# With three services and the thread for passwords, seven always remain for token requests.
 WAITING = {
     service: Slots(for_each=WORKING_THREADS // 8, total=WORKING_THREADS // 4, queue=QUEUE)
     for service in ("the mail server", "the provider", "the node")
 }
+# Passwords are hashed one at a time, so that they never take more than one core.
+WAITING["the hashing of passwords"] = Slots(for_each=1, total=1, queue=QUEUE)
 _sessions_in_use = Slots(for_each=1, total=THREADS)
 
 
@@ -131,6 +157,27 @@ def _keys_of_sent_mail(request: HttpRequest, email: str) -> dict[RateLimit, str]
     }
 
 
+def count_guess(request: HttpRequest, email: str) -> None:
+    """Count a password that is about to be checked, whether or not the address has an account. If
+    a limit is reached, end the request with status 429."""
+    _take(request, _keys_of_guess(request, email))
+
+
+def uncount_guess(request: HttpRequest, email: str) -> None:
+    """Undo ``count_guess`` for a password that was right."""
+    limits.give_back(_keys_of_guess(request, email))
+
+
+def _keys_of_guess(request: HttpRequest, email: str) -> dict[RateLimit, str]:
+    # A digest keeps long addresses from filling the memory.
+    mailbox = hashlib.blake2s(limits.mailbox_of(email).encode(), digest_size=12).hexdigest()
+    return {
+        GUESSES_OF_CLIENT: _client(request),
+        GUESSES_AT_MAILBOX: mailbox,
+        GUESSES_OF_CLIENT_AT_MAILBOX: f"{_client(request)} {mailbox}",
+    }
+
+
 def _take(request: HttpRequest, keys: Mapping[RateLimit, str]) -> None:
     reached = None if settings.CONFIG.is_development else limits.take(keys)
     if reached is None:
@@ -150,7 +197,7 @@ def _duration(seconds: float) -> str:
 
 
 def waits_for(service: str, *, only: str | None = None) -> Callable[[View], View]:
-    """Return a decorator that makes requests take turns at an external service.
+    """Return a decorator that makes requests take turns at an external service, or at hashing.
 
     :param service: a key of ``WAITING``.
     :param only: the only HTTP method for which the view calls the service; by default all methods.

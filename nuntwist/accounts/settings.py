@@ -115,6 +115,14 @@ ACCOUNT_AUTHENTICATED_LOGIN_REDIRECTS = False
 # The module ``guards`` enforces the limits instead. With django-allauth's limits, an attacker could
 # lock out an e-mail address.
 ACCOUNT_RATE_LIMITS = False
+ACCOUNT_REAUTHENTICATION_METHODS = {"code"}
+ACCOUNT_SESSION_REMEMBER = True
+# This is Django's default hasher. It needs almost no memory, and other threads run meanwhile.
+PASSWORD_HASHERS = ["django.contrib.auth.hashers.PBKDF2PasswordHasher"]
+AUTH_PASSWORD_VALIDATORS = [
+    {"NAME": f"django.contrib.auth.password_validation.{name}Validator"}
+    for name in ("UserAttributeSimilarity", "MinimumLength", "CommonPassword", "NumericPassword")
+]
 
 SOCIALACCOUNT_ADAPTER = "nuntwist.accounts.sign_in.ProviderAdapter"
 SOCIALACCOUNT_PROVIDERS: dict[str, dict[str, object]] = {}

@@ -1,12 +1,12 @@
-"""The routes. The pages of django-allauth for passwords and additional e-mail addresses are left
-out."""
+"""The routes. The pages of django-allauth for password resets and additional e-mail addresses are
+left out."""
 
 from allauth.account import views as account
 from django.conf import settings
 from django.urls import include, path
 from django.views.generic import RedirectView
 
-from nuntwist.accounts import codes, sign_in, views
+from nuntwist.accounts import codes, passwords, sign_in, views
 
 _to_login = RedirectView.as_view(pattern_name="account_login")
 _routes = [
@@ -15,6 +15,7 @@ _routes = [
     path("keys", views.public_keys),
     path("login/", codes.request_code, name="account_login"),
     path("login/code/", codes.confirm_code, name="account_confirm_login_code"),
+    *passwords.routes(),
     path("logout/", account.logout, name="account_logout"),
     path("sessions/", include("allauth.usersessions.urls")),
     *(route for provider in settings.CONFIG.clients for route in sign_in.routes_of(provider)),

@@ -19,6 +19,7 @@ from django.views.decorators.http import require_POST, require_safe
 from nuntwist.accounts import guards
 from nuntwist.accounts.guests import View, guest_of, new_id, remember_guest
 from nuntwist.accounts.models import Identity
+from nuntwist.accounts.profiles import profile_of
 
 PROVIDER = "account"
 """The provider name of the accounts server in the rules, which is the prefix of its users' ids."""
@@ -57,12 +58,14 @@ def _grant(subject: str, account: User | None = None) -> dict[str, object]:
     response. The user is a guest if ``account`` is None."""
     is_guest = account is None
     email = None if account is None else account.email.lower()
+    profile = {} if account is None else profile_of(account)
     claims = {
         "iss": f"{settings.CONFIG.origin}/accounts",
         "aud": settings.CONFIG.database,
         "sub": subject,
         "exp": int(time.time()) + TOKEN_SECONDS,
         "guest": is_guest,
+        **profile,
     }
     if email:
         claims["email"] = email
@@ -71,6 +74,8 @@ def _grant(subject: str, account: User | None = None) -> dict[str, object]:
         "user": f"{PROVIDER}:{subject}",
         "guest": is_guest,
         "email": email,
+        "name": profile.get("name"),
+        "picture": profile.get("picture"),
         "expires_in": TOKEN_SECONDS,
     }
 

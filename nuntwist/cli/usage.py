@@ -20,6 +20,7 @@ _UNUSED: Final = {
     "domain": OF_A_NODE,
     "accounts backup": (*OF_A_NODE, "app"),
     "accounts restore": (*OF_A_NODE, "app"),
+    "accounts set-password": (*OF_A_NODE, "app"),
     "oplog stat": OF_A_NODE,
     "oplog verify": OF_A_NODE,
     "oplog dump": OF_A_NODE,

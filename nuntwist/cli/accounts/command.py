@@ -10,6 +10,7 @@ import click
 from nuntwist.cli.accounts.backup import backup, restore
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.accounts.listing import list_accounts
+from nuntwist.cli.accounts.password import set_password
 
 
 @click.group(invoke_without_command=True)
@@ -21,7 +22,7 @@ from nuntwist.cli.accounts.listing import list_accounts
 )
 @click.pass_context
 def accounts(context: click.Context, app: str | None) -> None:
-    """Run the accounts server, which signs visitors in with a mailed code, GitHub or Google.
+    """Run the accounts server, which signs visitors in with a code, a password, GitHub or Google.
 
     Its settings are the environment variables that begin with ACCOUNTS_.
     """
@@ -39,3 +40,4 @@ def accounts(context: click.Context, app: str | None) -> None:
 accounts.add_command(backup)
 accounts.add_command(list_accounts)
 accounts.add_command(restore)
+accounts.add_command(set_password)

@@ -264,13 +264,15 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
 ) -> None:
     assert nun_db("init", str(tmp_path), "--accounts").returncode == 0
     guide = ROOT / "docs/guide/accounts.md"
-    _, functions, test = blocks(guide, "python")
+    *_, functions, test = blocks(guide, "python")
     assert functions in (tmp_path / "functions.py").read_text()
     assert test in (tmp_path / "test_app.py").read_text()
     for table in blocks(guide, "toml")[-1].split("\n\n"):
         assert table in (tmp_path / "rules.toml").read_text()
     for script in blocks(guide, "js"):
-        assert script in (tmp_path / "public/app.js").read_text()
+        # The template has no profiles, but calls another function in the same way.
+        expected = script.replace("ensure_profile", "accept_invitations")
+        assert expected in (tmp_path / "public/app.js").read_text()
     command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis"]
     tested = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert "4 passed" in tested.stdout, tested.stdout

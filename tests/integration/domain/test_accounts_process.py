@@ -74,3 +74,16 @@ def test_a_failed_start_prints_one_sentence(tmp_path: Path) -> None:
             result = subprocess.run(COMMAND, env=env, capture_output=True, text=True)
             assert (result.returncode, result.stderr.count("\n")) == (1, 1)
             assert result.stderr.startswith(beginning)
+
+
+def test_a_password_is_set_from_standard_input_while_the_server_runs(tmp_path: Path) -> None:
+    command = [*COMMAND, "set-password", "demo@a.test", "--create"]
+    variables = os.environ | {"ACCOUNTS_DATA": str(tmp_path)}
+    with (
+        running(tmp_path, ["env", "ACCOUNTS_PASSWORDS=on", *COMMAND]) as (_, address),
+        httpx.Client(base_url=f"http://{address}/accounts/", timeout=60) as client,
+    ):
+        subprocess.run(command, env=variables, input=b"purple walrus\n", check=True)
+        headers = {"X-CSRFToken": client.get("login/password/").cookies["csrftoken"]}
+        fields = {"login": "demo@a.test", "password": "purple walrus"}
+        assert client.post("login/password/", data=fields, headers=headers).status_code == 302

@@ -1,0 +1,180 @@
+"""Sign-in with a password, if ``ACCOUNTS_PASSWORDS`` is on.
+
+Django and django-allauth validate, hash and compare passwords; this module arranges their forms.
+One page sets a password, and it needs a recent code. It serves for signing up, for changing a
+password, and for replacing a forgotten one.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+from allauth.account import views as allauth_views
+from allauth.account.authentication import get_authentication_records
+from allauth.account.fields import PasswordField
+from allauth.account.forms import LoginForm, SetPasswordForm
+from allauth.account.models import EmailAddress
+from allauth.account.signals import password_set
+from allauth.account.utils import get_next_redirect_url, passthrough_next_redirect_url
+from allauth.core import context as allauth_context
+from django import forms
+from django.conf import settings
+from django.contrib.auth import update_session_auth_hash
+from django.contrib.auth.models import User
+from django.contrib.auth.password_validation import validate_password
+from django.core.exceptions import ValidationError
+from django.core.validators import validate_email
+from django.db import transaction
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.shortcuts import render
+from django.urls import URLPattern, path
+from django.views.decorators.cache import never_cache
+
+from nuntwist.accounts import codes, guards
+from nuntwist.accounts.guests import View, new_id
+from nuntwist.accounts.models import Identity
+
+RECENT_SECONDS = 10 * 60
+"""How long a session may set a password after it has entered a code."""
+
+
+def routes() -> list[URLPattern]:
+    """Return the routes for passwords."""
+    send = allauth_views.RequestReauthenticationCodeView.as_view(form_class=OwnAddressForm)
+    return [
+        path("login/password/", _if_enabled(_hashes(_sign_in)), name="password_login"),
+        path("password/", _if_enabled(_hashes(_choose)), name="password_choose"),
+        path(
+            "password/send/",
+            _if_enabled(guards.waits_for("the mail server", only="POST")(send)),
+            name="account_request_reauthentication_code",
+        ),
+        path(
+            "password/code/",
+            _if_enabled(allauth_views.confirm_reauthentication_code),
+            name="account_confirm_reauthentication_code",
+        ),
+    ]
+
+
+def _if_enabled(view: View) -> View:
+    @wraps(view)
+    def checked(request: HttpRequest) -> HttpResponse:
+        if settings.CONFIG.passwords:
+            return view(request)
+        reason = "This site has no passwords. Its operator can set ACCOUNTS_PASSWORDS=on."
+        return guards.refusal(request, reason, 404)
+
+    return never_cache(checked)
+
+
+def _hashes(view: View) -> View:
+    """Decorate a view whose POST requests hash a password, so that they take turns."""
+    in_turn = guards.waits_for("the hashing of passwords", only="POST")(view)
+
+    @wraps(view)
+    def counted(request: HttpRequest) -> HttpResponse:
+        if request.method == "POST":
+            guards.count(request, guards.PASSWORD_FORMS)
+        return in_turn(request)
+
+    return counted
+
+
+class PasswordLoginForm(LoginForm):
+    """The sign-in form of django-allauth, with a required password and limited guesses."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        # django-allauth omits this field, because signing up needs no password.
+        self.fields["password"] = PasswordField(label="Password", autocomplete="current-password")
+
+    def clean(self) -> object:
+        """Check the password, and count it as a guess unless it is right."""
+        if self.errors:
+            return self.cleaned_data
+        email = self.cleaned_data["login"]
+        guards.count_guess(self.request, email)
+        cleaned = super().clean()
+        guards.uncount_guess(self.request, email)
+        return cleaned
+
+
+class OwnAddressForm(forms.Form):
+    """Requests a code for the address of the user who is signed in. It has no fields."""
+
+    def __init__(self, user: User, **options: Any) -> None:
+        super().__init__(**options)
+        self._email = user.email.lower()
+
+    def clean(self) -> dict[str, Any]:
+        """Apply the rate limits, and return the address."""
+        guards.count_mail(allauth_context.request, self._email)
+        return {"email": self._email}
+
+
+_login_view: View = allauth_views.LoginView.as_view(form_class=PasswordLoginForm)
+
+
+def _sign_in(request: HttpRequest) -> HttpResponse:
+    if request.user.is_authenticated:
+        return HttpResponseRedirect(get_next_redirect_url(request) or "/")
+    return _login_view(request)
+
+
+def _choose(request: HttpRequest) -> HttpResponse:
+    user = request.user
+    if not isinstance(user, User) or not _has_recent_code(request):
+        this_page = passthrough_next_redirect_url(request, request.path, "next")
+        variables = {"form": codes.AddressForm(), "redirect_field_value": this_page}
+        return render(request, "account/request_reauthentication_code.html", variables)
+    next_page = get_next_redirect_url(request)
+    form = SetPasswordForm(user=user, data=request.POST if request.method == "POST" else None)
+    if not form.is_valid():
+        variables = {"form": form, "redirect_field_value": next_page}
+        return render(request, "account/password_set.html", variables)
+    form.save()
+    # Django ends every session that began with another password, so renew this one.
+    update_session_auth_hash(request, user)
+    password_set.send(sender=User, request=request, user=user)
+    return HttpResponseRedirect(next_page or "/")
+
+
+def _has_recent_code(request: HttpRequest) -> bool:
+    records = get_authentication_records(request, request.user)
+    earliest = time.time() - RECENT_SECONDS
+    return any(record["method"] == "code" and record["at"] > earliest for record in records)
+
+
+def set_as_operator(email: str, read_password: Callable[[], str], *, create: bool) -> None:
+    """Set the password of an account without a code, which ends all its sessions.
+
+    :param read_password: called when the address has been accepted.
+    :param create: whether to create a missing account, whose address then counts as verified.
+    :raises ValidationError: the address or the password is refused, or there is no such account.
+    """
+    email = email.lower()
+    accounts = User.objects.filter(email=email, identity__isnull=False)
+    if not accounts.exists():
+        validate_email(email)
+        if not codes.is_plain(email):
+            raise ValidationError("This address has unusual characters. Use another one.")
+        if not create:
+            raise ValidationError(f"No account has the address {email}. Add --create to make one.")
+    password = read_password()
+    if len(password.encode()) > guards.MAX_PARAMETER_BYTES:
+        raise ValidationError(f"A password may have {guards.MAX_PARAMETER_BYTES} bytes.")
+    user = User(username=new_id(), email=email)
+    validate_password(password, user)
+    # Hash before the transaction, which blocks the writes of a running server.
+    user.set_password(password)
+    with transaction.atomic():
+        if accounts.update(password=user.password):
+            return
+        User.objects.filter(email=email, identity=None).delete()
+        user.save()
+        EmailAddress.objects.create(user=user, email=email, primary=True, verified=True)
+        Identity.objects.create(id=new_id(), user=user)

@@ -1,0 +1,29 @@
+"""The name and the picture that GitHub or Google reported at a user's last sign-in there."""
+
+from __future__ import annotations
+
+import re
+
+from allauth.socialaccount.models import SocialAccount
+from django.contrib.auth.models import User
+
+# With these limits, both values and an e-mail address fit into the 2 KiB that a node allows for
+# claims, even if JSON escapes every character of the name.
+MAX_NAME = 64
+MAX_PICTURE = 900
+_HTTPS_URL = re.compile(r"https://[\w.~:/?#@!$&*+,;=%-]+", re.ASCII)
+_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+
+
+def profile_of(account: User) -> dict[str, str]:
+    """Return the claims ``name`` and ``picture``, as far as a provider has given valid ones."""
+    rows = SocialAccount.objects.filter(user=account)
+    reported = rows.values_list("extra_data", flat=True).first() or {}
+    profile = {}
+    name = reported.get("name") or reported.get("login")
+    if isinstance(name, str) and (cleaned := _UNPRINTABLE.sub(" ", name).strip()):
+        profile["name"] = cleaned[:MAX_NAME]
+    picture = reported.get("picture") or reported.get("avatar_url")
+    if isinstance(picture, str) and len(picture) <= MAX_PICTURE and _HTTPS_URL.fullmatch(picture):
+        profile["picture"] = picture
+    return profile

@@ -1,0 +1,134 @@
+"""Passwords: who may set one, what that ends, and the limits on guesses and on hashing."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+from unittest import mock
+
+import pytest
+from django.contrib.auth import hashers
+from django.core.exceptions import ValidationError
+
+from nuntwist.accounts import limits
+from tests.support.accounts_server import LOGIN, Browser, Server, last_code
+from tests.support.accounts_server import server as server  # a fixture
+
+ANN = "ann@a.test"
+RIGHT = "purple walrus tango"
+OTHER = "green heron polka"
+CHOOSE = "/accounts/password/"
+SIGN_IN = "/accounts/login/password/"
+
+
+@pytest.fixture(autouse=True)
+def ann(server: Server, monkeypatch: pytest.MonkeyPatch) -> Browser:
+    """Turn passwords on, and return a browser that has just signed up with one."""
+    server.configure(passwords=True)
+    monkeypatch.setattr(hashers.PBKDF2PasswordHasher, "iterations", 1)
+    browser = Browser("10.0.0.1")
+    browser.sign_in(ANN)
+    assert choose(browser, RIGHT)["Location"] == "/notes"
+    return browser
+
+
+def choose(browser: Browser, password: str) -> Any:
+    return browser.post(CHOOSE, {"password1": password, "password2": password, "next": "/notes"})
+
+
+def attempt(password: str, email: str = ANN, client: int = 2) -> Any:
+    return Browser(f"10.0.0.{client}").post(SIGN_IN, {"login": email, "password": password})
+
+
+def test_a_password_works_only_while_the_option_is_on(server: Server, ann: Browser) -> None:
+    assert attempt(RIGHT, "Ann@A.test").client.grant()["user"] == ann.grant()["user"]
+    assert attempt("").status_code == 200
+    assert SIGN_IN in Browser("10.0.0.2").get(LOGIN).text
+    server.configure(passwords=False)
+    assert attempt(RIGHT).status_code == choose(ann, OTHER).status_code == 404
+    assert SIGN_IN not in Browser("10.0.0.2").get(LOGIN).text
+
+
+def test_setting_a_password_needs_a_recent_code(server: Server, ann: Browser) -> None:
+    server.advance(minutes=10.1)
+    unconfirmed = Browser("10.0.0.3")
+    unconfirmed.ask(ANN)
+    for browser in (ann, unconfirmed, attempt(RIGHT).client):
+        assert "Confirm your address" in choose(browser, OTHER).text
+    assert attempt(OTHER).status_code == 200
+    ann.post(f"{CHOOSE}send/")
+    ann.post(f"{CHOOSE}code/", {"code": "wrong"})
+    assert choose(ann, OTHER).status_code == 200
+    ann.post(f"{CHOOSE}code/", {"code": last_code()})
+    assert choose(ann, OTHER).status_code == attempt(OTHER).status_code == 302
+
+
+def test_the_codes_of_a_signed_in_user_are_limited(ann: Browser) -> None:
+    assert [ann.post(f"{CHOOSE}send/").status_code for _ in range(5)] == [302] * 4 + [429]
+
+
+def test_a_new_password_ends_the_other_sessions(server: Server, ann: Browser) -> None:
+    other = attempt(RIGHT).client
+    choose(ann, OTHER)
+    assert other.grant()["guest"]
+    assert ann.grant()["email"] == ANN
+    assert attempt(RIGHT).status_code == 200
+    assert server.rows("usersessions.UserSession").filter(session_key=ann.session.session_key)
+
+
+@pytest.mark.parametrize("weak", ["x7!kq", "password1", "8302957164", ANN])
+def test_a_weak_password_is_refused(ann: Browser, weak: str) -> None:
+    assert 'class="errorlist"' in choose(ann, weak).text
+
+
+def test_guesses_do_not_reveal_who_has_an_account() -> None:
+    Browser("10.0.0.3").sign_in("no-password@a.test")
+    outcomes = set()
+    for email in (ANN, "no-password@a.test", "nobody@a.test"):
+        with mock.patch.object(hashers, "pbkdf2", wraps=hashers.pbkdf2) as hashing:
+            responses = [attempt(OTHER, email) for _ in range(11)]
+        assert hashing.call_count == 10
+        assert responses[-1].status_code == 429
+        outcomes.add(tuple(re.sub('value=".*?"', "", each.text) for each in responses))
+    assert len(outcomes) == 1
+    assert attempt(RIGHT, client=3).status_code == 302
+
+
+def test_the_owner_signs_in_by_code_when_many_clients_have_guessed() -> None:
+    for client in range(10, 50):
+        assert attempt(OTHER, client=client).status_code == 200
+    assert attempt(RIGHT).status_code == 429
+    assert Browser("10.0.0.2").sign_in(ANN)["email"] == ANN
+
+
+def test_one_client_cannot_try_a_password_on_many_addresses() -> None:
+    statuses = [attempt(OTHER, f"{number}@a.test").status_code for number in range(101)]
+    assert statuses == [200] * 100 + [429]
+
+
+def test_right_passwords_are_no_guesses() -> None:
+    assert {attempt(RIGHT).status_code for _ in range(12)} == {302}
+
+
+def test_only_passwords_wait_for_hashing(server: Server, ann: Browser) -> None:
+    server.monkeypatch.setattr(limits, "QUEUE_SECONDS", 0)
+    with server.module("guards").WAITING["the hashing of passwords"].hold("another client"):
+        assert attempt(RIGHT).status_code == choose(ann, OTHER).status_code == 503
+        assert Browser("10.0.0.2").sign_in(ANN)["email"] == ANN
+
+
+def test_an_operator_sets_passwords_and_creates_accounts(server: Server, ann: Browser) -> None:
+    set_password = server.module("passwords").set_as_operator
+    user = ann.grant()["user"]
+    with pytest.raises(ValidationError, match="too common"):
+        set_password(ANN, lambda: "password", create=False)
+    set_password("Ann@a.test", lambda: OTHER, create=False)
+    assert ann.grant()["guest"]
+    assert attempt(OTHER).client.grant()["user"] == user
+    Browser("10.0.0.3").ask("demo@a.test")
+    with pytest.raises(ValidationError, match="--create"):
+        set_password("demo@a.test", lambda: OTHER, create=False)
+    set_password("demo@a.test", lambda: OTHER, create=True)
+    server.advance(hours=1)
+    server.module("sessions").delete_expired()
+    assert attempt(OTHER, "demo@a.test").client.grant()["email"] == "demo@a.test"
