@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 from nuntwist.app.application import App
 from nuntwist.app.execution.database import Database
 from nuntwist.app.queries.context import QueryContext
+from nuntwist.app.queries.pages import PageRequest, ResultPage
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.app.signatures.arguments import Id
 from nuntwist.app.transactions.context import Context
@@ -48,9 +49,11 @@ __all__ = [
     "Database",
     "Id",
     "JobDatabase",
+    "PageRequest",
     "QueryContext",
     "ReadContext",
     "Refused",
     "Request",
     "Response",
+    "ResultPage",
 ]

@@ -32,6 +32,10 @@ export const abortReason = (signal) =>
 export const isTemporary = (error) =>
   ["unavailable", "rate_limited", "outcome_unknown", "internal"].includes(error.kind);
 
+/** Whether access was denied, so that shown results must be cleared.
+ * @param {NuntwistError} error */
+export const isAboutRights = ({ kind }) => kind === "forbidden" || kind === "unauthorized";
+
 /** Call an application callback. An exception is rethrown in a microtask, so that it is reported
  * without interrupting the client.
  * @param {() => void} call */

@@ -8,6 +8,7 @@ import { failure, invalid, NuntwistError, safely } from "./errors.js";
 import { checkHost } from "./host.js";
 import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
+import { Pages } from "./pages.js";
 import { Session } from "./session.js";
 import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
@@ -67,6 +68,14 @@ export { NuntwistError, REMOVE };
 /** The error callback of `watchCall`. `isSubscribed` is true if a run of the function has failed,
  * and false if the node has refused the subscription.
  * @typedef {(error: NuntwistError, isSubscribed: boolean) => void} OnCallError */
+/** @typedef {"loading" | "canLoadMore" | "loadingMore" | "exhausted" | "failed"} PagingStatus */
+/** The loaded pages of a query function. `error` is set while a page fails. `loadMore` loads the
+ * next page, or requests refused pages again.
+ * @template T
+ * @typedef {{items: T[], status: PagingStatus, error: NuntwistError | undefined,
+ *   fromCache: boolean, loadMore: () => void}} PagedList */
+/** `size` is the number of rows in a page: 50 by default, and at most 100.
+ * @typedef {{size?: number}} PagingOptions */
 /** The options of `upload`. `value` has the other fields of the key's value. `name` and `type`
  * replace those of the file. `onprogress` gets the bytes that the node has received.
  * @typedef {Options & {value?: object, name?: string, type?: string,
@@ -389,6 +398,21 @@ export class Database {
   watchCall(name, args, callback, onError) {
     checked({ name, args, callback }, { onError }, "onError");
     return this.#watches.watchCall(name, args, callback, onError);
+  }
+
+  /** Page through a query function that returns `context.paginate(…)`, and keep all loaded pages
+   * current. Returns a function that ends the watch.
+   * @template [T=any]
+   * @param {string} name @param {object} args the function's arguments, except `page`
+   * @param {PagingOptions} options @param {(list: PagedList<T>) => void} callback
+   * @param {OnCallError} [onError] @returns {() => void} */
+  watchPages(name, args, options, callback, onError) {
+    const size = checked({ name, args }, options, "size").size ?? 50;
+    checked({ callback }, { onError }, "onError");
+    if ("page" in args) throw invalid("page", "is passed by the client: leave it out");
+    onError ??= (error) => console.error(`nuntwist: the query ${name} failed:`, error);
+    const pages = new Pages(this.#watches, { name, args: copyOf(args), size }, callback, onError);
+    return () => pages.stop();
   }
 
   /** Upload a file, and merge `options.value` and the field `file` into a key; returns its version.

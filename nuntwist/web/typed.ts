@@ -4,7 +4,7 @@
 
 import type { UploadOptions } from "./nuntwist.js";
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
-import type { OnCallError, OnResult } from "./nuntwist.js";
+import type { OnCallError, OnResult, PagedList, PagingOptions } from "./nuntwist.js";
 
 /** The type of the property `Name`, taken from each member of the union `T`. */
 type Part<T, Name> = T extends unknown ? T[Name & keyof T] : never;
@@ -137,6 +137,14 @@ type Signature<S, Name> = Part<Part<S, "functions">, Name>;
 export type QueryName<S> = S extends { queries: infer Queries } ? keyof Queries : never;
 export type QueryArguments<S, Name> = Part<Part<Part<S, "queries">, Name>, "args">;
 export type QueryResult<S, Name> = Part<Part<Part<S, "queries">, Name>, "returns">;
+/** The names of the query functions that return a page of results. */
+export type PagedName<S, Name = QueryName<S>> = Name extends string
+  ? QueryResult<S, Name> extends { items: unknown[]; ids: string[]; end: string }
+    ? Name
+    : never
+  : never;
+export type PagedArguments<S, Name> = Omit<QueryArguments<S, Name>, "page">;
+export type PagedItem<S, Name> = ElementOf<Part<QueryResult<S, Name>, "items">>;
 type CallArguments<Args> = {} extends Args
   ? [args?: Args, options?: Abortable]
   : [args: Args, options?: Abortable];
@@ -226,6 +234,14 @@ interface TypedMethods<S> {
     name: Name,
     args: QueryArguments<S, Name>,
     callback: OnResult<QueryResult<S, Name>>,
+    onError?: OnCallError,
+  ): () => void;
+  /** Page through a query function; returns a function that ends the watch. */
+  watchPages<Name extends PagedName<S>>(
+    name: Name,
+    args: PagedArguments<S, Name>,
+    options: PagingOptions,
+    callback: (list: PagedList<PagedItem<S, Name>>) => void,
     onError?: OnCallError,
   ): () => void;
   /** Change a value with compare-and-set: `change` is called again after a concurrent write. */

@@ -70,7 +70,7 @@ export const copyOf = (params) => {
 /** The names of the arguments and options that have a fixed type. @type {Record<string, RegExp>} */
 const NAMES_BY_TYPE = {
   string: /^(key|pattern|prefix|name|type|method|database|token|user|order_by|after|if_version)$/,
-  number: /^(by|limit|last|ttl_ms)$/,
+  number: /^(by|limit|last|size|ttl_ms)$/,
   boolean: /^(persist|outbox|forget|reverse|shallow|count|if_exists|ephemeral|keep_ttl|throttle)$/,
   function: /^(getToken|getRandomValues|WebSocket|change|callback|onError|onprogress)$/,
   object: /^(signal|params|storage)$/,

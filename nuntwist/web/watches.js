@@ -1,6 +1,6 @@
 // The callbacks of watches and listeners: when they are called, and with which arguments.
 
-import { invalid, NuntwistError, safely } from "./errors.js";
+import { invalid, isAboutRights, NuntwistError, safely } from "./errors.js";
 import { fieldAt, placeOf } from "./order.js";
 import { MAX_IN_WINDOW } from "./state.js";
 import { cloneOf, compare, copyOf, encode, encodeWhere, matches } from "./values.js";
@@ -43,10 +43,6 @@ const queryOf = (pattern, { last, where = {}, ...rest }) => {
   return copyOf({ pattern, limit, ...Object.fromEntries(fields.sort()) });
 };
 
-/** Whether access was denied, so that shown results must be cleared.
- * @param {NuntwistError} error */
-const isAboutRights = ({ kind }) => kind === "forbidden" || kind === "unauthorized";
-
 /** The keys of a pattern with their values, in the order of the keys. */
 class SortedKeys {
   /** @type {Map<string, any>} */
@@ -76,6 +72,9 @@ class SortedKeys {
 
 /** The watches and listeners of a client. */
 export class Watches {
+  /** The lists of `watchPages`. Their cursors belong to one user, so they restart with the session.
+   * @type {Set<{restart: () => void, skipWait: () => void}>} */
+  lists = new Set();
   /** @type {State} */
   #state = /** @type {any} */ (undefined);
   /** @type {Pending} */
@@ -112,6 +111,7 @@ export class Watches {
       state.watch(watch.name, { ...watch.source });
     }
     for (const watch of watches) if (this.#watches.has(watch)) watch.reset?.();
+    for (const list of [...this.lists]) if (this.lists.has(list)) list.restart();
   }
 
   /** Try the refused watches again, because a login may have brought other rights. */
@@ -357,6 +357,7 @@ export class Watches {
     this.#watches.clear();
     for (const { timer } of this.#refused) clearTimeout(timer);
     this.#refused.clear();
+    for (const list of this.lists) list.skipWait();
     for (const { reset, onError } of isRefused ? watches : []) {
       if (isAboutRights(error)) reset?.();
       safely(() => onError?.(error));

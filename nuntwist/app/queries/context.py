@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import builtins
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Unpack
+
+from msgspec import Raw
 
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules.lookups import Lookup
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.app.queries.pages import MAX_GROWTH, ItemT, PageOptions, PageRequest, ResultPage
 from nuntwist.app.transactions.read_context import ReadContext
 from nuntwist.base.log_entry import VALUE, LogEntry
+from nuntwist.client.calls.arguments import check_fields
+from nuntwist.client.calls.options import comparable_options
 from nuntwist.database.json_values import key_of, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END, NEXT, clip, common_prefix, range_of
@@ -68,6 +75,52 @@ class QueryContext(ReadContext):
                 raise UsageError(f"a query cannot call {name}(): use @app.transaction")
             raise AttributeError(f"'QueryContext' object has no attribute {name!r}")
 
+    def paginate(
+        self,
+        pattern: str,
+        page: PageRequest,
+        item_of: Callable[[str, Any], ItemT | None],
+        *,
+        type: builtins.type[Any] | None = None,
+        **options: Unpack[PageOptions],
+    ) -> ResultPage[ItemT]:
+        """Return one page of a query, for ``watchPages`` and ``usePages`` in JavaScript.
+
+        :param page: the function's argument of that name.
+        :param item_of: turns a key and its value into an item, or into None to leave the row out.
+        :param type: a dataclass, a struct or another type to decode each value into.
+        """
+        # The application process imports this module too, and does not need the cipher.
+        from nuntwist.app.queries.cursors import PageCursors
+
+        if not isinstance(page, PageRequest):
+            raise UsageError("paginate() needs the function's parameter `page: PageRequest`")
+        params = comparable_options(check_fields(PageOptions, options, "paginate()"))
+        selection = self._select(pattern, params)
+        cursors = PageCursors(self._database, selection.query)
+        selection.ranges = clip(selection.ranges, *cursors.range_of(page))
+        max_rows = page.size if page.until is None else MAX_GROWTH * page.size
+        _, names = self._scan_selection(selection, max_rows + 1)
+        result: ResultPage[ItemT] = ResultPage(items=[], ids=[], end=page.until or "")
+        if len(names) > max_rows:
+            del names[page.size :]
+            result.end = cursors.encrypt(names[-1])
+        self._charge_read(keys=len(names) or 1)
+        for name in names:
+            stored_key = selection.sorted_index.key_of(name)
+            entry = self._find(stored_key)
+            if entry is None:
+                continue
+            text = entry[VALUE] or b""
+            self._charge_read(size=len(text))
+            key = stored_key.decode("utf-8", "replace")
+            value: Any = self._staged.typed_reads.decode(key, Raw(to_json(text)), type)
+            item = item_of(key, value)
+            if item is not None:
+                result.items.append(item)
+                result.ids.append(cursors.id_of(stored_key))
+        return result
+
     def require(self, action: RequiredAction, key: str, *, conditions_only: bool = False) -> None:
         """Refuse the query unless the caller could perform an action on a key directly. The query
         runs again when a key changes that the rules have looked up for this decision."""
@@ -108,7 +161,9 @@ class QueryContext(ReadContext):
     def _scan(
         self, pattern: str, params: dict[str, Any], limit: int
     ) -> tuple[Selection, list[bytes]]:
-        selection = self._select(pattern, params)
+        return self._scan_selection(self._select(pattern, params), limit)
+
+    def _scan_selection(self, selection: Selection, limit: int) -> tuple[Selection, list[bytes]]:
         names = selection.names(limit) if limit else []
         ranges = selection.ranges
         if not ranges:

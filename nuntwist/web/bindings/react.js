@@ -2,7 +2,7 @@
 
 import { useEffect, useMemo, useState, useSyncExternalStore } from "react";
 import { follow, keepSubscribed, watchFileUrl } from "./watching.js";
-import { invalid } from "../errors.js";
+import { invalid, isAboutRights } from "../errors.js";
 import { checked, copyOf } from "../values.js";
 
 /** @import { Callback, Subscribe } from "./watching.js" */
@@ -201,6 +201,34 @@ export function useCall(db, name, args = {}, options) {
     };
   }
   return useResult(db, start, texts, keepPreviousData);
+}
+
+/**
+ * @param {Database | null | undefined} db
+ * @param {string | null | undefined} name
+ * @param {object | null} [args]
+ * @param {{size?: number} | null} [options]
+ */
+export function usePages(db, name, args = {}, options) {
+  const texts = [["name", textOf(name)], ...argumentTextsOf(args), ...textsOf(options ?? {})];
+  /** @type {Subscribe | undefined} */
+  let start;
+  if (name != null && args !== null) {
+    start = (db, /** @type {Function} */ tell, onError) =>
+      db.watchPages(
+        name,
+        args,
+        options ?? {},
+        // Only a refusal of access replaces the list, and is retried like that of any other hook.
+        (list) => (list.error && isAboutRights(list.error)) || tell(list),
+        (error, isSubscribed) => isAboutRights(error) && onError(error, isSubscribed),
+      );
+  }
+  const { data, error, retry } = useResult(db, start, texts);
+  return useMemo(() => {
+    const status = error ? "failed" : "loading";
+    return data ?? { items: [], status, error, fromCache: false, loadMore: retry };
+  }, [data, error, retry]);
 }
 
 /** @param {Database | null | undefined} db @param {string | null | undefined} key */

@@ -23,6 +23,9 @@ export declare const abortReason: (signal: AbortSignal) => any;
 /** Whether an error is transient, so that the same request may succeed later.
  * @param {any} error */
 export declare const isTemporary: (error: any) => boolean;
+/** Whether access was denied, so that shown results must be cleared.
+ * @param {NuntwistError} error */
+export declare const isAboutRights: ({ kind }: NuntwistError) => boolean;
 /** Call an application callback. An exception is rethrown in a microtask, so that it is reported
  * without interrupting the client.
  * @param {() => void} call */

@@ -66,6 +66,17 @@ export type OnResult<T> = (value: T | undefined, metadata: {
     fromCache: boolean;
 }) => void;
 export type OnCallError = (error: NuntwistError, isSubscribed: boolean) => void;
+export type PagingStatus = "loading" | "canLoadMore" | "loadingMore" | "exhausted" | "failed";
+export type PagedList<T> = {
+    items: T[];
+    status: PagingStatus;
+    error: NuntwistError | undefined;
+    fromCache: boolean;
+    loadMore: () => void;
+};
+export type PagingOptions = {
+    size?: number;
+};
 export type UploadOptions = Options & {
     value?: object;
     name?: string;
@@ -239,6 +250,13 @@ export declare class Database {
      * @param {string} name @param {object} args @param {OnResult<T>} callback
      * @param {OnCallError} [onError] @returns {() => void} */
     watchCall<T = any>(name: string, args: object, callback: OnResult<T>, onError?: OnCallError): () => void;
+    /** Page through a query function that returns `context.paginate(…)`, and keep all loaded pages
+     * current. Returns a function that ends the watch.
+     * @template [T=any]
+     * @param {string} name @param {object} args the function's arguments, except `page`
+     * @param {PagingOptions} options @param {(list: PagedList<T>) => void} callback
+     * @param {OnCallError} [onError] @returns {() => void} */
+    watchPages<T = any>(name: string, args: object, options: PagingOptions, callback: (list: PagedList<T>) => void, onError?: OnCallError): () => void;
     /** Upload a file, and merge `options.value` and the field `file` into a key; returns its version.
      * It fails as `unavailable` if the client is offline, and resumes after a later interruption.
      * It fails as `conflict` if this client uploads to the key again, or removes it, meanwhile.

@@ -1,6 +1,8 @@
 // This file is written by hand. `npm run types` does not cover the bindings.
 
 import type { Database, NuntwistError, Query, Status } from "./nuntwist.js";
+import type { PagedList, PagingOptions } from "./nuntwist.js";
+import type { PagedArguments, PagedItem, PagedName } from "./typed.js";
 import type { AnyDatabase, HasSchema, Known, StoredValue } from "./typed.js";
 import type { QueryArguments, QueryName, QueryResult, TypedQuery, WatchedValue } from "./typed.js";
 
@@ -120,6 +122,25 @@ export function useCall<Schema, Name extends QueryName<Schema> & string>(
     ? [args?: QueryArguments<Schema, Name> | null, options?: HookOptions]
     : [args: QueryArguments<Schema, Name> | null, options?: HookOptions]
 ): WatchedCall<QueryResult<Schema, Name>>;
+
+/**
+ * Page through a query function, and keep all loaded pages current.
+ * @param args The arguments except `page`, compared by content. With `null`, or without a database
+ * or a name, nothing is watched and the status is `loading`.
+ */
+export function usePages<Item = any>(
+  db: Database | Nothing,
+  name: string | Nothing,
+  args: object | null,
+  options?: PagingOptions,
+): PagedList<Item>;
+/** Page through a query function, with the types of a schema. */
+export function usePages<Schema, Name extends PagedName<Schema>>(
+  db: HasSchema<Schema> | Nothing,
+  name: Name | Nothing,
+  args: PagedArguments<Schema, Name> | null,
+  options?: PagingOptions,
+): PagedList<PagedItem<Schema, Name>>;
 
 /**
  * Keep the URL of a key's file current. `data` is undefined while the key has no file.

@@ -20,6 +20,12 @@ export type Watch = {
 /** The watches and listeners of a client. */
 export declare class Watches {
     #private;
+    /** The lists of `watchPages`. Their cursors belong to one user, so they restart with the session.
+     * @type {Set<{restart: () => void, skipWait: () => void}>} */
+    lists: Set<{
+        restart: () => void;
+        skipWait: () => void;
+    }>;
     /** No watch may begin before the first `restart`.
      * @param {() => void} onNotified Called when the watches have been notified of all received changes.
      */

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Window } from "happy-dom";
 import { connect } from "nuntwist";
-import { useCall, useFileUrl } from "nuntwist/react";
+import { useCall, useFileUrl, usePages } from "nuntwist/react";
 import { createElement, StrictMode } from "react";
 
 globalThis.window = new Window();
@@ -185,4 +185,106 @@ test("an upload keeps the other fields, and a pending merge shows its file", asy
     assert.equal(shown.file?.name, file?.name);
     await merged;
   }
+});
+
+/** Join a room with some messages, and page through it. `lists` has all that was shown. */
+async function openHistory(t, room, count, name = "history") {
+  const client = await open(t);
+  const { db } = client;
+  const put = (id, at, fields) => db.set(`messages/${room}/${id}`, { at, text: `${at}`, author: "ann", ...fields });
+  await db.set(`members/${room}/${db.user}`, true);
+  await Promise.all(Array.from({ length: count }, (_, at) => put(at, at)));
+  const lists = [];
+  t.after(db.watchPages(name, { room }, { size: 2 }, (list) => lists.push(list), () => {}));
+  const shows = (texts) => until(() => lists.at(-1).items.map(({ text }) => text).join(" ") === texts);
+  const loadAll = () =>
+    until(() => {
+      lists.at(-1)?.loadMore();
+      return lists.at(-1)?.status === "exhausted";
+    });
+  return { ...client, put, lists, shows, loadAll };
+}
+
+for (const seed of [1, 2, 3]) {
+  test(`pages equal one unpaged query through random events, with seed ${seed}`, async (t) => {
+    let state = seed;
+    const random = (count) => (state = (state * 48271) % 2147483647) % count;
+    const room = `random${seed}`;
+    const { db, put, lists, loadAll, disconnect } = await openHistory(t, room, 8);
+    for (let step = 1; step <= 120; step++) {
+      const choice = random(20);
+      if (choice < 12) await put(random(30), random(12), { text: `${step}`, hidden: !random(5) });
+      else if (choice < 15) await db.remove(`messages/${room}/${random(30)}`);
+      else lists.at(-1)?.loadMore();
+      if (step % 35 === 0) {
+        disconnect();
+        await put(random(30), random(12));
+      }
+      if (step === 65) {
+        const signedOut = db.signOut({ forget: true });
+        assert.deepEqual(lists.at(-1).items, []);
+        await signedOut;
+        await db.set(`members/${room}/${db.user}`, true);
+      }
+      if (step % 20) continue;
+      await loadAll();
+      const { entries } = await db.query(`messages/${room}/*`, { order_by: "at", reverse: true });
+      const expected = [...entries].filter(([, { hidden }]) => !hidden).map(([key, { text }]) => [key, text]);
+      await until(() => `${lists.at(-1).items.map(({ key, text }) => [key, text])}` === `${expected}`);
+    }
+    for (const { items } of lists) assert.equal(new Set(items.map(({ key }) => key)).size, items.length);
+  });
+}
+
+test("a reconnect and a split wait for the rate, and keep the rows meanwhile", async (t) => {
+  const { put, lists, shows, loadAll, disconnect } = await openHistory(t, "rate", 6, "limited_history");
+  await loadAll();
+  lists.splice(0, lists.length - 1);
+  disconnect();
+  await Promise.all([put(6, 6), put(7, 7), put(8, 8), put(0, 0, { text: "edited" })]);
+  await shows("8 7 6 5 4 3 2 1 edited");
+  assert.ok(lists.every(({ items, error }) => items.length >= 6 && !error));
+});
+
+test("a page that fails leaves the others, and a refusal of access clears the list", async (t) => {
+  const { db, put, lists, shows, loadAll } = await openHistory(t, "errors", 6);
+  await loadAll();
+  await db.set("messages/errors/3", { at: 3 });
+  await shows("5 4 1 0");
+  assert.equal(lists.at(-1).error.kind, "internal");
+  await put(3, 3);
+  await db.remove(`members/errors/${db.user}`);
+  await shows("");
+  const denied = lists.find(({ error }) => error?.kind === "forbidden");
+  assert.deepEqual([denied.items, denied.status], [[], "failed"]);
+  await db.set(`members/errors/${db.user}`, true);
+  await shows("5 4 3 2 1 0");
+});
+
+test("the list begins again when the function changes its query", async (t) => {
+  const { db, shows, loadAll } = await openHistory(t, "before", 4, "moved_history");
+  await loadAll();
+  await db.set(`members/after/${db.user}`, true);
+  await db.set("messages/after/1", { at: 1, text: "moved", author: "ann" });
+  await db.set("names/before", "after");
+  await shows("moved");
+});
+
+test("usePages loads more, and recovers from a refusal", async (t) => {
+  const { db } = await openHistory(t, "hook", 3);
+  let list;
+  const remember = (rendered) => void (list = rendered);
+  const History = () => remember(usePages(db, "history", { room: "hook" }, { size: 2 }));
+  const root = createRoot(document.createElement("div"));
+  t.after(() => root.unmount());
+  flushSync(() => root.render(createElement(StrictMode, null, createElement(History))));
+  const becomes = (status, count) => until(() => list.status === status && list.items.length === count);
+  await becomes("loading", 0);
+  await becomes("canLoadMore", 2);
+  list.loadMore();
+  await becomes("exhausted", 3);
+  await db.remove(`members/hook/${db.user}`);
+  await becomes("failed", 0);
+  await db.set(`members/hook/${db.user}`, true);
+  await becomes("exhausted", 3);
 });

@@ -33,7 +33,7 @@ read = "anyone"
 """
 
 FUNCTIONS = """
-from nuntwist.app import App, Id
+from nuntwist.app import App, Id, PageRequest, ResultPage
 
 app = App()
 
@@ -48,6 +48,10 @@ def leave(context) -> None:
 @app.query
 def seated(context, room: Id) -> list[str]:
     return []
+
+@app.query
+def seats(context, room: Id, page: PageRequest) -> ResultPage[str]:
+    return context.paginate(f"seats/{room}/*", page, lambda key, value: key)
 
 @app.query
 def total(context) -> int:
@@ -95,6 +99,7 @@ db.transaction([{ key: "games/1", value: "a" }, ...[id].map((key) => ({ key, val
 db.call("leave");
 (await db.readCall("seated", { room: id }))[0].length;
 (await db.readCall("total")).toFixed();
+db.watchPages("seats", { room: id }, { size: 5 }, ({ items }) => items[0].length);
 db.watchCall("seated", { room: id }, (users, { fromCache }) => fromCache && users?.[0].length);
 db.update("rooms/1", async (old) => old && { ...old, state: "open", tags: [id] });
 db.update("rooms/1", (old) => ({ name: id, tags: [...(old?.tags ?? []), id] }));
@@ -147,6 +152,8 @@ db.call("seated", { room: id });
 db.call("seated", id);
 db.readCall("sit", { room: id });
 db.readCall("seated");
+db.watchPages("seated", { room: id }, {}, () => {});
+db.watchPages("seats", {}, {}, () => {});
 db.watchCall("leave", {}, () => {});
 db.watchCall("seated", { room: 1 }, () => {});
 db.watchCall("total", {}, (total) => total.toFixed());
@@ -159,7 +166,7 @@ db.call("leave", { room: id });
 
 RIGHT_IN_BINDINGS = """
 import { createCollection } from "@tanstack/db";
-import { useCall, useStatus, useUser, useWatch } from "nuntwist/react";
+import { useCall, usePages, useStatus, useUser, useWatch } from "nuntwist/react";
 import { nuntwistCollectionOptions } from "nuntwist/tanstack";
 import { NuntwistProvider } from "nuntwist/yjs";
 import { Doc } from "yjs";
@@ -169,6 +176,7 @@ useWatch(db, `seats/${id}/*`).data?.size;
 useWatch(db, "rooms/*", { order_by: "at", keepPreviousData: true }).data?.get(id)?.at;
 useWatch(db, "rooms/*", { count: true }).data?.toFixed();
 useCall(db, "seated", id ? { room: id } : null, { keepPreviousData: true }).data?.[0].length;
+usePages(db, "seats", id ? { room: id } : null).items[0].length;
 useCall(db, id ? "total" : null).data?.toFixed();
 const rooms = createCollection(nuntwistCollectionOptions({ db, pattern: "rooms/*" }));
 rooms.insert({ id, name: "a" });
@@ -176,6 +184,7 @@ rooms.insert({ id, name: "a" });
 
 WRONG_IN_BINDINGS = """
 useWatch(db, `room/${id}`);
+usePages(db, "seats", { room: id }).items[0].toFixed();
 useCall(db, "sit", { room: id });
 useCall(db, "seated");
 useCall(db, "seated", { room: 1 });

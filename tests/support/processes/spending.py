@@ -1,4 +1,4 @@
-"""A real node with the query function ``spending`` of docs/guide/query-functions.md."""
+"""A real node with the query functions of docs/guide/query-functions.md and paging.md."""
 
 from __future__ import annotations
 
@@ -11,11 +11,20 @@ from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/query-functions.md"
+PAGING = ROOT / "docs/guide/paging.md"
 RULES = """
 keys."receipts/{id}" = { list = "anyone", write = "anyone", file.max_bytes = 100 }
 keys."members/{group}/{user}".write = "{user}"
 keys."expenses/{group}/{id}".write = "anyone"
 keys."names/{user}".write = "anyone"
+keys."messages/{room}/{id}" = { list = "anyone", write = "anyone", order_by = ["at"] }
+[functions.history]
+call = "anyone"
+[functions.moved_history]
+call = "anyone"
+[functions.limited_history]
+call = "anyone"
+rate = "4/second"
 [functions.limited]
 call = "anyone"
 rate = "4/second"
@@ -30,6 +39,14 @@ def echo(context, value: Any = None, other: int = 0):
 @app.query
 def limited(context, value: int):
     return value
+
+@app.query
+def limited_history(context, room: Id, page: PageRequest):
+    return history(context, room, page)
+
+@app.query
+def moved_history(context, room: Id, page: PageRequest):
+    return history(context, context.get(f"names/{room}", room), page)
 """
 
 
@@ -41,7 +58,8 @@ def spending_node(directory: Path) -> Iterator[Process]:
     auth, function = blocks(GUIDE, "toml")[0].split("\n\n")
     rules = auth + RULES + function
     (folder / "rules.toml").write_text(rules)
-    (folder / "functions.py").write_text(blocks(GUIDE, "python")[0] + ECHO)
+    history = blocks(PAGING, "python")[0].replace("app = App()", "")
+    (folder / "functions.py").write_text(blocks(GUIDE, "python")[0] + history + ECHO)
     with Process(directory / "node", variables={"NUN_APP": str(folder)}) as node:
         create_with_rules(node, "app", rules)
         yield node
