@@ -1,8 +1,9 @@
 """The server functions of the team chat. rules.toml says who may call them."""
 
 from dataclasses import dataclass
+from typing import Any
 
-from nuntwist.app import App, Context, Database, Id, QueryContext
+from nuntwist.app import App, Context, Database, Id, PageRequest, QueryContext, ResultPage
 
 app = App()
 
@@ -19,6 +20,17 @@ class RoomSummary:
     preview: str
     unread: int
     has_more: bool
+
+
+@dataclass
+class Message:
+    """What the chat shows of a message."""
+
+    key: str
+    text: str
+    at: int
+    edited: bool
+    has_image: bool
 
 
 def id_of(key: str) -> str:
@@ -61,6 +73,23 @@ def my_rooms(context: QueryContext) -> list[RoomSummary]:
         )
         summaries.append(summary)
     return summaries
+
+
+def message_of(key: str, value: dict[str, Any]) -> Message:
+    """Turn a stored message into an item of the history."""
+    return Message(
+        key=key,
+        text=value["text"],
+        at=value["at"],
+        edited=value.get("edited", False),
+        has_image=bool(value.get("file")),
+    )
+
+
+@app.query(shared="messages/{room}/*")
+def history(context: QueryContext, room: Id, page: PageRequest) -> ResultPage[Message]:
+    """Return one page of a room's messages, newest first, to those who may list them."""
+    return context.paginate(f"messages/{room}/*", page, message_of, order_by="at", reverse=True)
 
 
 def other_user(context: Context, pattern: str) -> str | None:

@@ -84,5 +84,9 @@ export interface Schema {
       args: { [name: string]: never };
       returns: Array<{ room: string; name: string; preview: string; unread: number; has_more: boolean }>;
     };
+    history: {
+      args: { room: string; page: { size: number; after?: string; until?: string | null } };
+      returns: { items: Array<{ key: string; text: string; at: number; edited: boolean; has_image: boolean }>; ids: Array<string>; end: string };
+    };
   };
 }

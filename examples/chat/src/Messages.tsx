@@ -1,4 +1,4 @@
-import { useWatch } from "nuntwist/react";
+import { usePages, useWatch } from "nuntwist/react";
 import { useState } from "react";
 import { TextBox } from "./Composer";
 import { authorOf, db, idOf, type Message, type MessageKey } from "./db";
@@ -14,37 +14,37 @@ export const useLatest = (room: string) => useWatch(db, `messages/${room}/*`, { 
 
 export const Messages = (props: Props) => (
   <div className="messages" role="log" aria-label="Messages" tabIndex={0}>
-    <div><Page {...props} /></div>
+    <div><History {...props} /></div>
   </div>
 );
 
+const isBefore = (left: Message, right: Message) => left.at < right.at || (left.at === right.at && left.key < right.key);
+
 /**
- * A batch of the last messages up to a time. To load older ones, it fixes its own start and renders
- * another `Page` before it. Each batch is a live query, so it also shows edits and removals.
+ * The pages of `history` hold all loaded messages. The newest ones are taken from a live query
+ * instead, because that also shows pending writes.
  */
-function Page({ to, ...props }: Props & { to?: number }) {
-  const [from, setFrom] = useState<number>();
-  const { data, pending, error } = useWatch(db, `messages/${props.room}/*`, {
-    order_by: "at",
-    ...(to !== undefined && { to }),
-    ...(from === undefined ? { last: PAGE_SIZE } : { from, last: 1000 }),
-    keepPreviousData: true,
-  });
+function History(props: Props) {
+  const { items, status, error, fromCache, loadMore } = usePages(db, "history", { room: props.room }, { size: PAGE_SIZE });
+  const { data, pending } = useLatest(props.room);
   const isOnline = useOnline();
   if (!data) return <p className="hint">{error?.message ?? "Loading…"}</p>;
-  const messages = [...data];
+  const latest = Array.from(data, ([key, { text, at, edited, file }]) => ({ key, text, at, edited: !!edited, has_image: !!file }));
+  // A cached page can be older than the cached live query, which would leave a gap between them.
+  const older = fromCache || !latest.length ? [] : items.filter((item) => !data.has(item.key) && isBefore(item, latest[0]));
+  const messages = [...older.reverse(), ...latest];
   return (
     <>
-      {from !== undefined ? (
-        <Page {...props} to={from - 1} />
-      ) : messages.length >= PAGE_SIZE ? (
-        <button className="hint" disabled={!isOnline} onClick={() => setFrom(messages[0][1].at)}>Load older messages</button>
-      ) : (
+      {error && <p className="hint">{error.message}</p>}
+      {status === "exhausted" ? (
         <p className="hint">This is the beginning of the room.</p>
+      ) : (
+        status !== "loading" && <button className="hint" disabled={!isOnline || status === "loadingMore"} onClick={loadMore}>Load older messages</button>
       )}
-      {messages.map(([key, message], index) => {
+      {messages.map((message, index) => {
+        const { key } = message;
         const before = messages[index - 1];
-        const continues = before && authorOf(before[0]) === authorOf(key) && message.at - before[1].at < GROUP_MS;
+        const continues = before && authorOf(before.key) === authorOf(key) && message.at - before.at < GROUP_MS;
         // The compiler checks writes to a key of this type, but not to a plain string.
         const id: MessageKey = `messages/${props.room}/${authorOf(key)}/${idOf(key)}`;
         return <Row key={key} {...{ id, message, continues }} isPending={pending.has(key)} isModerator={props.isModerator} />;
@@ -79,7 +79,7 @@ function Row({ id, message, continues, isPending, isModerator }: RowProps) {
       {!continues && <div className="byline"><b><Name user={author} /></b> <small>{timeOf(message.at)}</small></div>}
       {draft === undefined ? (
         <div className="body">
-          {message.file && <Picture message={id} />}
+          {message.has_image && <Picture message={id} />}
           <span className="text">{withLinks(message.text)}</span>
           {message.edited && <small> (edited)</small>}
           {isPending && <small> Sending…</small>}

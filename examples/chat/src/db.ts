@@ -1,5 +1,5 @@
 // The connection, and the transactions that write several keys.
-import { connect, type ValueOf } from "nuntwist";
+import { connect } from "nuntwist";
 import { Accounts } from "nuntwist/accounts";
 import type { Schema } from "../schema";
 
@@ -14,7 +14,7 @@ export const { getToken } = accounts ?? window;
 export const db = accounts?.db ?? connect<Schema>({ ...settings, getToken });
 
 export type MessageKey = `messages/${string}/${string}/${string}`;
-export type Message = ValueOf<Schema, MessageKey>;
+export type Message = Schema["queries"]["history"]["returns"]["items"][number];
 
 const WEEK_MS = 7 * 24 * 3600 * 1000;
 

@@ -222,7 +222,10 @@ def load_older_messages(ben: Page, db: Database, room: str) -> None:
     # message when a page ends between the two.
     old = {f"messages/{room}/dara/{n:02}": {"text": f"old {n}", "at": n // 2} for n in range(70)}
     db.set_many(old)
-    for count in (30, 61):
+    # The list is loaded to its end, so it grows by all of them. After a reload, it has one page.
+    expect(ben.get_by_role("article")).to_have_count(75)
+    ben.reload()
+    for count in (30, 60):
         expect(ben.get_by_role("article")).to_have_count(count)
         click(ben, "Load older messages")
     expect(ben.get_by_text("This is the beginning of the room.")).to_be_attached()
