@@ -113,7 +113,8 @@ class TemporaryDatabase(Database):
             see only the claims that are listed under ``[auth] claims`` in the rules.
         :raise Unauthorized: if the database has no rules.
         :raise Invalid: if an anonymous visitor is given roles or claims, or if ``claims`` has one
-            that this method sets, or if ``email`` is combined with another argument.
+            that this method sets, or if ``email`` is combined with anything but the claims ``name``
+            and ``picture``.
         """
         token = self.visitor_token(name, email=email, roles=roles, claims=claims)
         return self._visitors.enter_context(connect(self.url, self.name, token=token))
@@ -133,16 +134,21 @@ class TemporaryDatabase(Database):
         :return: None for an anonymous user, who gets a token only by connecting.
         :raise Invalid: as for :meth:`visitor`.
         """
-        if email is not None and (name is not None or roles or claims):
-            raise Invalid("an account has only its address: give no name, roles or claims")
+        claims = claims or {}
+        if email is not None and (name is not None or roles or set(claims) - {"name", "picture"}):
+            raise Invalid(
+                "an account has only its address: give no name, roles or claims,"
+                ' except the claims "name" and "picture"'
+            )
         if name is None and roles:
             raise Invalid("an anonymous visitor has no roles: give a name")
-        if name is None and claims:
+        if name is None and email is None and claims:
             raise Invalid("an anonymous visitor has no claims: give a name")
         if name is not None:
-            token = self._sign(name, roles, claims or {})
+            token = self._sign(name, roles, claims)
         elif self._has_accounts():
-            token = self._accounts.token(self.name, email, int(time.time()) + VISIT_SECONDS)
+            expires = int(time.time()) + VISIT_SECONDS
+            token = self._accounts.token(self.name, email, expires, claims)
         elif email is not None:
             raise Invalid(
                 "the rules have no [auth.accounts]: for a user of another provider, write"

@@ -63,11 +63,14 @@ class FakeAccounts:
         self._thread.start()
         return key
 
-    def token(self, database: str, email: str | None, expires: int) -> str:
+    def token(
+        self, database: str, email: str | None, expires: int, profile: Mapping[str, object]
+    ) -> str:
         """Return a signed token for the account with the given email address, or for a new guest if
         ``email`` is None.
 
         :param expires: in seconds since 1970.
+        :param profile: the claims ``name`` and ``picture``, if the account has them.
         """
         import jwt
 
@@ -77,7 +80,7 @@ class FakeAccounts:
         else:
             address = email.lower()
             subject = hashlib.sha256(address.encode()).hexdigest()[:_ID_LENGTH]
-            claims = {"sub": subject, "guest": False, "email": address}
+            claims = {"sub": subject, "guest": False, "email": address, **profile}
         common = {"iss": f"{self.url}/accounts", "aud": database, "exp": expires}
         return jwt.encode({**claims, **common}, self._key, "EdDSA")
 
