@@ -213,7 +213,7 @@ def waits_for(service: str, *, only: str | None = None) -> Callable[[View], View
                     return view(request)
             _logger.warning(
                 f"Too many requests wait for {service}. If this repeats, check that it responds"
-                " quickly. The refused client is %s.",
+                " quickly, or block abusive clients in the proxy. The refused client is %s.",
                 _client(request),
             )
             return refusal(request, "The server is busy. Try again in a few seconds.", 503)

@@ -23,6 +23,7 @@ from allauth.core import context as allauth_context
 from django import forms
 from django.conf import settings
 from django.contrib.auth import update_session_auth_hash
+from django.contrib.auth.hashers import PBKDF2PasswordHasher
 from django.contrib.auth.models import User
 from django.contrib.auth.password_validation import validate_password
 from django.core.exceptions import ValidationError
@@ -39,6 +40,13 @@ from nuntwist.accounts.models import Identity
 
 RECENT_SECONDS = 10 * 60
 """How long a session may set a password after it has entered a code."""
+
+
+class PasswordHasher(PBKDF2PasswordHasher):
+    """Django's default hasher, with the work factor that OWASP recommends. With Django's higher
+    one, a class that signs in at once would time out in the queue of a slow machine."""
+
+    iterations = 600_000
 
 
 def routes() -> list[URLPattern]:

@@ -117,8 +117,8 @@ ACCOUNT_AUTHENTICATED_LOGIN_REDIRECTS = False
 ACCOUNT_RATE_LIMITS = False
 ACCOUNT_REAUTHENTICATION_METHODS = {"code"}
 ACCOUNT_SESSION_REMEMBER = True
-# This is Django's default hasher. It needs almost no memory, and other threads run meanwhile.
-PASSWORD_HASHERS = ["django.contrib.auth.hashers.PBKDF2PasswordHasher"]
+# PBKDF2 needs almost no memory, and other threads run meanwhile.
+PASSWORD_HASHERS = ["nuntwist.accounts.passwords.PasswordHasher"]
 AUTH_PASSWORD_VALIDATORS = [
     {"NAME": f"django.contrib.auth.password_validation.{name}Validator"}
     for name in ("UserAttributeSimilarity", "MinimumLength", "CommonPassword", "NumericPassword")

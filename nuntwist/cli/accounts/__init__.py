@@ -4,4 +4,5 @@
 - ``backup``   copies and restores the data of that server
 - ``listing``  lists and finds accounts
 - ``extra``    checks that the optional dependencies ``nuntwist[accounts]`` are installed
+- ``password`` sets the password of an account
 """

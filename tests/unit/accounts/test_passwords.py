@@ -25,7 +25,7 @@ SIGN_IN = "/accounts/login/password/"
 def ann(server: Server, monkeypatch: pytest.MonkeyPatch) -> Browser:
     """Turn passwords on, and return a browser that has just signed up with one."""
     server.configure(passwords=True)
-    monkeypatch.setattr(hashers.PBKDF2PasswordHasher, "iterations", 1)
+    monkeypatch.setattr(hashers.get_hasher(), "iterations", 1)
     browser = Browser("10.0.0.1")
     browser.sign_in(ANN)
     assert choose(browser, RIGHT)["Location"] == "/notes"
