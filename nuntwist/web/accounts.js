@@ -5,7 +5,19 @@
 import { connect, NuntwistError } from "./nuntwist.js";
 
 /** @import { Database, Settings, TypedDatabase } from "./nuntwist.js" */
+/**
+ * Who uses this browser.
+ * @typedef {object} AccountState
+ * @property {"loading" | "guest" | "signed-in"} status It is `loading` until `db.ready` is
+ *   fulfilled. A page that starts offline then has the state of the last visit.
+ * @property {string | null} email The verified email address; null for a guest. While loading, this
+ *   field and the next two are those of the last visit.
+ * @property {string | null} name The user's name at GitHub or Google, if there is one.
+ * @property {string | null} picture The URL of the user's picture there.
+ */
 
+/** @type {AccountState} */
+const LOADING = { status: "loading", email: null, name: null, picture: null };
 /** A token is renewed this long before it expires, so that a new one is ready when the node needs
  * it. */
 const RENEW_MS = 75_000;
@@ -16,9 +28,11 @@ const ACCOUNT_ITEM = "account";
 /** The `localStorage` key that stores the header of that account's last token, which names the
  * signing key. */
 const SIGNER_ITEM = "account signer";
-/** The `localStorage` key that stores the account's email address, so that the page can show it
+/** The `localStorage` keys that store the account's details, so that the page can show them
  * offline. */
 const EMAIL_ITEM = "account email";
+const NAME_ITEM = "account name";
+const PICTURE_ITEM = "account picture";
 /** The `localStorage` key that stores the id of a former guest who has no stored writes left. */
 const FLUSHED_ITEM = "account flushed guest";
 
@@ -48,6 +62,13 @@ const storeItem = (name, text) => {
   else localStorage.setItem(name, text);
 };
 
+/** @param {AccountState} state */
+const storeDetails = ({ email, name, picture }) => {
+  storeItem(EMAIL_ITEM, email);
+  storeItem(NAME_ITEM, name);
+  storeItem(PICTURE_ITEM, picture);
+};
+
 /** Return a closed database for server-side rendering. It has opened no connection and keeps no
  * timer, so a build can exit. @param {Settings} settings @returns {Database} */
 const closedDatabase = (settings) => {
@@ -62,7 +83,7 @@ const closedDatabase = (settings) => {
 };
 
 /** Connects to a database as the guest or the account of this browser. A page needs only one.
- * During server-side rendering, `db` is closed and `email` is null.
+ * During server-side rendering, `db` is closed and `state` is `loading`.
  * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values */
 export class Accounts {
   /** The database, as `connect` returns it. Do not call its `signIn` or `signOut`; link to
@@ -72,13 +93,13 @@ export class Accounts {
 
   /** The same database, without the types of a schema. @type {Database} */
   #db;
-  /** @type {string | null} */
-  #email = null;
-  /** @type {Set<(email: string | null) => void>} */
+  #state = LOADING;
+  /** @type {Set<(email: string | null, state: AccountState) => void>} */
   #listeners = new Set();
   /** The latest response of `/accounts/token`. `previous` is the guest that this browser used
    * before it signed in.
    * @type {{token: string, user: string, guest: boolean, email?: string | null,
+   *   name?: string | null, picture?: string | null,
    *   previous?: {token: string, user: string}} | undefined} */
   #grant;
   #expires = 0;
@@ -104,7 +125,14 @@ export class Accounts {
     this.#settings = settings;
     this.#initialUser = this.#db.user;
     if (isServer) return;
-    this.#email = localStorage.getItem(EMAIL_ITEM);
+    this.#state = {
+      status: "loading",
+      email: localStorage.getItem(EMAIL_ITEM),
+      name: localStorage.getItem(NAME_ITEM),
+      picture: localStorage.getItem(PICTURE_ITEM),
+    };
+    // This is the first callback of `ready`, so code that awaits `ready` finds the state current.
+    this.#announceWhenReady();
     this.#otherTabs = new BroadcastChannel("accounts");
     this.#otherTabs.onmessage = ({ data }) => {
       const grant = this.#grant;
@@ -122,15 +150,21 @@ export class Accounts {
    * sign-in, it is set only when `db.user` is the account.
    * @returns {string | null} */
   get email() {
-    return this.#email;
+    return this.#state.email;
   }
 
-  /** Call a function with `email`, now and after each change. Returns a function that unsubscribes.
-   * In React, write `useSyncExternalStore(accounts.subscribe, () => accounts.email, () => null)`.
-   * @type {(listener: (email: string | null) => void) => () => void} */
+  /** Who uses this browser. It is the same object until one of its fields changes.
+   * @returns {AccountState} */
+  get state() {
+    return this.#state;
+  }
+
+  /** Call a function with `email` and `state`, now and after each change of the state. Returns a
+   * function that unsubscribes. In React, use the hook `useAccount`.
+   * @type {(listener: (email: string | null, state: AccountState) => void) => () => void} */
   subscribe = (listener) => {
     this.#listeners.add(listener);
-    listener(this.#email);
+    listener(this.email, this.#state);
     return () => void this.#listeners.delete(listener);
   };
 
@@ -153,10 +187,7 @@ export class Accounts {
     if (!this.#grant || Date.now() > this.#expires) throw new Error("There is no valid token.");
     // If the token has another user, the database starts a new session, with a new `ready`, and
     // calls this function again.
-    this.#db.ready.then(
-      () => this.#onReady(),
-      () => {},
-    );
+    this.#announceWhenReady();
     return this.#grant.token;
   };
 
@@ -165,7 +196,7 @@ export class Accounts {
    * @type {() => Promise<void>} */
   delete = async () => {
     await post("/accounts/delete", { user: this.#db.user ?? "" });
-    storeItem(EMAIL_ITEM, null);
+    storeDetails(LOADING);
     location.hash = "";
     location.reload();
   };
@@ -188,25 +219,42 @@ export class Accounts {
     storeItem(ACCOUNT_ITEM, grant.guest ? null : grant.user);
     storeItem(SIGNER_ITEM, grant.guest ? null : signer);
     this.#otherTabs?.postMessage({ user: grant.user, guest: grant.guest });
-    if (account !== grant.user) this.#setEmail(null);
+    const isOtherUser = grant.guest ? this.email !== null : account !== grant.user;
+    if (isOtherUser) {
+      storeDetails(LOADING);
+      this.#setState(LOADING);
+    }
+  }
+
+  #announceWhenReady() {
+    this.#db.ready.then(
+      () => this.#onReady(),
+      () => {},
+    );
   }
 
   /** Announce the account, but only when new writes belong to it. */
   #onReady() {
     const grant = this.#grant;
-    if (!grant || grant.user !== this.#db.user) return;
-    this.#setEmail(grant.email ?? null);
+    if (!grant) {
+      // The page is offline, and the database has assumed the user of the last visit.
+      this.#setState({ ...this.#state, status: this.email ? "signed-in" : "guest" });
+      return;
+    }
+    if (grant.user !== this.#db.user) return;
+    const { email = null, name = null, picture = null } = grant;
+    this.#setState({ status: grant.guest ? "guest" : "signed-in", email, name, picture });
+    storeDetails(this.#state);
     if (grant.previous) this.#flushGuest(grant.previous);
   }
 
-  /** @param {string | null} email */
-  #setEmail(email) {
-    storeItem(EMAIL_ITEM, email);
-    if (email === this.#email) return;
-    this.#email = email;
+  /** @param {AccountState} state */
+  #setState(state) {
+    if (JSON.stringify(state) === JSON.stringify(this.#state)) return;
+    this.#state = state;
     // In a microtask, a listener that throws cannot fail the login or stop the other listeners.
     for (const listener of this.#listeners) {
-      queueMicrotask(() => this.#listeners.has(listener) && listener(email));
+      queueMicrotask(() => this.#listeners.has(listener) && listener(state.email, state));
     }
   }
 

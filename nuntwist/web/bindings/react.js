@@ -308,3 +308,15 @@ export function useUser(db) {
   );
   return { user, roles };
 }
+
+/** @type {import("../types/accounts.js").AccountState} */
+const ACCOUNT_ON_SERVER = { status: "loading", email: null, name: null, picture: null };
+
+/** @param {Pick<import("../types/accounts.js").Accounts, "state" | "subscribe">} accounts */
+export function useAccount(accounts) {
+  return useSyncExternalStore(
+    accounts.subscribe,
+    () => accounts.state,
+    () => ACCOUNT_ON_SERVER,
+  );
+}

@@ -1,6 +1,26 @@
 import type { Database, Settings, TypedDatabase } from "./nuntwist.js";
+export type AccountState = {
+    /**
+     * It is `loading` until `db.ready` is
+     * fulfilled. A page that starts offline then has the state of the last visit.
+     */
+    status: "loading" | "guest" | "signed-in";
+    /**
+     * The verified email address; null for a guest. While loading, this
+     * field and the next two are those of the last visit.
+     */
+    email: string | null;
+    /**
+     * The user's name at GitHub or Google, if there is one.
+     */
+    name: string | null;
+    /**
+     * The URL of the user's picture there.
+     */
+    picture: string | null;
+};
 /** Connects to a database as the guest or the account of this browser. A page needs only one.
- * During server-side rendering, `db` is closed and `email` is null.
+ * During server-side rendering, `db` is closed and `state` is `loading`.
  * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values */
 export declare class Accounts<Schema = unknown> {
     #private;
@@ -16,10 +36,13 @@ export declare class Accounts<Schema = unknown> {
      * sign-in, it is set only when `db.user` is the account.
      * @returns {string | null} */
     get email(): string | null;
-    /** Call a function with `email`, now and after each change. Returns a function that unsubscribes.
-     * In React, write `useSyncExternalStore(accounts.subscribe, () => accounts.email, () => null)`.
-     * @type {(listener: (email: string | null) => void) => () => void} */
-    subscribe: (listener: (email: string | null) => void) => () => void;
+    /** Who uses this browser. It is the same object until one of its fields changes.
+     * @returns {AccountState} */
+    get state(): AccountState;
+    /** Call a function with `email` and `state`, now and after each change of the state. Returns a
+     * function that unsubscribes. In React, use the hook `useAccount`.
+     * @type {(listener: (email: string | null, state: AccountState) => void) => () => void} */
+    subscribe: (listener: (email: string | null, state: AccountState) => void) => () => void;
     /** Return a valid token, for example for a REST request. The last token is reused until shortly
      * before it expires, so a reconnect usually does not contact the accounts server. The promise is
      * rejected if no valid token can be obtained.

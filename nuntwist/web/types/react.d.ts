@@ -1,5 +1,6 @@
 // This file is written by hand. `npm run types` does not cover the bindings.
 
+import type { Accounts, AccountState } from "./accounts.js";
 import type { Database, NuntwistError, Query, Status } from "./nuntwist.js";
 import type { PagedList, PagingOptions } from "./nuntwist.js";
 import type { PagedArguments, PagedItem, PagedName } from "./typed.js";
@@ -160,5 +161,10 @@ export function useStatus(db: AnyDatabase | Nothing): Status;
  * Follow the user of a connection. `user` is undefined until the login, also on a server.
  */
 export function useUser(db: AnyDatabase | Nothing): Pick<Database, "user" | "roles">;
+
+/**
+ * Follow who is signed in. `status` is `loading` until that is known, also on a server.
+ */
+export function useAccount(accounts: Pick<Accounts, "state" | "subscribe">): AccountState;
 
 export {};

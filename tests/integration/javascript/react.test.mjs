@@ -213,16 +213,18 @@ test("server-side rendering starts no watch, and its HTML is hydrated without a 
 test("a page with accounts is rendered on a server, whose process then exits", () => {
   const program = `
     import { Accounts } from "nuntwist/accounts";
-    import { useStatus, useWatch } from "nuntwist/react";
+    import { useAccount, useStatus, useWatch } from "nuntwist/react";
     import { createElement } from "react";
     import { renderToString } from "react-dom/server";
-    const { db, email } = new Accounts({ database: "app", persist: true });
-    const Page = () => [String(email), useStatus(db), useWatch(db, "title").loading].join();
+    const accounts = new Accounts({ database: "app", persist: true });
+    const { db, email } = accounts;
+    const Page = () =>
+      [String(email), useAccount(accounts).status, useStatus(db), useWatch(db, "title").loading].join();
     console.log(renderToString(createElement(Page)));`;
   const options = { input: program, encoding: "utf8", timeout: 30_000 };
   const { status, stdout, stderr } = spawnSync(process.execPath, ["--input-type=module"], options);
   assert.equal(status, 0, stderr);
-  assert.equal(stdout, "null,connecting,true\n");
+  assert.equal(stdout, "null,loading,connecting,true\n");
 });
 
 test("a change of user resets the hooks to loading, and restarts a refused watch", async (t) => {

@@ -1,9 +1,9 @@
-import { useStatus, useUser, useWatch } from "nuntwist/react";
-import { useEffect, useState, useSyncExternalStore } from "react";
+import { useAccount, useStatus, useUser, useWatch } from "nuntwist/react";
+import { useEffect, useState } from "react";
 import { accounts, db } from "./db";
 
 export function App() {
-  const email = useSyncExternalStore(accounts.subscribe, () => accounts.email, () => null);
+  const { status: accountStatus, email } = useAccount(accounts);
   const { user } = useUser(db);
   const status = useStatus(db);
   const shared = useWatch(db, user ? `shared/${user}/*` : null);
@@ -24,7 +24,7 @@ export function App() {
     if (confirm("Delete your account and all your notes?")) showFailure(accounts.delete());
   }
 
-  if (!user) return <main>Connecting…</main>;
+  if (!user || accountStatus === "loading") return <main>Connecting…</main>;
   return (
     <main>
       <h1>Notes</h1>
