@@ -84,7 +84,7 @@ def _listen(application: Any, address: str, listener: socket.socket | None) -> A
             # Forwarding headers are trusted from any address, so only the proxy may have access to
             # this port.
             trusted_proxy="*",
-            trusted_proxy_headers={"x-forwarded-for", "x-forwarded-proto"},
+            trusted_proxy_headers={"x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"},
         )
     except OSError as error:
         raise AccountsStartError(f"Cannot listen on {address}: {error.strerror}.") from None

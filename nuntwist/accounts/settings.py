@@ -23,7 +23,10 @@ DATABASES = {
     }
 }
 
-ALLOWED_HOSTS = config.LOOPBACK_NAMES if CONFIG.is_development else (CONFIG.host,)
+# In development, the module ``proxies`` checks the host, because Django has no ranges of addresses.
+ALLOWED_HOSTS = ["*" if CONFIG.is_development else CONFIG.host]
+CSRF_TRUSTED_ORIGINS = [CONFIG.origin]
+CSRF_FAILURE_VIEW = "nuntwist.accounts.proxies.csrf_failure"
 ROOT_URLCONF = "nuntwist.accounts.urls"
 INSTALLED_APPS = [
     "nuntwist.accounts",
@@ -38,6 +41,7 @@ INSTALLED_APPS = [
     "allauth.usersessions",
 ]
 MIDDLEWARE = [
+    "nuntwist.accounts.proxies.proxy_middleware",
     "nuntwist.accounts.guests.cookie_middleware",
     "django.middleware.security.SecurityMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",

@@ -19,11 +19,13 @@ _routes = [
     path("logout/", account.logout, name="account_logout"),
     path("sessions/", include("allauth.usersessions.urls")),
     *(route for provider in settings.CONFIG.clients for route in sign_in.routes_of(provider)),
+    path("", _to_login),
     # django-allauth looks up these route names, so they must exist. All redirect to the login page.
-    path("", _to_login, name="account_request_login_code"),
-    path("", _to_login, name="account_inactive"),
-    path("", _to_login, name="account_signup"),
-    path("", _to_login, name="socialaccount_signup"),
-    path("", _to_login, name="socialaccount_login_cancelled"),
+    # Their path is not empty, because Next.js would shorten that to /accounts, which is not ours.
+    path("start/", _to_login, name="account_request_login_code"),
+    path("start/", _to_login, name="account_inactive"),
+    path("start/", _to_login, name="account_signup"),
+    path("start/", _to_login, name="socialaccount_signup"),
+    path("start/", _to_login, name="socialaccount_login_cancelled"),
 ]
 urlpatterns = [path("accounts/", include(_routes))]

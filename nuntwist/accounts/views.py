@@ -20,6 +20,7 @@ from nuntwist.accounts import guards
 from nuntwist.accounts.guests import View, guest_of, new_id, remember_guest
 from nuntwist.accounts.models import Identity
 from nuntwist.accounts.profiles import profile_of
+from nuntwist.accounts.proxies import PROXY_ADVICE
 
 PROVIDER = "account"
 """The provider name of the accounts server in the rules, which is the prefix of its users' ids."""
@@ -34,7 +35,7 @@ def _is_from_own_page(request: HttpRequest) -> bool:
     if origin == settings.CONFIG.origin:
         return True
     # In development the port is not known in advance, so accept the request's own host. That is
-    # safe because get_host() then allows only loopback names.
+    # safe because ``proxy_middleware`` then allows only loopback names and private addresses.
     is_development: bool = settings.CONFIG.is_development
     return is_development and origin == f"{request.scheme}://{request.get_host()}"
 
@@ -46,7 +47,7 @@ def _for_own_pages(view: View) -> View:
     @wraps(view)
     def checked(request: HttpRequest) -> HttpResponse:
         if not _is_from_own_page(request):
-            reason = f"Only pages of {settings.CONFIG.origin} may send this request."
+            reason = f"Only pages of {settings.CONFIG.origin} may send this request. {PROXY_ADVICE}"
             return guards.refusal(request, reason, 403)
         return view(request)
 

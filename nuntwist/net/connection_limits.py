@@ -205,6 +205,24 @@ class ConnectionPolicy:
             )
         return self.trusted.client_behind(host, forwarded)
 
+    def public_host(self, sender: str | None, host: bytes, forwarded: Sequence[bytes]) -> bytes:
+        """Return the host in the client's URL, which a trusted proxy may report.
+
+        A node without credentials listens only on this machine, so it also believes a development
+        server there, such as that of Next.js. Do not use the result against DNS rebinding, because
+        a web page can send X-Forwarded-Host to its own origin.
+
+        :param sender: the remote address of the connection; None for a unix socket.
+        :param host: the Host header.
+        :param forwarded: each X-Forwarded-Host of the request.
+        """
+        if not forwarded:
+            return host
+        is_development = not self.settings.has_credentials and names_this_machine(host)
+        if not is_development and not self.trusted.includes(sender):
+            return host
+        return forwarded[-1].partition(b",")[0].strip() or host
+
     def admits_admin(
         self,
         transport: Any,

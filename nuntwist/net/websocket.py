@@ -185,7 +185,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if not origins.admit_host(asked, has_tls):
             policy.report("pages_refused", f"{peer}, for the host {asked!s:.100}", FOREIGN_HOST)
             raise ConnectionDeny(400, FOREIGN_HOST)
-        if not admit(self._origin, asked, has_tls):
+        forwarded_hosts = headers_in(self.http_request_data, b"x-forwarded-host")
+        public = policy.public_host(host, (asked or "").encode(), forwarded_hosts).decode("latin-1")
+        if not any(admit(self._origin, name, has_tls) for name in (asked, public)):
             policy.report(
                 "pages_refused", f"{peer}, of the origin {self._origin!s:.100}", FOREIGN_ORIGIN
             )

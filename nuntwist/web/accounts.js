@@ -52,7 +52,8 @@ const post = async (path, fields = {}) => {
   throw new Error(
     `The response to ${path} (status ${status}) is not from the accounts server. ` +
       "In development, add [auth.accounts] to rules.toml and run nun-db dev. " +
-      "In production, the reverse proxy must send /accounts/* to nun-db accounts.",
+      'Whatever "url" says, the server of this page must forward /accounts/* to nun-db dev, serve ' +
+      "or accounts. In Next.js, add a rewrite.",
   );
 };
 
@@ -173,11 +174,14 @@ export class Accounts {
    * rejected if no valid token can be obtained.
    * @type {() => Promise<string>} */
   getToken = async () => {
-    if (!globalThis.isSecureContext) throw new Error("Accounts need HTTPS or localhost.");
+    // A phone reaches `nun-db dev --lan` at an IP address, without HTTPS and so without locks.
+    const isAddress = /^[\d.]+$/.test(globalThis.location?.hostname);
+    if (!globalThis.isSecureContext && !isAddress)
+      throw new Error("Accounts need HTTPS or localhost.");
     if (Date.now() > this.#expires - RENEW_MS) {
       try {
         // Without the lock, two tabs that open at once would each create a guest user.
-        await navigator.locks.request("accounts", () => this.#renew());
+        await (navigator.locks?.request("accounts", () => this.#renew()) ?? this.#renew());
       } catch (error) {
         // Ignore a failed renewal while the old token is valid. Do not log the error here, because
         // the JavaScript client logs the reason of a failed login once.

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -54,7 +56,12 @@ except NuntwistError as error:
     metavar="NAME",
     help="A host name to which routes respond, such as that of a tunnel for webhooks",
 )
-def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...]) -> None:
+@click.option(
+    "--lan",
+    is_flag=True,
+    help="Let other devices of your network connect, and give the admin a random password",
+)
+def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...], lan: bool) -> None:
     """Run the application in DIR on this machine until Ctrl-C, and print each refused request.
 
     Changed rules are applied, a change of Python files or of .env restarts the node, and
@@ -78,7 +85,7 @@ def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...]) -> None:
         yield_on_timeout=True,
         ignore_permission_denied=True,
     )
-    server = _DevServer(folder=folder, database=name, port=port, hosts=hosts)
+    server = _DevServer(folder=folder, database=name, port=port, hosts=hosts, lan=lan)
     with suppress(KeyboardInterrupt), closing(batches), closing(server), client_errors():
         # The file watcher starts only when its first batch is requested. Request it now, so that no
         # edit during startup is missed.
@@ -109,10 +116,21 @@ def source_files(folder: Path, paths: Iterable[str]) -> set[Path]:
     return selected
 
 
+def lan_address() -> str | None:
+    """Return the IPv4 address of this machine on its default route; None without such a route."""
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        # Connecting a UDP socket sends nothing. This address is reserved for documentation.
+        probe.connect(("203.0.113.1", 9))
+        return str(probe.getsockname()[0])
+    return None
+
+
 class _DevServer:
     """Runs a node with the last valid rules and the last valid functions of an application."""
 
-    def __init__(self, folder: Path, database: str, port: int, hosts: tuple[str, ...]) -> None:
+    def __init__(
+        self, folder: Path, database: str, port: int, hosts: tuple[str, ...], lan: bool = False
+    ) -> None:
         self._folder = folder
         self._database = database
         self._node = NodeProcess(folder, database, hidden_lines=ROUTINE_LINE)
@@ -127,16 +145,27 @@ class _DevServer:
             "NUN_TCP_ADDR": "",
             "NUN_ROUTE_HOSTS": ",".join(["localhost", *hosts]),
         }
+        self._password = _DEFAULTS.password
+        lan_url = None
+        if lan:
+            self._password = secrets.token_hex(12)
+            lan_url = f"http://{lan_address() or 'YOUR-IP-ADDRESS'}:{port}"
+            self._node_environment |= {
+                "NUN_HTTP_ADDR": f"0.0.0.0:{port}",
+                "NUN_USER": _DEFAULTS.user,
+                "NUN_PWD": self._password,
+                "NUN_TRUSTED_PROXIES": "127.0.0.1",
+            }
         self._accounts_environment = inherited_environment() | {
             "ACCOUNTS_DATA": str(folder / DATA_DIRECTORY / "accounts"),
             "ACCOUNTS_MAIL": "print",
             "ACCOUNTS_ORIGIN": self.url,
         }
-        self._pages = PageServer(folder, self.url)
+        self._pages = PageServer(folder, self.url, lan_url)
         self._accounts = AccountsProcess(folder=folder, database=database, node_url=self.url)
         self._accounts_url: str | None = None
         self._accounts_were_running = False
-        self._admin = client.Admin(self.url, _DEFAULTS.user, _DEFAULTS.password, timeout=5)
+        self._admin = client.Admin(self.url, _DEFAULTS.user, self._password, timeout=5)
         self._needs_restart = True
         self._was_running = False
         self._printed: list[dict[str, Any]] = []
@@ -149,7 +178,7 @@ class _DevServer:
         # Do not print the requests that were refused during startup: the check whether the database
         # exists is itself recorded as a refused login if it does not exist yet.
         self._printed = self._admin.refusals()
-        say(f"Console: {self.url}/console (user {_DEFAULTS.user}, password {_DEFAULTS.password})")
+        say(f"Console: {self.url}/console (user {_DEFAULTS.user}, password {self._password})")
         self._pages.start()
         self._forward_routes()
 

@@ -29,6 +29,11 @@ const target = process.env.NUN_URL;
 const proxy = { "/v1/": { target, ws: true }, "^/": { target, bypass } };
 const vite = await import(pathToFileURL(createRequire(resolve("package.json")).resolve("vite")));
 const { createServer } = vite.default ?? vite;
-const server = await createServer({ clearScreen: false, server: { proxy } });
+const host = process.argv.includes("--lan") ? "0.0.0.0" : undefined;
+// Vite serves every file of the project, so deny the data and the back end. This list replaces
+// Vite's own, and therefore repeats it.
+const secrets = [".env", ".env.*", "*.{crt,pem,key,p12,pfx,cer,der}", ".npmrc", ".yarnrc.yml"];
+const deny = [...secrets, "**/.git/**", "**/.nuntwist/**", "*.{env,py,pyc}"];
+const server = await createServer({ clearScreen: false, server: { proxy, host, fs: { deny } } });
 await server.listen();
 server.printUrls();

@@ -185,9 +185,11 @@ class PageServer:
     """Vite, if the project uses it. It forwards ``/v1/`` and the routes to the node.
 
     :param node_url: the node's URL, which Vite gets in ``NUN_URL``.
+    :param lan_url: the node's URL for other devices; None if they may not connect.
     """
 
-    def __init__(self, folder: Path, node_url: str) -> None:
+    def __init__(self, folder: Path, node_url: str, lan_url: str | None = None) -> None:
+        self._lan_url = lan_url
         self._folder = folder
         self._node_url = node_url
         self._child: subprocess.Popen[str] | None = None
@@ -199,13 +201,16 @@ class PageServer:
         candidates = (parent / "node_modules/vite" for parent in (folder, *folder.parents))
         if not any(folder.glob("vite.config.*")):
             say(f"Page:    {self._node_url}/")
+            if self._lan_url:
+                say(f"Network: {self._lan_url}/")
         elif not any(map(os.path.exists, candidates)) or not shutil.which("node"):
             say("Page:    Vite is not installed here; run npm install, and start again.")
         else:
             say("Page:    at the address that Vite prints below")
             flush()
+            options = ["--lan"] if self._lan_url else []
             self._child = subprocess.Popen(
-                ["node", _VITE_FILE],
+                ["node", str(_VITE_FILE), *options],
                 cwd=folder,
                 env=os.environ | {"NUN_URL": self._node_url},
                 stdin=subprocess.PIPE,

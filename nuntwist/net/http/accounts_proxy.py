@@ -20,7 +20,7 @@ from twisted.web.server import NOT_DONE_YET
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.config import NodeConfig
-from nuntwist.net.http.app_routes import public_scheme
+from nuntwist.net.http.app_routes import public_host, public_scheme
 from nuntwist.net.http.responses import respond
 from nuntwist.net.http.server import HttpRequest
 
@@ -39,7 +39,6 @@ _REQUEST_HEADERS: Final = (
     b"accept-language",
     b"content-type",
     b"cookie",
-    b"host",
     b"origin",
     b"referer",
     b"user-agent",
@@ -149,6 +148,8 @@ def _encode_request(request: HttpRequest, peer: str) -> bytes:
         b"x-forwarded-for: " + peer.encode(),
         b"x-forwarded-proto: " + public_scheme(request),
     ]
+    if host := public_host(request):
+        lines.append(b"host: " + host)
     for name in _REQUEST_HEADERS:
         if values := request.requestHeaders.getRawHeaders(name):
             separator = b"; " if name == b"cookie" else b", "

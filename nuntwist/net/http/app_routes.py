@@ -192,13 +192,18 @@ def public_scheme(request: HttpRequest) -> bytes:
     return b"https" if request.isSecure() or forwarded.startswith(b"https") else b"http"
 
 
+def public_host(request: HttpRequest) -> bytes:
+    """Return the host and the port of the URL that the client has used; empty if unknown."""
+    policy: ConnectionPolicy = request.channel.site.policy
+    sender = getattr(request.getClientAddress(), "host", None)
+    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-host", [])
+    return policy.public_host(sender, request.getHeader(b"host") or b"", forwarded)
+
+
 def _public_url(request: HttpRequest) -> str:
     """Return the URL as the client has written it, since a signature may cover these bytes."""
     scheme = public_scheme(request)
-    host = request.getHeader(b"host") or b"localhost"
-    sender = getattr(request.getClientAddress(), "host", None)
-    if request.channel.site.policy.trusted.includes(sender):
-        host = (request.getHeader(b"x-forwarded-host") or host).partition(b",")[0]
+    host = public_host(request) or b"localhost"
     url = b"%b://%b%b" % (scheme, host.strip(), request.target)
     return url.decode(errors="replace")
 

@@ -20,7 +20,12 @@ from nuntwist.files.transfers import FileTransfers
 from nuntwist.files.upload_limits import CHUNK_BYTES
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.accounts_proxy import ACCOUNTS_ROOT, MAX_BODY, AccountsProxy
-from nuntwist.net.http.app_routes import find_endpoints, report_misdirected, serve_route
+from nuntwist.net.http.app_routes import (
+    find_endpoints,
+    public_host,
+    report_misdirected,
+    serve_route,
+)
 from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
 from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
@@ -216,7 +221,11 @@ class HttpResource(Resource):
         if is_rest:
             for name, value in (*cors_headers(request, ()), *REST_HEADERS):
                 request.setHeader(name, value)
-        if not admit(origin, asked, request.isSecure()):
+        has_tls = request.isSecure()
+        if not (
+            admit(origin, asked, has_tls)
+            or admit(origin, public_host(request).decode("latin-1"), has_tls)
+        ):
             policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}", FOREIGN_ORIGIN)
             if not is_rest:
                 return _refuse(request, 403, b"pages of this origin may not send commands\n")

@@ -5,15 +5,27 @@ from __future__ import annotations
 import json
 import re
 import tarfile
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+import pytest
+
+from nuntwist.cli.app.dev import lan_address
+from nuntwist.client import Admin, Unauthorized
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.notes import guest_page, leave, printed_codes, share_a_note
+from tests.support.browsers.notes import (
+    guest_page,
+    leave,
+    printed_codes,
+    share_a_note,
+    sign_in,
+    submit,
+)
 from tests.support.documents import ROOT
-from tests.support.npm import WEB, install, link_packages, run
+from tests.support.npm import WEB, add_nuntwist, install, link_packages, run
 from tests.support.processes.command_line import nun_db, url
 from tests.support.processes.dev import Dev
 from tests.support.processes.harness import Process
@@ -85,3 +97,29 @@ def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -
                     expect(offline.get_by_text("Signed in as ann@example.com.")).to_be_visible()
             assert "Refused" not in dev.printed()
             leave(ann, ben)
+
+
+def test_a_phone_signs_in_but_gets_no_secret(browser: Any, tmp_path: Path) -> None:
+    address = lan_address()
+    if address is None or ip_address(address).is_global:
+        pytest.skip("this machine is not in a private network")
+    project = tmp_path / "project"
+    assert nun_db("init", "--template=react", "--accounts", str(project)).returncode == 0
+    link_packages(project)
+    add_nuntwist(project)
+    with Dev(project, options=["--lan"]) as dev:
+        dev.wait_for(rf"Network.*{address}.*\n")
+        uncolored = re.sub(r"\x1b\[\d+m", "", dev.printed())
+        vite = re.findall(rf"http://{address}:\d+", uncolored)[0]
+        with guest_page(browser, vite) as phone:
+            assert not phone.evaluate("isSecureContext")
+            sign_in(phone, "ann@example.com", printed_codes(dev))
+            submit(phone, "A new note", "milk")
+            expect(phone.get_by_role("listitem")).to_have_text(["milk"])
+            for path in ("/.nuntwist/accounts/secret", "/functions.py"):
+                assert phone.evaluate("async (path) => (await fetch(path)).status", path) == 403
+        node = f"http://{address}:{dev.port}"
+        (password,) = re.findall(r"user nun, password (\w+)", uncolored)
+        assert Admin(node, "nun", password).functions("app")
+        with pytest.raises(Unauthorized):
+            Admin(node, "nun", "nun-pwd").functions("app")

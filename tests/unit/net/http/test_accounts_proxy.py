@@ -79,6 +79,18 @@ def test_only_a_trusted_proxy_names_the_client(site: Site, trusted: list[str], c
     assert "10.0.0.1" not in request
 
 
+@pytest.mark.parametrize(("trusted", "host"), [([], "node.test"), ([SENDER], "app.test:8")])
+def test_only_a_trusted_proxy_names_the_host(site: Site, trusted: list[str], host: str) -> None:
+    site.node.policy.trusted = TrustedProxies(trusted)
+    headers = "Host: node.test\r\nX-Forwarded-Host: app.test:8, b.test\r\nOrigin: http://app.test:8"
+    site.post(headers)
+    lines = site.upstream[0].taken().decode().splitlines()
+    assert [line for line in lines if "host" in line] == [f"host: {host}"]
+    page = Connection(site.node, site.http)
+    page.deliver(f"OPTIONS /v1/db/app/call HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+    assert page.taken().split()[1] == (b"204" if trusted else b"403")
+
+
 def test_a_large_body_is_refused(site: Site) -> None:
     assert b" 413 " in site.post(f"Content-Length: {proxy.MAX_BODY + 1}").taken()
 
