@@ -20,8 +20,9 @@ from nuntwist.errors import NuntwistError
 
 WORKING_THREADS = 32
 MAX_QUEUED = 40
-"""How many requests may queue for their turn at an external service. Each occupies a thread."""
-THREADS = WORKING_THREADS + MAX_QUEUED
+"""How many requests may queue for their turn at an external service, and how many for the hashing
+of a password. Each occupies a thread."""
+THREADS = WORKING_THREADS + 2 * MAX_QUEUED
 PENDING = "restored"
 """The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "[::1]")

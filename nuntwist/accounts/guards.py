@@ -108,8 +108,10 @@ WAITING = {
     service: Slots(for_each=WORKING_THREADS // 8, total=WORKING_THREADS // 4, queue=QUEUE)
     for service in ("the mail server", "the provider", "the node")
 }
+# Passwords have their own queue, so that a flood of guesses takes no places from codes.
+PASSWORD_QUEUE = Slots(for_each=MAX_QUEUED * 4 // 5, total=MAX_QUEUED)
 # Passwords are hashed one at a time, so that they never take more than one core.
-WAITING["the hashing of passwords"] = Slots(for_each=1, total=1, queue=QUEUE)
+WAITING["the hashing of passwords"] = Slots(for_each=1, total=1, queue=PASSWORD_QUEUE)
 _sessions_in_use = Slots(for_each=1, total=THREADS)
 
 

@@ -27,7 +27,7 @@ from nuntwist.net.http.server import HttpRequest
 ACCOUNTS_ROOT: Final = b"/accounts/"
 MAX_BODY: Final = 16 << 10
 MAX_RESPONSE: Final = 1 << 20
-MAX_CONNECTIONS: Final = 72
+MAX_CONNECTIONS: Final = 112
 """The connections to the accounts server: one for each thread, but few of the node's files."""
 MAX_PENDING: Final = 1000
 """How many requests may use or wait for those connections."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import ExitStack
 from typing import Any
 from unittest import mock
 
@@ -11,6 +12,7 @@ from django.contrib.auth import hashers
 from django.core.exceptions import ValidationError
 
 from nuntwist.accounts import limits
+from nuntwist.accounts.config import MAX_QUEUED, WORKING_THREADS
 from tests.support.accounts_server import LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 
@@ -132,3 +134,52 @@ def test_an_operator_sets_passwords_and_creates_accounts(server: Server, ann: Br
     server.advance(hours=1)
     server.module("sessions").delete_expired()
     assert attempt(OTHER, "demo@a.test").client.grant()["email"] == "demo@a.test"
+
+
+def test_waiting_passwords_leave_the_queue_of_codes_free(server: Server) -> None:
+    waiting = server.module("guards").WAITING
+    hashing = waiting["the hashing of passwords"]
+    mail = waiting["the mail server"]
+    queued = []
+
+    def wait(_seconds: float) -> None:
+        """Let the next request arrive while this one waits: first passwords, and then a code."""
+        queued.append(len(queued))
+        if len(queued) <= MAX_QUEUED:
+            service = hashing if len(queued) < MAX_QUEUED else mail
+            held.enter_context(service.hold(f"client {len(queued)}"))
+
+    with ExitStack() as held, mock.patch.object(limits, "threading") as threading:
+        threading.Event = lambda: mock.Mock(wait=wait, is_set=lambda: False)
+        for number in range(WORKING_THREADS // 4):
+            assert held.enter_context(mail.hold(f"sender {number}"))
+        assert held.enter_context(hashing.hold("first"))
+        held.enter_context(hashing.hold("second"))
+    assert len(queued) == MAX_QUEUED + 1
+
+
+@pytest.mark.parametrize("target", ["//evil.test", "https://evil.test", "/\\evil.test", "http://["])
+def test_no_form_redirects_to_another_site(ann: Browser, target: str) -> None:
+    fields = {"login": ANN, "next": target}
+    fields |= dict.fromkeys(("password", "password1", "password2"), RIGHT)
+    assert Browser("10.0.0.2").post(SIGN_IN, fields)["Location"] == "/"
+    assert ann.post(CHOOSE, fields)["Location"] == "/"
+    ann.post(f"{CHOOSE}send/", fields)
+    assert ann.post(f"{CHOOSE}code/", fields | {"code": last_code()})["Location"] == "/"
+
+
+def test_a_stolen_password_gives_three_attempts_at_one_code() -> None:
+    thief = attempt(RIGHT).client
+    thief.post(f"{CHOOSE}send/")
+    code = last_code()
+    for fields in ({"action": "resend"}, {"code": ""}, {"code": "-"}, {"code": code}):
+        thief.post(f"{CHOOSE}code/", fields)
+    assert last_code() == code
+    assert "Confirm your address" in choose(thief, OTHER).text
+
+
+@pytest.mark.parametrize("route", [SIGN_IN, CHOOSE, f"{CHOOSE}send/", f"{CHOOSE}code/"])
+def test_every_form_needs_a_csrf_token(ann: Browser, route: str) -> None:
+    assert Browser("10.0.0.2").get(route, follow=True).status_code == 200
+    ann.handler.enforce_csrf_checks = True
+    assert ann.post(route).status_code == 403
