@@ -18,6 +18,5 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``limits``     counts events, running requests and log records; ``guards`` enforces the limits
 - ``appearance`` the application's name and style sheet
 - ``server``     runs the server; ``__main__`` runs it as a child of a node
-
-``proxies`` checks the host and restores the path of a request that has come through a proxy.
+- ``proxies``    checks the host and restores the path of a request that came through a proxy
 """
