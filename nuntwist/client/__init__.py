@@ -8,7 +8,6 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 
 - ``connection`` tries the URLs, logs in, detects dead connections, and dispatches messages.
 - ``requests`` gives writes sequence numbers, keeps them in order, and retries pending requests.
-- ``mistakes`` reports, during development, the calls that probably lose data.
 - ``presence`` restores the ephemeral keys after a reconnect.
 - ``state`` keeps the watches and their resume tokens, and collects the changes for each watch.
 
@@ -18,8 +17,9 @@ or ``twisted``) provides that driver, the WebSocket and the timers. Values are e
 (``values``) in the thread of the caller; the core holds only their JSON text. ``calls`` checks the
 arguments of a call, and turns them into the parameters of a request. ``errors`` has the exceptions,
 ``env_file`` reads the variables of a ``.env`` file, ``proxy`` chooses an HTTP proxy, ``health``
-checks nodes, ``files`` transfers files, and ``testing`` starts a node for the tests of an
-application.
+checks nodes, ``files`` transfers files, ``child_node`` starts a node in a child process, and
+``testing`` uses that for the tests of an application. ``mistakes`` reports, during development, the
+calls that probably lose data.
 """
 
 from nuntwist.client.admin import InvalidValues, Verdict

@@ -2,7 +2,7 @@
 
 For systemd (``Type=notify``), the variable ``NOTIFY_SOCKET`` holds the name of a datagram socket; a
 name that begins with ``@`` is an abstract one, without a file. Without the variable nothing is
-sent. The others pass an inherited socket; see :mod:`nuntwist.client.testing.child_node`.
+sent. The others pass an inherited socket; see :mod:`nuntwist.client.child_node`.
 """
 
 from __future__ import annotations

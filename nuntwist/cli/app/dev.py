@@ -23,8 +23,8 @@ from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.app.processes import AccountsProcess, NodeProcess, PageServer
 from nuntwist.cli.output import CliError, flush, printable, remark, say
 from nuntwist.cli.python_client import client_errors
+from nuntwist.client.child_node import ROUTINE_LINE, inherited_environment
 from nuntwist.client.env_file import ENV_FILE, env_file_variables, ignored_settings
-from nuntwist.client.testing import ROUTINE_LINE, inherited_environment
 from nuntwist.config import NodeConfig
 from nuntwist.server.app_folder import RULES_FILE
 

@@ -19,8 +19,7 @@ from typing import Final
 from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, flush, remark, say
-from nuntwist.client.testing import START_SECONDS
-from nuntwist.client.testing.child_node import END_WITH_PARENT, RUN_COMMAND_LINE, ChildNode
+from nuntwist.client.child_node import END_WITH_PARENT, RUN_COMMAND_LINE, START_SECONDS, ChildNode
 
 STOP_SECONDS: Final = 10.0
 """How long a child process may take to stop before it is killed. A node may never stop by itself if

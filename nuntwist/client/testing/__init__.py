@@ -4,7 +4,6 @@ The node cannot run in the process of the tests: it needs ``autobahn.twisted``, 
 ``autobahn.asyncio`` from a process.
 
 - ``accounts`` signs the tokens of guests and accounts, in place of the accounts server.
-- ``child_node`` starts the node, and waits until it is ready.
 - ``job_waiter`` waits for the jobs of an application.
 """
 
@@ -24,15 +23,20 @@ from typing import Final
 from nuntwist.client import mistakes
 from nuntwist.client.blocking import Admin, Database, connect
 from nuntwist.client.calls.arguments import checked_methods
-from nuntwist.client.env_file import env_file_variables, is_ignored
+from nuntwist.client.child_node import (
+    POLL_SECONDS,
+    ROUTINE_LINE,
+    RUN_COMMAND_LINE,
+    START_SECONDS,
+    ChildNode,
+    inherited_environment,
+)
+from nuntwist.client.env_file import env_file_variables
 from nuntwist.client.errors import Invalid, NotFound, Unavailable
 from nuntwist.client.testing.accounts import FakeAccounts
-from nuntwist.client.testing.child_node import POLL_SECONDS, RUN_COMMAND_LINE, ChildNode
 from nuntwist.client.testing.job_waiter import JobFailed as JobFailed
 from nuntwist.client.testing.job_waiter import JobWaiter
 
-START_SECONDS: Final = 60.0
-"""How long a node may take to start."""
 VISIT_SECONDS: Final = 86_400
 """How long the tokens that ``visitor()`` signs are valid, in seconds."""
 LOG_QUIET_SECONDS: Final = 0.1
@@ -41,22 +45,10 @@ seconds without a new line."""
 LOG_WAITS: Final = 20
 """The maximum number of times to wait ``LOG_QUIET_SECONDS`` for the server log to become quiet, in
 case the node keeps logging."""
-ROUTINE_LINE: Final = re.compile(
-    r"\S+ (info +(nuntwist|twisted|log_legacy)[.:]"
-    r"|(debug|info|warn) +(autobahn|nuntwist\.audit)[.:]"
-    r"|warn +nuntwist\.server\.(app_folder|\w+: No credentials))"
-)
-"""The lines of the server log that are of no use to the developer of an application."""
 _MISTAKE_LINE: Final = re.compile(
     rf"^\S+ warn +{re.escape(mistakes.LOGGER_NAME)}: (.*)", re.MULTILINE
 )
 _USER: Final = "admin"
-
-
-def inherited_environment() -> dict[str, str]:
-    """Return the environment variables for a test or development node: those of this process,
-    without the ``NUN_`` settings other than ``NUN_FUNCTION_TIMEOUT`` and ``NUN_PLUGINS``."""
-    return {name: text for name, text in os.environ.items() if not is_ignored(name)}
 
 
 @checked_methods

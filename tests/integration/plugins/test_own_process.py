@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from nuntwist.client import Database, Internal, connect
-from nuntwist.client.testing import inherited_environment
+from nuntwist.client.child_node import inherited_environment
 from tests.support.processes.command_line import url
 from tests.support.processes.harness import LIMIT, Process, wait_until
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import json
 import math
+import os
+import re
 import socket
 import subprocess
 import sys
@@ -20,8 +22,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final
 
+from nuntwist.client.env_file import is_ignored
 from nuntwist.client.errors import Unavailable
 
+START_SECONDS: Final = 60.0
+"""How long a node may take to start."""
+ROUTINE_LINE: Final = re.compile(
+    r"\S+ (info +(nuntwist|twisted|log_legacy)[.:]"
+    r"|(debug|info|warn) +(autobahn|nuntwist\.audit)[.:]"
+    r"|warn +nuntwist\.server\.(app_folder|\w+: No credentials))"
+)
+"""The lines of the server log that are of no use to the developer of an application."""
 POLL_SECONDS: Final = 0.02
 """How often the parent checks whether a starting node has exited."""
 MAX_MESSAGE: Final = 2_048
@@ -38,6 +49,12 @@ _REPORT_TO_PARENT: Final = """
 from nuntwist.server.notify import set_parent_socket
 set_parent_socket({descriptor})
 """
+
+
+def inherited_environment() -> dict[str, str]:
+    """Return the environment variables for a test or development node: those of this process,
+    without the ``NUN_`` settings other than ``NUN_FUNCTION_TIMEOUT`` and ``NUN_PLUGINS``."""
+    return {name: text for name, text in os.environ.items() if not is_ignored(name)}
 
 
 class ChildNode:
