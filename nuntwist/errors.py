@@ -150,11 +150,15 @@ def shorten(text: bytes, longest: int = SHOWN) -> bytes:
     return text[:longest].decode("utf-8", "ignore").encode() + b"..."
 
 
-class NuntwistError(Exception):
-    """The base class of all exceptions defined here."""
+class NodeError(Exception):
+    """The base class of the exceptions of a node and of its command line."""
 
 
-class CommandError(NuntwistError):
+NuntwistError = NodeError
+"""The name before release 2.1.0, which plugins may still use."""
+
+
+class CommandError(NodeError):
     """A request is refused; nothing has changed.
 
     :param error: the error, or only its message in UTF-8.
@@ -181,11 +185,11 @@ class UsageError(ValueError):
         self.reason = reason
 
 
-class StorageUnavailable(NuntwistError):
+class StorageUnavailable(NodeError):
     """The log accepts no new writes, or a snapshot could not be written. Nothing has changed."""
 
 
-class EngineUnavailable(NuntwistError):
+class EngineUnavailable(NodeError):
     """A call to the external store of the log, such as NATS or PostgreSQL, has failed or timed out.
     It may still have taken effect."""
 
@@ -195,18 +199,18 @@ class EngineRefuses(EngineUnavailable):
     acts: it is full or read-only, or the entry exceeds one of its limits."""
 
 
-class LogFailed(NuntwistError):
+class LogFailed(NodeError):
     """Writes that were already applied in memory could not be written to the log. The process must
     exit, because only recovery can find out what is on the disk.
     """
 
 
-class NeedsFullSync(NuntwistError):
+class NeedsFullSync(NodeError):
     """This node has applied log entries that the rest of its replica set does not have, so it needs
     a full copy of the state. Nothing has changed."""
 
 
-class CorruptData(NuntwistError):
+class CorruptData(NodeError):
     """The content of a file does not match its checksum. Nothing after ``offset`` was used.
 
     :param path: the name of the file.
@@ -221,7 +225,7 @@ class CorruptData(NuntwistError):
         self.reason = reason
 
 
-class StartError(NuntwistError):
+class StartError(NodeError):
     """The node cannot start; the text is one sentence for the operator."""
 
 

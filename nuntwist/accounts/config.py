@@ -16,7 +16,7 @@ from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 from nuntwist.base.service_links import is_service_link
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NodeError
 
 WORKING_THREADS = 32
 MAX_QUEUED = 40
@@ -46,7 +46,7 @@ VARIABLES = (
 )
 
 
-class AccountsStartError(NuntwistError):
+class AccountsStartError(NodeError):
     """The accounts server cannot start; the message is one sentence for the operator."""
 
 

@@ -42,7 +42,7 @@ import click
 from nuntwist import __version__
 from nuntwist.cli import usage
 from nuntwist.cli.output import complain, flush, shown
-from nuntwist.errors import NuntwistError, require_unix
+from nuntwist.errors import NodeError, require_unix
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -288,7 +288,7 @@ def _run(arguments: list[str]) -> int:
             return complain(f"{error.option_name} belongs before the subcommand.")
         path = error.ctx.command_path if error.ctx else "nun-db"
         return complain(output if output.endswith("?") else f"{output}; see {path} --help.")
-    except NuntwistError as error:
+    except NodeError as error:
         return complain(f"{str(error).rstrip('.')}.")
     except UnicodeEncodeError:
         return complain("The command line is not valid UTF-8.")

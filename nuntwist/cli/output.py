@@ -14,10 +14,10 @@ from typing import Any
 
 import click
 
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NodeError
 
 
-class CliError(NuntwistError):
+class CliError(NodeError):
     """A subcommand has failed; the message is one sentence for the user."""
 
 

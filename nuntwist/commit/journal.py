@@ -40,7 +40,7 @@ from nuntwist.database.database import TOMBSTONE_VERSION, StoredDatabase
 from nuntwist.errors import (
     CommandError,
     Error,
-    NuntwistError,
+    NodeError,
     StorageUnavailable,
     storage_unavailable,
 )
@@ -161,11 +161,11 @@ class Journal:
         """End the process, because an exception may have left the databases different from the log.
         The current batch is not written, so the next start recovers only complete transactions.
 
-        :param error: a NuntwistError is ignored, because those are raised only between changes.
+        :param error: a NodeError is ignored, because those are raised only between changes.
         :param since: the value of ``index`` when the interrupted work began. If it is given, and no
             entry has been added since, the process continues.
         """
-        if self._fatal is not None and since != self.index and not isinstance(error, NuntwistError):
+        if self._fatal is not None and since != self.index and not isinstance(error, NodeError):
             self._fatal(error)
 
     @property

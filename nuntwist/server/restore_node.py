@@ -21,7 +21,7 @@ from twisted.internet.task import react
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogBeginner
 
 from nuntwist.config import NodeConfig, make_config
-from nuntwist.errors import NuntwistError, StartError
+from nuntwist.errors import NodeError, StartError
 from nuntwist.server.deployment import forget_lost_rules
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.service import NodeService
@@ -112,7 +112,7 @@ async def _run(reactor: Any) -> None:
             await stop_requested
         finally:
             await node.stopService()
-    except NuntwistError as error:
+    except NodeError as error:
         sys.exit(str(error))
 
 

@@ -26,8 +26,6 @@ SHARED_CLASS_NAMES = {
     "Admin": {"client.admin", "client.asyncio", "client.blocking", "client.twisted"},
     "Database": {"client.database", "client.blocking", "client.twisted", "app.execution.database"},
     "Stream": {"client.watches", "client.blocking", "client.twisted"},
-    # Both are public, and the client imports nothing of the server.
-    "NuntwistError": {"client.errors", "errors"},
     # The first is public, and the name of the second is its tag in messages between nodes.
     "Written": {"client.database", "protocol.calls.results"},
 }

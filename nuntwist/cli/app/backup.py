@@ -136,7 +136,7 @@ def restore_keys(
     allow_missing_files: bool,
     on_commit: Callable[[], None] = lambda: None,
 ) -> None:
-    """Restore the keys and files of a backup, or raise NuntwistError.
+    """Restore the keys and files of a backup, or raise NodeError.
 
     :param node: a running node; None for the stopped one in the data directory.
     :param on_commit: called as soon as the keys are replaced, before the slow final snapshot.

@@ -37,10 +37,10 @@ _DEFAULTS: Final = NodeConfig()
 _CHECK_FUNCTIONS: Final = """
 from pathlib import Path
 from nuntwist.cli.app.functions import load_functions
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NodeError
 try:
     load_functions(Path())
-except NuntwistError as error:
+except NodeError as error:
     raise SystemExit(str(error))
 """
 

@@ -20,7 +20,7 @@ from typing import Final
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intact
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
-from nuntwist.errors import NuntwistError, counted
+from nuntwist.errors import NodeError, counted
 from nuntwist.files.checksum import Checksum
 from nuntwist.storage.backups.references import Reference, References
 
@@ -87,7 +87,7 @@ class FileBackup(ExitStack):
             self.enter_context(folder.locked(self.keep_alive))
             self._is_locked = True
             self._copy_into(folder)
-        except (NuntwistError, OSError) as error:
+        except (NodeError, OSError) as error:
             if self.files:
                 problems.append(f"its files were not all copied, because {error}")
         if self.missing:
@@ -123,7 +123,7 @@ class FileBackup(ExitStack):
         if self._folder is not None and self._is_locked:
             try:
                 self._folder.prune(archive, self.files, self.keep_alive)
-            except (NuntwistError, OSError) as error:
+            except (NodeError, OSError) as error:
                 remark(f"The files that no backup names were not deleted: {error}")
 
 

@@ -23,7 +23,7 @@ from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
 from nuntwist.cli.serve.restore_request import PROGRAM, RestoreRequest
 from nuntwist.config import make_config
-from nuntwist.errors import NuntwistError, StartError
+from nuntwist.errors import NodeError, StartError
 from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.notify import set_parent_socket
 from nuntwist.server.program import NodeProgram
@@ -39,7 +39,7 @@ class ServedNode(NodeProgram):
     :param url: the URL at which the accounts server reaches this node.
     :param is_first: whether this is the first start, which fails if the accounts server does. Later
         the server is only retried, because the rest of the application works without it.
-    :raise NuntwistError: if the rules or a setting are invalid.
+    :raise NodeError: if the rules or a setting are invalid.
     """
 
     _creates_database = True
@@ -138,7 +138,7 @@ def main(url: str, attempt: str) -> None:
     reactor: Any = global_reactor
     try:
         node = ServedNode(reactor, url, is_first=attempt == "first")
-    except NuntwistError as error:
+    except NodeError as error:
         sys.exit(str(error))
     service = TwistdNode(node, node.config, sys.stderr)
     service.setServiceParent(Application("nuntwist"))

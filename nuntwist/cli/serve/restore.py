@@ -26,7 +26,7 @@ from nuntwist.cli.serve.restore_request import (
     SUCCESS,
     RestoreRequest,
 )
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NodeError
 from nuntwist.storage.data_directory import make_directory, sync_directory
 
 
@@ -85,7 +85,7 @@ def _complete(request: RestoreRequest) -> str:
         with redirect_stdout(output), redirect_stderr(output):
             _restore(request.pending)
         outcome = SUCCESS
-    except (NuntwistError, OSError) as error:
+    except (NodeError, OSError) as error:
         outcome = f"The restore has failed: {error}"
     finally:
         # Neither an unexpected error nor a full disk may keep the application from starting again.

@@ -29,7 +29,7 @@ from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.errors import CommandError, Details, Error, ErrorKind, NuntwistError
+from nuntwist.errors import CommandError, Details, Error, ErrorKind, NodeError
 from nuntwist.pipeline.dispatch import Dispatcher, error_of
 from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.saved_responses import SavedResponses, encode_results
@@ -161,7 +161,7 @@ class ForwardedCallExecutor:
         half applied, the dispatcher exits the process."""
         try:
             return self._dispatcher.outcome(session, call)
-        except NuntwistError:
+        except NodeError:
             raise
         except Exception:
             return error_of(Failure())

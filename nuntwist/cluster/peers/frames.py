@@ -25,7 +25,7 @@ from zlib import crc32
 from msgspec import DecodeError, Struct
 from msgspec.msgpack import Decoder, Encoder
 
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NodeError
 
 LARGEST: Final = (1 << 30) + (1 << 16)
 """The maximum size of a message body in bytes. It fits the largest log record, which is never split
@@ -35,7 +35,7 @@ _HEAD = struct.Struct("<II")
 _LENGTH = struct.Struct("<I")
 
 
-class FrameError(NuntwistError):
+class FrameError(NodeError):
     """The data on a connection is invalid, so the connection must be closed."""
 
 

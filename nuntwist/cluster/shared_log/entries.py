@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Position
-from nuntwist.errors import EngineRefuses, EngineUnavailable, NuntwistError
+from nuntwist.errors import EngineRefuses, EngineUnavailable, NodeError
 from nuntwist.interfaces import ISharedLog, LogPage
 
 PIECE: Final = 512 << 10
@@ -31,7 +31,7 @@ CALL_SECONDS: Final = 2.0
 _Kind = TypeVar("_Kind")
 
 
-class Contradiction(NuntwistError):
+class Contradiction(NodeError):
     """The log in NATS or PostgreSQL differs from what this node knows to be committed."""
 
 

@@ -28,7 +28,7 @@ from nuntwist.access.tokens.user_ids import escaped
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.json_values import parsed, to_text, writable_key_of
-from nuntwist.errors import CommandError, NuntwistError
+from nuntwist.errors import CommandError, NodeError
 from nuntwist.storage.backups.validation import WrongEntry, entry, printable
 
 MAX_EXPORT: Final = 4 << 30
@@ -60,7 +60,7 @@ _Walk = Generator[LogEntry, None, Raw | None]
 which becomes part of the value of an ancestor's key."""
 
 
-class WrongExport(NuntwistError):
+class WrongExport(NodeError):
     """A file is not a Firebase export; the text is the reason."""
 
 

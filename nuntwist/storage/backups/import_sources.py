@@ -32,13 +32,13 @@ from nuntwist.base.log_entry import KEY, VALUE, VERSION, LogEntry
 from nuntwist.database.catalogue import ADMIN_NAME, NAMED
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX, is_secret
 from nuntwist.database.json_values import HIDDEN, to_text
-from nuntwist.errors import CommandError, CorruptData, NuntwistError
+from nuntwist.errors import CommandError, CorruptData, NodeError
 from nuntwist.storage.backups.validation import LARGEST, WrongEntry, entry, printable
 
 _HASHED = re.compile(rb"\$scrypt\$ln=\d+,r=\d+,p=\d+\$[A-Za-z0-9+/]+\$[A-Za-z0-9+/]+\Z")
 
 
-class NoToken(NuntwistError):
+class NoToken(NodeError):
     """A database has no token, so that no client could open it."""
 
 
@@ -107,7 +107,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
         return entry(key, text, self.version or 0)
 
 
-class WrongLine(NuntwistError):
+class WrongLine(NodeError):
     """A line is invalid; the text is ``line N: REASON``."""
 
 

@@ -33,7 +33,7 @@ from nuntwist.base.log_entry import (
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.database.database import TOKEN_KEY, StoredDatabase
 from nuntwist.database.link_state import LINK_PREFIX
-from nuntwist.errors import CorruptData, NuntwistError
+from nuntwist.errors import CorruptData, NodeError
 from nuntwist.storage.backups.backup import Archive
 from nuntwist.storage.backups.format import ArchiveHead, BackupOrigin, DatabaseHead, Piece
 from nuntwist.storage.data_directory import Files
@@ -45,7 +45,7 @@ _OTHER_HISTORY = "The backup is of another history than this log"
 _TRUST = "add --trust-backup if it was made from this node or its replica set"
 
 
-class Unreachable(NuntwistError):
+class Unreachable(NodeError):
     """The backup and the log cannot produce the requested state; the text is the reason."""
 
 

@@ -21,7 +21,7 @@ from nuntwist.database.database import (
     USER_PREFIX,
     StoredDatabase,
 )
-from nuntwist.errors import SHOWN, CommandError, NuntwistError, shorten
+from nuntwist.errors import SHOWN, CommandError, NodeError, shorten
 
 LARGEST: Final = 8 << 20
 """The limit for a key and its value together, in bytes."""
@@ -29,7 +29,7 @@ HIGHEST_VERSION: Final = (1 << 53) - 1
 """The highest version that every JSON parser reads exactly."""
 
 
-class WrongEntry(NuntwistError):
+class WrongEntry(NodeError):
     """An entry is invalid; the text is the reason, such as ``the key is empty``."""
 
 

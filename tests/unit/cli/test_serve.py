@@ -16,7 +16,7 @@ from nuntwist.cli.output import CliError
 from nuntwist.cli.serve import accounts, restart_loop
 from nuntwist.cli.serve import command as serve
 from nuntwist.config import NodeConfig
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NodeError
 
 ADDRESS = "0.0.0.0:8080"
 ACCOUNTS = {"ACCOUNTS_ORIGIN": "https://app.test", "ACCOUNTS_MAIL": "smtp://mail.test"}
@@ -38,7 +38,7 @@ SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "NUN_DBS_DIR": "/
 )
 def test_an_unfit_setting_is_named(setting: str) -> None:
     name, value = setting.split("=")
-    with pytest.raises(NuntwistError, match=name):
+    with pytest.raises(NodeError, match=name):
         accounts.accounts_environment(serve.node_environment(SETTINGS | {name: value}, ADDRESS))
 
 
