@@ -370,13 +370,20 @@ class TestCounted:
         with ours, pytest.raises(LoadError):
             lag.Counted(ours, lag.REPLY).read()
 
-    def test_the_lag_of_each_write_is_from_reply_to_event(self) -> None:
+    def test_the_lag_is_from_reply_to_event(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(lag, "moments", lambda *_: [(1.0, 2.0, 2.5), (3.0, 5.0, 4.0)])
+        unused: Any = None
+        assert lag.measure(unused, unused, 1, 1) == [0.5, 0.0]
+
+    def test_each_write_is_paired_with_its_reply_and_its_event(self) -> None:
+        writes = []
         writer, primary = socket.socketpair()
         watcher, secondary = socket.socketpair()
 
         def serve() -> None:
             while data := primary.recv(65536):
                 count = data.count(b"\n")
+                writes.append(count)
                 primary.sendall(b"ok \n" * count)
                 secondary.sendall(b"changed k 1\nchanged-version k 1 1\n" * count)
 
@@ -384,10 +391,10 @@ class TestCounted:
         server.start()
         with primary, watcher, secondary:
             with writer:
-                lags = lag.measure(writer, watcher, 1_000, 0.02)
+                moments = lag.moments(writer, watcher, 1_000, 0.02)
             server.join()
-        assert lags
-        assert min(lags) >= 0.0
+        assert len(moments) == sum(writes) > 0
+        assert all(sent <= min(reply, event) for sent, reply, event in moments)
 
 
 class TestProbe:

@@ -27,6 +27,7 @@ from nuntwist.operations.reads import MAX_LISTED, MAX_RESPONSE
 from nuntwist.protocol.calls.call import Needs
 from nuntwist.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.protocol.classic.commands import BY_WORD, TABLE
+from nuntwist.settings import SETTINGS
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 from nuntwist.watches.index_cache import IDLE_SECONDS, OF_KEY, SMALL_WORK, WORK
 from tests.support.documents import ROOT, blocks
@@ -347,6 +348,13 @@ def test_the_readme_leads_to_every_document() -> None:
     linked = {index} | {(index.parent / name).resolve() for name in LINK.findall(index.read_text())}
     documents = {*(ROOT / "docs").rglob("*.md"), ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"}
     assert documents <= linked
+
+
+def test_the_guide_to_embedding_lists_each_keyword_that_differs_from_its_variable() -> None:
+    text = (ROOT / "docs/guide/embed.md").read_text()
+    for setting in SETTINGS:
+        if setting.field != setting.variable.removeprefix("NUN_").lower():
+            assert f"| `{setting.variable}` | `{setting.field}` |" in text
 
 
 def test_the_changelog_begins_with_this_version() -> None:

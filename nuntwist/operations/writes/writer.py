@@ -1,4 +1,4 @@
-"""The one function that does all writes of keys: :meth:`Writer.write`.
+"""The one function that decides writes of keys: :meth:`Writer.write`.
 
 The writes of both dialects, REST, arbiters, expiry and plugins come here. Each write is first
 turned into a planned change, without touching the database::
@@ -12,8 +12,11 @@ and only then are the changes applied, in one batch with the counts that they af
 fail after the first change, because memory is never rolled back.
 
 In a database that is linked to other sites, each write gets its unique id (replica id and log
-index) here. Only restores, replication and links bypass this module: they apply entries that were
-already decided.
+index) here.
+
+Two kinds of code bypass this module. Restores, replication and links apply entries that were
+already decided. The fast paths (:mod:`nuntwist.pipeline.fast_path`) do plain writes themselves in a
+database without rules, validators or links, so a change here may be needed there too.
 """
 
 from __future__ import annotations

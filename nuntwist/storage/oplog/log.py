@@ -118,30 +118,50 @@ class FileOplog(LogContents):
 
     def _reset(self) -> None:
         super()._reset()
+        # IOplog describes the public attributes.
         self.base = self.committed = 0
-        self._closed = True
-        self._overfull: Segment | None = None
-        self._must_rotate = False
-        # The last log index before the latest call of `rotate`, and the log index that is stored in
-        # the file `oplog.cleaned`.
-        self._rotated_after = 0
-        self._cleaned = 0
-        self._reserve_at = 0
-        self._write_back = WriteBack(self._in_thread)
-        self._flushed = 0
         self.last_stamp = 0
         self.size = 0
         self.appended = 0
         self.written: Callable[[int, int, bytes], None] | None = None
         self.refusal: str | None = None
         self.failed: str | None = None
-        self._is_full = self._warned = False
+        # Nothing can be appended before `open`, after `close`, or after a fatal error.
+        self._closed = True
+        self._reset_space()
+        self._reset_flushing()
+
+    def _reset_space(self) -> None:
+        # The full segment whose successor could not be created, so that this is logged only once.
+        self._overfull: Segment | None = None
+        # Whether `rotate` wants a new segment after the next flush, even if this one is not full.
+        self._must_rotate = False
+        # The last log index before the latest call of `rotate`.
+        self._rotated_after = 0
+        # The log index that is stored in the file `oplog.cleaned`.
+        self._cleaned = 0
+        # The value of `appended` at which more disk space is preallocated.
+        self._reserve_at = 0
+        # Whether the disk was too full for the last preallocation.
+        self._is_full = False
+        # Whether the operator was warned since the log last exceeded its size limit.
+        self._warned = False
+
+    def _reset_flushing(self) -> None:
+        self._write_back = WriteBack(self._in_thread)
+        # The last log index that is flushed; `_flushed <= _written <= _last` always holds.
+        self._flushed = 0
+        # Whether a flush is running, and the last log index that it covers.
+        self._flushing = False
+        self._flushing_up_to = 0
+        # Whether `_flush` is on the stack. A flush that ends there must not call `progressed`.
+        self._in_call = False
         # Records that wait for a flush to end, each with its first and last log index.
         self._waiting: list[tuple[bytes, int, int]] = []
         self._waiting_bytes = 0
-        self._flushing = self._in_call = False
-        self._flushing_up_to = 0
+        # The callers of `sync` that wait for the next flush to begin.
         self._syncs: list[Deferred[None]] = []
+        # The segments that are closed when the running flush has ended.
         self._closing: list[Segment] = []
 
     @property
