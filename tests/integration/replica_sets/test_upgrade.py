@@ -32,8 +32,8 @@ from tests.support.processes.harness import (
 from tests.support.processes.launcher import clean_environment
 from tests.support.processes.replica_set import Nodes
 
-PREVIOUS_RELEASE = "bf52385ad3ff3d369d1060b8c7d6d266e4083ae9"
-"""The commit of release 1.4.0."""
+PREVIOUS_RELEASE = "6fdefded18580bec9e01c6a96be1140a5bfc4bd0"
+"""The commit of release 2.0.0."""
 HERE = Path(__file__).parent
 RULES = """
 [keys."notes/{id}"]
