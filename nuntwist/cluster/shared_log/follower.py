@@ -194,7 +194,8 @@ class Follower:
     def _shortfall(self, last: int) -> EngineUnavailable:
         return EngineUnavailable(
             f"it ends at entry {last}, but this node has seen more. If it was rolled back or"
-            " emptied, see docs/operations/engines.md; this node keeps its data and does not lead"
+            " emptied, see docs/operations/engine-runbooks.md; this node keeps its data and"
+            " does not lead"
         )
 
     async def _look_at_end(self) -> tuple[int, EngineEntry] | None:

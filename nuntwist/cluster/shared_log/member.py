@@ -287,7 +287,8 @@ class SharedLogMember:
             except Contradiction as error:
                 self._leave(
                     f"the log in the engine is not the one of this node ({error}). See"
-                    " docs/operations/engines.md to keep this data; to discard it, stop the node,"
+                    " docs/operations/engine-runbooks.md to keep this data; to discard it,"
+                    " stop the node,"
                     " move its data directory away and start it again"
                 )
             except (StorageUnavailable, OSError) as error:

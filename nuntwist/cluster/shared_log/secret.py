@@ -28,7 +28,7 @@ OTHER_SECRET: Final = (
     "The replica set in the engine has another secret than this node, which therefore stops. If the"
     " node belongs to another installation, give it its own NUN_OPLOG or NUN_SET_NAME. Otherwise"
     " give it the NUN_CLUSTER_SECRET of the replica set, or the same NUN_USER and NUN_PWD where"
-    " that is not set; docs/operations/engines.md says how to change the secret."
+    " that is not set; docs/operations/engine-runbooks.md says how to change the secret."
 )
 
 
