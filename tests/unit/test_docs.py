@@ -27,7 +27,6 @@ from nuntwist.operations.reads import MAX_LISTED, MAX_RESPONSE
 from nuntwist.protocol.calls.call import Needs
 from nuntwist.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.protocol.classic.commands import BY_WORD, TABLE
-from nuntwist.settings import SETTINGS
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 from nuntwist.watches.index_cache import IDLE_SECONDS, OF_KEY, SMALL_WORK, WORK
 from tests.support.documents import ROOT, blocks

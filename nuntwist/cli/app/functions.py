@@ -21,7 +21,7 @@ def load_functions(folder: Path) -> App | None:
     defines its functions.
 
     :return: None if the application has no functions.
-    :raise NuntwistError: if ``.env`` is invalid, or the functions cannot be loaded.
+    :raise NodeError: if ``.env`` is invalid, or the functions cannot be loaded.
     """
     try:
         os.environ.update(env_file_variables(folder))

@@ -42,7 +42,7 @@ def types(folder: Path) -> None:
 def write_types(folder: Path) -> Path:
     """Write ``schema.d.ts`` into the folder of an application, and return its path.
 
-    :raise NuntwistError: if the rules or the functions are invalid, if the file cannot be written,
+    :raise NodeError: if the rules or the functions are invalid, if the file cannot be written,
         or if it exists and was written by something else.
     """
     text = declarations(checked_rules(folder), load_functions(folder))

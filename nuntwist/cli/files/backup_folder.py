@@ -194,7 +194,7 @@ class BackupFolder:
 
         :param archive: the newest backup.
         :param files: the files that it names.
-        :raise NuntwistError: if a backup cannot be read; no object is deleted then.
+        :raise NodeError: if a backup cannot be read; no object is deleted then.
         """
         unused: set[str] = set()
         after = ""

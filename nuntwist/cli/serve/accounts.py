@@ -41,7 +41,7 @@ _logger = Logger("nuntwist.accounts")
 def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
     """Return the part of the node's environment that the accounts server gets.
 
-    :raise NuntwistError: if a setting is missing, invalid or unfit for production.
+    :raise NodeError: if a setting is missing, invalid or unfit for production.
     """
     require_extra()
     environment = {name: text for name, text in of_node.items() if _INHERITED.fullmatch(name)}

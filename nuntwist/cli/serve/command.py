@@ -72,7 +72,7 @@ def addresses(bind: str, port: int) -> tuple[str, str]:
 def node_environment(given: Mapping[str, str], address: str) -> dict[str, str]:
     """Return the environment of a node that listens on an address, and on those of its settings.
 
-    :raise NuntwistError: if a setting is missing, invalid or unfit for production.
+    :raise NodeError: if a setting is missing, invalid or unfit for production.
     """
     if not given.get("NUN_USER") or given.get("NUN_PWD", "") in ("", WELL_KNOWN):
         raise CliError("Set NUN_USER and NUN_PWD to the admin's name and a long random password.")

@@ -9,7 +9,6 @@ The node cannot run in the process of the tests: it needs ``autobahn.twisted``, 
 
 from __future__ import annotations
 
-import os
 import re
 import secrets
 import time

@@ -102,7 +102,7 @@ def test_the_guide_recovers_a_node_with_a_worker_and_an_uncommitted_write(tmp_pa
         assert ended.returncode == 0, ended
         return ended.stdout
 
-    guide = (ROOT / "docs/operations/engines.md").read_text()
+    guide = (ROOT / "docs/operations/engine-runbooks.md").read_text()
     with ExitStack() as stack:
         postgres = stack.enter_context(Postgres())
         old = primary(stack, postgres.url, tmp_path / "old", NUN_WORKERS="2")

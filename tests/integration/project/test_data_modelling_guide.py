@@ -41,7 +41,8 @@ def test_the_browser_logs_what_the_guide_shows(browser: Any, tmp_path: Path) -> 
 
 def test_the_cascading_removal_exceeds_the_limit_of_a_transaction(tmp_path: Path) -> None:
     (tmp_path / "rules.toml").write_text("\n".join(blocks(GUIDE, "toml")))
-    (tmp_path / "functions.py").write_text("\n".join(blocks(GUIDE, "python")))
+    creation, removal = blocks(GUIDE, "python")
+    (tmp_path / "functions.py").write_text(creation + removal.replace("app = App()", ""))
     (tmp_path / "node").mkdir()
     node = TemporaryNode(tmp_path / "node", tmp_path)
     try:
