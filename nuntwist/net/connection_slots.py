@@ -17,6 +17,7 @@ Every operation takes constant time.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -146,6 +147,10 @@ class _Pool:
     @property
     def is_full(self) -> bool:
         return 0 < self._capacity <= self.count
+
+    @property
+    def room(self) -> float:
+        return max(0, self._capacity - self.count) if self._capacity else math.inf
 
     def add(self, slot: Slot) -> None:
         slot.pool = self
@@ -279,6 +284,16 @@ class ConnectionLimit:
         self._regular = _Pool(total)
         self._spare = _Pool(SPARE)
         self.evictions = 0
+
+    @property
+    def count(self) -> int:
+        """The number of connections, without those in spare slots."""
+        return self._regular.count
+
+    @property
+    def room(self) -> float:
+        """How many more connections fit without an eviction; infinite if there is no limit."""
+        return self._regular.room
 
     def add(self, host: str | None, *, may_stay_spare: bool = False) -> Slot | None:
         """Return a slot for a new connection, or None if the connection is refused.

@@ -47,6 +47,8 @@ ITERATIONS = 4
 ACCEPTS = 8
 """The maximum number of connections that a port accepts in one iteration. Each needs a handshake
 and a login; accepting thousands at once after a restart would delay other clients for seconds."""
+YIELD_SECONDS = 0.005
+"""How long a shared port is not polled after it has left a connection to another process."""
 BULK_READS = 8
 """The maximum number of bulk connections (whose last read filled the buffer) that one iteration
 reads, which takes about 3 ms. Reading thousands would delay every client by half a second, so they
@@ -224,6 +226,14 @@ class CountedPort:
     factory: Any
     reactor: Any
     _is_waiting = False
+    _balancing: tuple[Callable[[], int], IClock] | None = None
+
+    def balance(self, allowance: Callable[[], int], clock: IClock) -> None:
+        """Share the new connections with other processes that listen on the same socket.
+
+        :param allowance: returns how many connections this process may accept now.
+        """
+        self._balancing = allowance, clock
 
     def doRead(self) -> None:
         """Accept at most ``ACCEPTS`` connections at a time. By default, Twisted would accept more
@@ -232,6 +242,13 @@ class CountedPort:
             return
         evictions = self.factory.limit.evictions
         self.numberAccepts = ACCEPTS
+        if self._balancing is not None:
+            allowance, clock = self._balancing
+            self.numberAccepts = allowance()
+            if not self.numberAccepts:
+                self.reactor.removeReader(self)
+                clock.callLater(YIELD_SECONDS, self._poll_again)
+                return
         super().doRead()  # type: ignore[misc]  # of Twisted's
         if self.factory.limit.evictions != evictions:
             # Other connections were aborted to make room, but Twisted closes their sockets only
@@ -239,6 +256,10 @@ class CountedPort:
             # run out of file descriptors.
             self._is_waiting = True
             self.reactor.callLater(0.0, self._end_wait)
+
+    def _poll_again(self: Any) -> None:
+        if self.connected and not self.disconnecting:
+            self.reactor.addReader(self)
 
     def _end_wait(self) -> None:
         self._is_waiting = False

@@ -100,6 +100,12 @@ from nuntwist.server.replicas import (
 from nuntwist.server.resolver import resolve_in_own_threads
 from nuntwist.server.slow_steps import SlowSteps
 from nuntwist.server.thread_pools import thread_pool
+from nuntwist.server.workers.balancing import (
+    MAIN_PROCESS,
+    AcceptBalancer,
+    LoadTable,
+    create_load_file,
+)
 from nuntwist.server.workers.cleaning import clean_workers_too
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import run_relayed
@@ -189,7 +195,7 @@ class NodeService(MultiService):
     _replicas: Replicas
     _workers: Workers | None = None
     _inherited: Iterator[int] = iter(())
-    """In a worker process, the descriptors of the listening sockets that it has inherited."""
+    """In a worker, the inherited descriptors: the listening sockets, then the load table."""
 
     def __init__(
         self,
@@ -569,12 +575,18 @@ class NodeService(MultiService):
             theirs = reader_config(config, f"127.0.0.1:{port.getHost().port}")
             theirs = replace(theirs, election_timeout_ms=WORKER_TIMEOUT_MS)
         theirs = replace(theirs, max_memory=node.limits.memory, total_memory=self._budget.total)
+        load_file = create_load_file(config.workers)
+        self._closing.callback(os.close, load_file)
+        loads = LoadTable(load_file)
+        self._balance_ports(loads, MAIN_PROCESS)
+        sockets = [share_port(port) for port in self._shared_ports]
         self._workers = Workers(
             count=config.workers - 1,
             plan=WorkerPlan(
                 theirs, node.info.address, self._replicas.worker_key, self._app.sources
             ),
-            sockets=[share_port(port) for port in self._shared_ports],
+            descriptors=[*sockets, load_file],
+            on_exit=loads.withdraw,
             run_operation=partial(run_relayed, node),
             summarize=partial(summarize, node),
             own_metrics=self._monitoring.families,
@@ -586,6 +598,15 @@ class NodeService(MultiService):
         node.workers = self._workers.views
         clean_workers_too(node, self._workers.clean)
         FreshSessions(node.pipeline, node.info)
+
+    def _balance_ports(self, loads: LoadTable, number: int) -> None:
+        self._closing.callback(loads.close)
+        balancer = AcceptBalancer(loads, number, self._policy.connections, self._clock)
+        self._add(balancer)
+        if self._is_worker:
+            balancer.report_missed_links(self.node.registry)
+        for port in self._shared_ports:
+            port.balance(balancer.allowance, self._clock)
 
     def _add_timers(self) -> None:
         node = self.node

@@ -2,8 +2,8 @@
 
 The main process is the node as it is without workers. A worker is a reader of the same replica set
 in a child process, with a data directory of its own that is emptied at each of its starts. It
-inherits the listening WebSocket and HTTP sockets, so each connection goes to the process that
-accepts it first. A worker accepts none until it has caught up.
+inherits the listening WebSocket and HTTP sockets, and accepts its share of the new
+connections once it has caught up.
 
 ::
 
@@ -17,6 +17,7 @@ worker that receives no checks reports that the node is not healthy.
 
 - ``supervisor`` starts, restarts and stops the workers; ``worker`` is the node in one of them, and
   ``__main__`` its program.
+- ``balancing`` decides which processes accept new connections.
 - ``channel`` carries the calls between the two; ``relay`` runs the commands of operators in the
   main process.
 - ``cleaning`` extends ``oplog-clean`` to the files of the workers.

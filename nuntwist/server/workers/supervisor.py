@@ -49,12 +49,14 @@ class WorkerPlan:
     :ivar key: authenticates the worker to the main process of a standalone node; empty to use the
         cluster secret.
     :ivar sources: the application's files as the node has imported them.
+    :ivar number: the number of the worker, from 1.
     """
 
     config: NodeConfig
     address: str
     key: bytes
     sources: Sources = ()
+    number: int = 1
 
 
 def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
@@ -88,8 +90,8 @@ def remove_worker_data(dbs_dir: str) -> None:
 class WorkerProcess(ChildProcess):
     """The process of one worker, which is started again whenever it exits.
 
-    :param number: the number of the worker, from 1.
-    :param sockets: the descriptors of the listening sockets.
+    :param descriptors: those of the listening sockets, and then that of the load table.
+    :param on_exit: called with the number of a worker whose process has ended.
     :param handlers: the functions that the worker may call, by name.
     :ivar channel: the channel to the most recently started process.
     :ivar restarts: how often the process has exited, or could not be started.
@@ -97,17 +99,18 @@ class WorkerProcess(ChildProcess):
 
     def __init__(
         self,
-        number: int,
         plan: WorkerPlan,
-        sockets: Sequence[int],
+        descriptors: Sequence[int],
+        on_exit: Callable[[int], object],
         handlers: Mapping[str, Callable[..., Any]],
         reactor: Any,
         clock: IClock,
     ) -> None:
         super().__init__(reactor, clock)
-        self.number = number
+        self.number = plan.number
         self._plan = plan
-        self._sockets = sockets
+        self._descriptors = descriptors
+        self._on_exit = on_exit
         self._handlers = {**handlers, "ready": self._ready}
         self.channel = Channel({})
         self._takes_clients = False
@@ -121,7 +124,7 @@ class WorkerProcess(ChildProcess):
         shutil.rmtree(self._plan.config.dbs_dir, ignore_errors=True)
         self.channel = Channel(self._handlers)
         try:
-            self._spawn("nuntwist.server.workers", self._plan, self.channel, self._sockets)
+            self._spawn("nuntwist.server.workers", self._plan, self.channel, self._descriptors)
         except OSError as error:
             self._on_end(f"could not be started ({error.strerror})")
         else:
@@ -181,6 +184,7 @@ class WorkerProcess(ChildProcess):
         self._takes_clients = False
         if self._stopped is not None:
             return
+        self._on_exit(self.number)
         self.restarts += 1
         has_lasted = self._clock.seconds() - self._started_at >= MAX_DELAY
         self._delay = restart_delay(0.0 if has_lasted else self._delay)
@@ -200,7 +204,8 @@ class Workers(Service):
     :param count: the number of workers, not counting the main process.
     :param plan: the start parameters of the workers. Each worker's data directory and address are
         derived from the node's, which are given here.
-    :param sockets: the descriptors of the listening sockets that they share.
+    :param descriptors: those of the listening sockets, and then that of the load table.
+    :param on_exit: called with the number of a worker whose process has ended.
     :param run_operation: runs an admin command that a worker has relayed.
     :param summarize: describes the committed log of the main process, for a worker to compare.
     :param own_metrics: returns the metrics of the main process.
@@ -210,7 +215,8 @@ class Workers(Service):
         self,
         count: int,
         plan: WorkerPlan,
-        sockets: Sequence[int],
+        descriptors: Sequence[int],
+        on_exit: Callable[[int], object],
         run_operation: Callable[..., Deferred[Any]],
         summarize: Callable[[int], object],
         own_metrics: Callable[[], list[Metric]],
@@ -228,13 +234,13 @@ class Workers(Service):
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))
             address = worker_address(plan.address, number)
             own = WorkerPlan(
-                replace(plan.config, dbs_dir=directory), address, plan.key, plan.sources
+                replace(plan.config, dbs_dir=directory), address, plan.key, plan.sources, number
             )
             self._processes.append(
                 WorkerProcess(
-                    number=number,
                     plan=own,
-                    sockets=sockets,
+                    descriptors=descriptors,
+                    on_exit=on_exit,
                     handlers=handlers,
                     reactor=reactor,
                     clock=clock,

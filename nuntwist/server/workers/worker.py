@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import os
 import signal
 import socket
 from collections.abc import Iterable
@@ -26,6 +27,7 @@ from nuntwist.server.process_setup import CHANNEL, exit_without_waiting_for_thre
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.server.replicas import World
 from nuntwist.server.service import NodeService
+from nuntwist.server.workers.balancing import LoadTable
 from nuntwist.server.workers.channel import Channel
 from nuntwist.server.workers.cleaning import clean_worker
 from nuntwist.server.workers.fresh_sessions import FreshSessions
@@ -125,6 +127,9 @@ class WorkerService(NodeService):
     def _accept(self, channel: Channel) -> None:
         if not self.running:
             return
+        load_file = next(self._inherited)
+        self._balance_ports(LoadTable(load_file), self._plan.number)
+        os.close(load_file)
         for port in self._shared_ports:
             port.startReading()
         channel.call("ready").addErrback(lambda _: None)

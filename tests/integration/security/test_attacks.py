@@ -20,7 +20,7 @@ from tests.support.inputs.attacks import HONEST, HOSTILE, Caller, HonestReader
 from tests.support.inputs.board import BOARD_RULES
 from tests.support.processes.harness import PASSWORD, USER, Process, no_trace_of_trouble, wait_until
 from tests.support.processes.replica_set import Nodes
-from tests.support.processes.workers import paused, worker_of
+from tests.support.processes.workers import UNBALANCED, paused, worker_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
 
@@ -68,7 +68,8 @@ def servers(
         return
     has_worker = request.param == "worker"
     options = ("--workers", "2") if has_worker else ()
-    with Process(where, *options, variables=SETTINGS) as node:
+    setup = UNBALANCED if has_worker else ""
+    with Process(where, *options, variables=SETTINGS, setup=setup) as node:
         if has_worker:
             worker_of(node)
         yield Servers([node], has_worker=has_worker)

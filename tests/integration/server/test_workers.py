@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import select
 import signal
 import socket
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -20,6 +21,7 @@ from tests.support.processes.harness import (
     LIMIT,
     PASSWORD,
     USER,
+    Frames,
     close_code,
     no_trace_of_trouble,
     over_tls,
@@ -94,6 +96,22 @@ def test_a_killed_worker_is_restarted_and_no_worker_outlives_a_killed_node(start
         return False
 
     wait_until(is_free, "the port")
+
+
+def test_a_full_worker_leaves_new_clients_to_the_main_process(start: Start) -> None:
+    # The paused main process must not count as hung, however slow the machine is.
+    setup = "import nuntwist.server.workers.balancing as b; b.EXPIRY_SECONDS = 600.0"
+    node = start("--workers", "2", "--max-connections", "4", setup=setup)
+    worker_of(node)
+    with ExitStack() as clients:
+        with paused(node.pid):
+            for _ in range(4):
+                clients.enter_context(node.ws())
+            waiting = socket.create_connection(node.address("WebSocket"), LIMIT)
+            clients.enter_context(waiting)
+            was_refused = select.select([waiting], [], [], 0.3)[0]
+        assert not was_refused
+        Frames(waiting)
 
 
 def test_each_process_notices_that_the_other_is_paused(start: Start) -> None:

@@ -12,6 +12,10 @@ import psutil
 
 from tests.support.processes.harness import Frames, Process, wait_until
 
+UNBALANCED = "import nuntwist.server.workers.balancing as b; b.EXPIRY_SECONDS = 0.0"
+"""A ``setup`` with which workers never wait for the main process, for tests that direct many
+connections to a worker."""
+
 
 def worker_of(node: Process, start: int = 1) -> int:
     """Wait until a worker has become ready for the ``start``-th time, and return its process id."""
@@ -33,7 +37,10 @@ def state_of(pid: int) -> str:
 
 @contextmanager
 def paused(pid: int) -> Iterator[None]:
-    """Pause the main process or the worker, so that the other one accepts all new connections."""
+    """Pause the main process or the worker, so that the other one accepts all new connections.
+
+    If the other one has clearly more connections, it begins to accept only after a second.
+    """
     os.kill(pid, signal.SIGSTOP)
     try:
         wait_until(lambda: state_of(pid) == psutil.STATUS_STOPPED, "the pause")

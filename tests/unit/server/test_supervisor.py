@@ -29,9 +29,18 @@ class Child(StringTransport):
         self.clock, self.signals, self.starts = Clock(), list[str](), 0
         self.is_paused = False
         self.obstacle: str | None = None
+        self.exits: list[int] = []
         plan = WorkerPlan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"")
         self.workers = Workers(
-            1, plan, [], lambda: self.workers.metrics(), str, list, self, self.clock
+            1,
+            plan,
+            [],
+            self.exits.append,
+            lambda: self.workers.metrics(),
+            str,
+            list,
+            self,
+            self.clock,
         )
         self.workers.startService()
 
@@ -104,6 +113,7 @@ def test_a_paused_worker_is_reported_as_down_and_then_replaced(child: Child) -> 
     child.run(SILENT_SECONDS)
     assert child.signals == ["KILL"]
     child.end()
+    assert child.exits == [1]
     assert child.status() == ("this worker has ended, and is started again", None)
     child.is_paused = False
     child.run(FIRST_DELAY)
