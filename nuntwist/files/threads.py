@@ -5,6 +5,7 @@ A call handles one chunk that is in memory, so no thread ever waits for a client
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -31,7 +32,9 @@ class FairThreads:
 
     def __init__(self, in_thread: InThread) -> None:
         self._in_thread = in_thread
-        self._queues: dict[str, dict[Deferred[Any], Callable[[], object]]] = {}
+        self._queues: OrderedDict[str, OrderedDict[Deferred[Any], Callable[[], object]]] = (
+            OrderedDict()
+        )
         self._running: dict[str, int] = {}
         self._is_stopped = False
         self.waiting = 0
@@ -47,7 +50,7 @@ class FairThreads:
         if self._is_stopped:
             return fail(CommandError(NOT_RUNNING))
         result: Deferred[Any] = Deferred(lambda cancelled: self._remove(address, cancelled))
-        self._queues.setdefault(address, {})[result] = function
+        self._queues.setdefault(address, OrderedDict())[result] = function
         self.waiting += 1
         self._start_next()
         return result

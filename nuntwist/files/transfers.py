@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -48,7 +49,7 @@ class FileTransfers(NodePart):
         self._counters = counters
         self._throttle = LogThrottle()
         self._refusal = ""
-        self._checksums: dict[str, Checksum] = {}
+        self._checksums: OrderedDict[str, Checksum] = OrderedDict()
 
     def refuse_uploads(self, reason: str) -> None:
         """Store no more chunks, because this node's store must not be used."""

@@ -24,6 +24,7 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -75,7 +76,8 @@ class ConnectionTimeout:
         self._call_later = clock.callLater
         self._seconds = clock.seconds
         self._expire = expire
-        self._since: dict[Any, float] = {}
+        # Unlike a dict, an OrderedDict finds its first key in constant time after many removals.
+        self._since: OrderedDict[Any, float] = OrderedDict()
         self._call: Any = None
 
     def __contains__(self, connection: object) -> bool:

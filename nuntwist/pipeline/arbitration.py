@@ -10,7 +10,7 @@ not overflow the connection of a new arbiter.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
@@ -66,7 +66,7 @@ class Arbitration:
         self._most = limits.arbiter_conflicts
         self._bytes = limits.output_limit // OUTPUT_DIVISOR
         self._outboxes: dict[Session, _Outbox] = {}
-        self._ready: dict[Session, None] = {}
+        self._ready: OrderedDict[Session, None] = OrderedDict()
         self._is_sending = False
         feed.of_keys.append((CONFLICT_PREFIX, self._conflict_changed))
         connections.left_listeners.append(self.drop)

@@ -23,6 +23,7 @@ later iteration, or before they log in or watch again.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -162,7 +163,7 @@ class Subscriptions:
         self._guards: dict[tuple[Session, bytes], dict[Lookup, bool]] = {}
         self._shared_guards: dict[tuple[StoredDatabase, bytes], Guard] = {}
         self.suspect_guards: dict[Guard | _UnreadableIndex, None] = {}
-        self.suspended: dict[Session, int | None] = {}
+        self.suspended: OrderedDict[Session, int | None] = OrderedDict()
         self._ended_in_turn = 0
         self._partial_lengths: dict[tuple[StoredDatabase, str], dict[int, int]] = {}
         self.total = self.count = self.watchers = 0

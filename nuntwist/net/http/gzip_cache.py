@@ -7,6 +7,7 @@ by requesting many files in turn.
 from __future__ import annotations
 
 import zlib
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
@@ -39,7 +40,7 @@ class GzipCache:
         self._contents: dict[bytes, bytes] = {}
         self._size = 0
         self._changed_at = 0.0
-        self._waiting: dict[Deferred[bytes | None], tuple[bytes, int, Read]] = {}
+        self._waiting: OrderedDict[Deferred[bytes | None], tuple[bytes, int, Read]] = OrderedDict()
         self._is_working = False
         self._has_warned = False
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import re
 import stat
+from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
@@ -302,7 +303,7 @@ class _DownloadQueue:
     """A round-robin queue of the downloads that are ready to send another chunk."""
 
     def __init__(self) -> None:
-        self._waiting: dict[_Download, None] = {}
+        self._waiting: OrderedDict[_Download, None] = OrderedDict()
         self._is_scheduled = False
 
     def add(self, download: _Download) -> None:
