@@ -24,8 +24,11 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
+import struct
+import sys
 from collections import OrderedDict
 from collections.abc import Callable
+from itertools import takewhile
 from typing import Any, Final
 
 from twisted.protocols.tls import TLSMemoryBIOProtocol
@@ -47,6 +50,11 @@ PAUSED_DOWNLOAD_SECONDS: Final = 600.0
 """How long a client may read nothing of a file. A proxy's buffers can hide minutes of reading."""
 LINGER_SECONDS: Final = 1.0
 """How long the node keeps reading from a connection after half-closing it."""
+SETTLED_MS: Final = 200
+"""A stopping node ends the lingering early if a connection has carried no data for this long."""
+_TCP_INFO: Final = struct.Struct("=24xI16xI4xI88xI")
+"""Linux's ``tcpi_unacked``, ``tcpi_last_data_sent``, ``tcpi_last_data_recv`` and
+``tcpi_notsent_bytes``."""
 CLOSING_SECONDS: Final = 15.0
 """How long a closing connection is kept while the client reads none of the remaining output."""
 KEEP_ALIVE: Final = (
@@ -162,6 +170,13 @@ class Closing:
         if self._progress.pop(transport, None) is not None:
             self._timeout.cancel(transport)
 
+    def close_settled(self) -> None:
+        """Stop lingering for silent clients that have received all output. A stopping node calls
+        this repeatedly. It has to wait for every connection, so the search ends at the first one
+        that needs more time."""
+        for transport in list(takewhile(_is_settled, self._progress)):
+            below_tls(transport).loseConnection()
+
     def stop(self) -> None:
         """Stop waiting for connections to close."""
         self._timeout.stop()
@@ -175,10 +190,11 @@ class Closing:
             self._aborted(peer_name(transport))
             transport.abortConnection()
             return
-        # The transport closes when all output has been sent.
-        below_tls(transport).loseConnection()
         self._progress[transport] = left, stalled
         self._timeout.start(transport)
+        # The transport closes when all output has been sent. This call comes last, because a
+        # half-closed transport closes within it, which calls ``gone``.
+        below_tls(transport).loseConnection()
 
 
 def below_tls(transport: Any) -> Any:
@@ -221,6 +237,23 @@ def is_quiet(transport: Any) -> bool:
     poller = select.poll()
     poller.register(below.getHandle(), select.POLLOUT)
     return bool(poller.poll(0))
+
+
+def _is_settled(transport: Any) -> bool:
+    """Whether the client has acknowledged all output, and both sides have been silent for
+    ``SETTLED_MS``. False if the system cannot tell."""
+    below = below_tls(transport)
+    is_linux = sys.platform == "linux"
+    if not (is_linux and hasattr(below, "getHandle") and below.connected):
+        return False
+    try:
+        info = below.getHandle().getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        unacknowledged, sent_ms_ago, received_ms_ago, unsent = _TCP_INFO.unpack(info)
+    except (OSError, struct.error):
+        return False
+    if unacknowledged or unsent or min(sent_ms_ago, received_ms_ago) < SETTLED_MS:
+        return False
+    return is_quiet(transport)
 
 
 def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:

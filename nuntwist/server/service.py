@@ -765,6 +765,7 @@ class NodeService(MultiService):
         # Wait for closing connections too: the end of the process would reset a connection with
         # unread input, and the client would lose its last responses.
         while (counters.connections or self._policy.closing) and self._clock.seconds() < until:
+            self._policy.closing.close_settled()
             await deferLater(self._clock, 0.01)
         if counters.connections:
             self._logger.warn(

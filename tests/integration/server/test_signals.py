@@ -6,6 +6,7 @@ import http.client
 import json
 import signal
 import socket
+import sys
 import threading
 from collections.abc import Callable
 
@@ -64,6 +65,21 @@ def test_a_shutdown_closes_each_kind_of_connection_cleanly(node: Process) -> Non
     assert idle_connection.sock.recv(1) == b""
     assert node.wait() == 0
     no_trace_of_trouble(node.log)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs TCP_INFO")
+def test_a_shutdown_does_not_wait_for_silent_clients(start: Start) -> None:
+    node = start(
+        setup="import nuntwist.net.timeouts as t, nuntwist.server.service as s;"
+        " t.LINGER_SECONDS = s.GRACE_SECONDS = 3600"
+    )
+    line, frames = node.tcp(), node.ws()
+    for client in (line, frames):
+        assert client.ask("ping") == [b"pong\n", OK]
+    assert node.stop() == 0
+    assert line.rest() == b""
+    ((opcode, payload),) = frames.rest()
+    assert (opcode, close_code(payload)) == (CLOSE, GOING_AWAY)
 
 
 def test_a_shutdown_finishes_commands_that_wait_for_a_hash(start: Start) -> None:

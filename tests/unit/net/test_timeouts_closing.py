@@ -101,6 +101,17 @@ def test_a_closing_connection_is_aborted_only_if_its_client_stops_reading() -> N
     assert (other.aborted, clock.getDelayedCalls()) == (False, [])
 
 
+def test_a_connection_that_closes_synchronously_is_forgotten() -> None:
+    clock, transport, aborted = Clock(), MemoryTransport(), list[str]()
+    closing = Closing(clock, aborted.append)
+    transport.lose = lambda: closing.gone(transport)
+    closing.watch(transport)
+    clock.advance(1)
+    assert len(closing) == 0
+    clock.pump([1] * 30)
+    assert aborted == []
+
+
 def test_stopping_the_policy_cancels_all_timeouts() -> None:
     node = MemoryNode(policy=PolicySettings(handshake=10.0, command=10.0, ping=10.0))
     node.tcp().deliver(b"half")
