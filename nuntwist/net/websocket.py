@@ -59,6 +59,8 @@ GOING_AWAY: Final = 1001
 UNSUPPORTED_DATA: Final = 1003
 POLICY_VIOLATION: Final = 1008
 PING: Final = b"\x89\x00"
+PONG_HEAD: Final = b"\x8a\x80"
+"""A client's response to ``PING``, without the four bytes of its mask."""
 MESSAGE_TOO_SLOW: Final = b"a message that has begun must end within %d s"
 JSON_PROTOCOL: Final = "nuntwist.v1"
 """The subprotocol of the JSON dialect."""
@@ -226,7 +228,12 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def dataReceived(self, data: bytes) -> None:
         """Process input now if the scheduler allows it; otherwise buffer it."""
-        self._is_alive = True
+        if not self._is_alive:
+            self._is_alive = True
+            self._policy.pongs.cancel(self)
+            # Only the expected pong bypasses the scheduler, so a flood of pongs is still charged.
+            if data[:-4] == PONG_HEAD and not self._pending and self._between_messages():
+                return
         if self.session is None:
             self._queue_handshake(data)
             return
@@ -395,6 +402,10 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def ping(self) -> None:
         """Send a ping, or close the connection if nothing has arrived since the previous ping."""
+        # The position in a heartbeat must not be ahead of the changes that watchers know about.
+        self.factory.pipeline.batches.commit()
+        if self.state != self.STATE_OPEN:
+            return
         if (
             self.session is None
             or self._is_feeding
@@ -406,8 +417,12 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             self._is_alive = True
         elif self._is_alive:
             self._is_alive = False
-            self.transport.write(PING)
-            if self._json is not None:
+            if self._json is None:
+                self.transport.write(PING)
+            else:
+                # A web page cannot see pings, so a message in the same packet shows it that the
+                # node is alive.
+                self.transport.write(self.factory.pipeline.changes.heartbeat(self.session) + PING)
                 self._policy.pongs.start(self)
         elif not has_unread_input(self.transport):
             self._policy.report("idle_closed", self.session.identity.peer)

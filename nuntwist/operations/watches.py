@@ -253,6 +253,7 @@ class Watches:
             raise CommandError(INTERRUPTED)
         index = self.journal.index
         session.output.depend_on(index)
+        session.watches.note_watched()
         position = position_of(self.journal, session.watches.read_scope, index)
         return Watching(position, is_reset, window, _node_fields(session, patterns))
 

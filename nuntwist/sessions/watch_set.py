@@ -61,6 +61,8 @@ class WatchSet:
         queries.
     :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the
         changes of its watches were sent to it, or queued for it.
+    :ivar has_watched: whether a ``watch`` request, even one without patterns, has succeeded with
+        this read scope.
     """
 
     read_scope: ReadScope = _NO_SCOPE
@@ -71,6 +73,11 @@ class WatchSet:
     count: int = 0
     size: int = 0
     known: int = 0
+    has_watched: bool = False
+
+    def note_watched(self) -> None:
+        """Record that a ``watch`` request has succeeded."""
+        self.has_watched = True
 
     def add(self, database: StoredDatabase, name: bytes, principal: Principal) -> None:
         """Add a subscription that the session does not have yet."""
@@ -105,6 +112,7 @@ class WatchSet:
         """Replace the read scope, which decides which keys the session may be sent. The session
         must have no watches, because watchers are grouped by their scope."""
         self.read_scope = scope
+        self.has_watched = False
 
     def renew_scope(self) -> None:
         """Cancel any sending of missed changes (catch-up) that is in progress. A catch-up stops

@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
-from nuntwist.commit.journal import Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.pauses import CHECK_SECONDS, Pauses
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.json_values import encode_entry
@@ -200,6 +200,44 @@ class ChangeSender:
             return False
         written = _written_keys(arguments)
         return self.catch_up.must_wait(session, written, self._is_own_turn(session))
+
+    def heartbeat(self, session: Session) -> bytes:
+        """Give an idle session the current position, in a ``changes`` message without changes.
+
+        Omitting a heartbeat is safe, because a client that receives nothing asks for the position.
+        That is also how it finds out that its node is stale. The current batch must be empty.
+
+        :return: the message, if the caller must write it now. Empty if there is none, or if it was
+            queued behind a commit or other output.
+        """
+        journal = self._journal
+        # Before its first watch, a reconnecting client still needs its old position to resume from.
+        if not session.watches.has_watched or session.identity.database is None:
+            return b""
+        if journal.staleness is not Staleness.CURRENT or journal.is_stalled:
+            return b""
+        self.notifications.review()
+        if session.status.ending or not self._has_all_changes(session):
+            return b""
+        text = self.notifications.changes(session.watches.read_scope, (), ())
+        if journal.visible == journal.index and session.output.direct and not session.output.items:
+            return text
+        self.notifications.write((session,), text)
+        return b""
+
+    def _has_all_changes(self, session: Session) -> bool:
+        """Whether a session is missing no change; False also if that is costly to find out."""
+        watches = session.watches
+        if session in self.catch_up.sessions or session in self._subscriptions.suspended:
+            return False
+        if watches.known == self._tracker.sequence:
+            return True
+        if watches.count > FEW_TOPICS or len(watches.windows) > FEW_WINDOWS:
+            return False
+        for window in watches.windows.values():
+            if window.match() or window.last > watches.known:
+                return False
+        return not self._subscriptions.changed_for(session)
 
     def _is_own_turn(self, session: Session) -> bool:
         return (

@@ -32,7 +32,8 @@ import { decode, encode, publicName, random } from "./values.js";
 const OPEN_MS = 5_000;
 /** When a WebSocket has not opened after this time, an HTTP probe asks whether the node is alive. */
 const SLOW_OPEN_MS = 3_000;
-/** After this time without a message from the node, the client sends a liveness probe. */
+/** After this time without a message from the node, the client sends a liveness probe. Since
+ * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
 const SILENCE_MS = 35_000;
 /** The timeout of a liveness probe. */
 const PROBE_MS = 10_000;
