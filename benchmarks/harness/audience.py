@@ -40,6 +40,7 @@ RENEW = 1.0
 
 _HANDSHAKE = UPGRADE % (b"/v1/ws?database=" + DATABASE)
 _MASK = b"\x5a\xa5\x0f\xf0"
+_HEARTBEAT_END = b'"changes":[]}}'
 _CHANGES = b'{"jsonrpc":"2.0","method":"changes"'
 _POSITION = re.compile(rb'"position":"([^"]*)"')
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -257,7 +258,7 @@ class Page:
             if payload.startswith(_CHANGES):
                 if b'"position"' in payload:
                     self._last_changes = payload
-                if self.on_changes is not None:
+                if self.on_changes is not None and not payload.endswith(_HEARTBEAT_END):
                     self.on_changes(payload)
             else:
                 self._read_message(json.loads(payload))

@@ -223,7 +223,8 @@ export class Session {
     if (message.method === "message") return this.#watches.hear(message.params);
     if (message.method === "changes") {
       state.change(message.params);
-      this.#events.onChanges(message.params.changes);
+      // A heartbeat has only a position.
+      if (message.params.changes.length) this.#events.onChanges(message.params.changes);
       return this.#watches.notifySoon();
     }
     const request = requests.receive(message);
