@@ -166,9 +166,7 @@ def _classic_watchers(node: Node) -> tuple[list[socket.socket], Ring]:
 
 
 def _json_watchers(node: Node) -> tuple[list[socket.socket], Ring]:
-    return [json_dialect.connect(node, "fan/*") for _ in range(WATCHERS)], Ring(
-        [], 0, 3, 0, json_dialect.HYPHEN
-    )
+    return [json_dialect.connect(node, "fan/*") for _ in range(WATCHERS)], json_dialect.CHANGE
 
 
 def _streams(node: Node) -> tuple[list[socket.socket], Ring]:

@@ -1,7 +1,7 @@
 """Benchmarks of the JSON-RPC protocol: watchers of patterns, and bursts of work.
 
 JSON frames have no newlines, so the load generator detects complete responses by counting hyphens:
-a key's version contains one, a resume token (``position``) two, and an error none.
+a key's version contains one, and an error none.
 """
 
 from __future__ import annotations
@@ -46,6 +46,9 @@ from benchmarks.web_pages import reconnect
 
 WATCHERS = 1_000
 HYPHEN = b"-"
+CHANGE = Ring([], 0, 1, 0, b"k")
+"""Counts changes by the letter k of ``"key"``, which a heartbeat lacks. The watched key and its
+value must not contain that letter."""
 _SENT = re.compile(rb'"value":"at([0-9.]+)')
 
 
@@ -137,9 +140,8 @@ def _fan_out(bench: Bench, node: Node) -> Iterator[Row]:
     ):
         write = once(node.dialect.set(b"fan/1", value_of(1)))
         publish = once(Request(resp(b"PUBLISH", b"fan", value_of(1)), 1, 0))
-        change = Ring([], 0, 3, 0, HYPHEN)
         published = Ring([], 0, fanout.MESSAGE_LINES, 0)
-        ours = [Channel(page, change if at else write) for at, page in enumerate(pages)]
+        ours = [Channel(page, CHANGE if at else write) for at, page in enumerate(pages)]
         theirs = [
             Channel(connection, published if at else publish) for at, connection in enumerate(rest)
         ]

@@ -24,7 +24,7 @@ from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ask, closing_all
-from benchmarks.harness.wire import Request, Ring, once, ring
+from benchmarks.harness.wire import Request, once, ring
 from benchmarks.single_node.fanout import PONG
 from benchmarks.single_node.processor import Turn, cost, take_turns, until_idle
 from benchmarks.web_pages import json_dialect, reconnect
@@ -175,7 +175,7 @@ def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
             for number in range(json_dialect.WATCHERS):
                 page = opened.enter_context(connect(node, number))
                 json_dialect.call(page, json_dialect.framed("watch", patterns=["questions/*"]))
-                channels.append(Channel(page, Ring([], 0, 3, 0, json_dialect.HYPHEN)))
+                channels.append(Channel(page, json_dialect.CHANGE))
                 pages.append(page)
                 if number % 100 == 99:
                     # The node would disconnect these clients, which do not respond to pings.
