@@ -9,7 +9,9 @@ turn, each queue gets its own slice of time, so none of them can starve another:
    (:mod:`nuntwist.commit.fair_queue`).
 3. TLS and WebSocket handshakes: also by least time used. While the other queues are long, only one
    handshake runs per turn, so that thousands of clients that reconnect after a restart are
-   admitted no faster than they can be served.
+   admitted no faster than they can be served. On a slow machine even that is too fast. So while
+   visitors at ``MANY_ADDRESSES`` wait, ``TASKS_PER_HANDSHAKE`` of their tasks run before each
+   handshake, and handshakes never have priority.
 
 CPU time is charged to *accounts*, one for each visitor at each IP address. An account that has
 recently used much time is *heavy*. While others are active, all heavy accounts together get
@@ -32,8 +34,9 @@ task, waiting handshakes have priority for a time that is proportional to the le
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -60,6 +63,13 @@ T = TypeVar("T")
 NO_TURN: Final = math.inf
 SHORT_QUEUE: Final = 32
 """The number of requests that may wait before the node counts as busy."""
+MANY_ADDRESSES: Final = 64
+"""If visitors at more IP addresses than this wait, the node serves them before it admits others.
+Addresses are counted instead of requests, so that one attacker cannot slow down the admission."""
+TASKS_PER_HANDSHAKE: Final = 8
+"""This is more tasks than a new client needs to log in and watch, so their queue shrinks."""
+BACK_END_ADDRESSES: Final = 1_000
+"""How many IP addresses of back ends are remembered, so that their handshakes skip a crowd."""
 SLOW_STEP_SECONDS: Final = 0.25
 """A turn that exceeds its deadline by this many seconds contains a slow step."""
 PEER_SECONDS: Final = 0.05
@@ -97,6 +107,21 @@ CALM_SECONDS: Final = 30.0
 LASTING_SECONDS: Final = 60.0
 """An overload is logged as a warning after this time. A crowd's arrival causes a shorter one."""
 _logger = Logger()
+
+
+@dataclass(frozen=True, slots=True)
+class _QueuedUpgrade:
+    """The task of a WebSocket handshake, which is skipped if its client no longer waits."""
+
+    run: Task
+    is_waiting: Callable[[], bool]
+
+    def __call__(self) -> None:
+        self.run()
+
+
+def _is_abandoned(task: Task) -> bool:
+    return isinstance(task, _QueuedUpgrade) and not task.is_waiting()
 
 
 class Scheduler:
@@ -138,6 +163,8 @@ class Scheduler:
         self._trusted: deque[tuple[Task, float]] = deque()
         self._visitors = FairQueue()
         self._handshakes = FairQueue()
+        self._tasks_since_handshake = 0
+        self._back_end_addresses: OrderedDict[str, None] = OrderedDict()
         self._slices = Cooperator(
             terminationPredicateFactory=lambda: lambda: True,
             scheduler=lambda call: clock.callLater(0.0, call),
@@ -192,6 +219,10 @@ class Scheduler:
         return self._handshakes.size > SHORT_QUEUE
 
     @property
+    def _keeps_visitors_waiting(self) -> bool:
+        return len(self._visitors.addresses) > MANY_ADDRESSES
+
+    @property
     def is_overloaded(self) -> bool:
         """Whether ordinary requests have recently waited for over ``OVERLOAD_SECONDS``."""
         return self.seconds() < self._overloaded_at + CALM_SECONDS
@@ -214,6 +245,7 @@ class Scheduler:
             return
         if principal.admin or (database is not None and not principal.is_visitor):
             session.identity.charge_to(None)
+            self._remember_back_end(session.identity.address)
         elif database is None:
             session.identity.charge_to(self.accounts.of(session.identity.address))
         else:
@@ -228,6 +260,12 @@ class Scheduler:
             and database is not None
         ):
             self._charged_account = session.identity.account
+
+    def _remember_back_end(self, address: str) -> None:
+        self._back_end_addresses[address] = None
+        self._back_end_addresses.move_to_end(address)
+        if len(self._back_end_addresses) > BACK_END_ADDRESSES:
+            self._back_end_addresses.popitem(last=False)
 
     def is_heavy(self, account: CpuAccount | None) -> bool:
         """Whether an account has recently used so much CPU time that it must yield to others."""
@@ -321,13 +359,35 @@ class Scheduler:
         task(*arguments)
         return True
 
-    def admit(self, peer: str, handshake: Task) -> None:
-        """Run the handshake of a WebSocket at once, or queue it if the node is busy."""
+    def admit(
+        self, peer: str, handshake: Task, is_waiting: Callable[[], bool] = lambda: True
+    ) -> None:
+        """Run the handshake of a WebSocket at once, or queue it if the node is busy.
+
+        :param is_waiting: returns False once the client has left.
+        """
+        if self.is_overloaded and not is_waiting():
+            return
         account = self.accounts.of(address_of(peer), HANDSHAKES)
-        if self.is_busy and account is not self.running:
-            self.submit(account, handshake)
+        task = _QueuedUpgrade(handshake, is_waiting)
+        if self._may_skip_crowd(account):
+            self.open_turn()
+            self._run_charged(account, self.seconds(), task)
+        elif self.is_busy and account is not self.running:
+            self.submit(account, task)
         else:
-            self.run_soon(account, handshake)
+            self.run_soon(account, task)
+
+    def _may_skip_crowd(self, account: CpuAccount) -> bool:
+        """Whether a handshake probably comes from a back end, and would wait behind a crowd.
+        Visitors may share the back end's address, so it gets only a little CPU time this way."""
+        return (
+            self.keeps_clients_waiting
+            and self.running is None
+            and not account.tasks
+            and account.name in self._back_end_addresses
+            and account.level < self.seconds() + NEVER_HEAVY
+        )
 
     def run_soon(self, account: CpuAccount | None, task: Task) -> None:
         """Run a task at once if no other work has priority; otherwise queue it."""
@@ -407,7 +467,8 @@ class Scheduler:
         handshakes = self._handshakes
         if self._end_turn():
             self.open_turn()
-        if handshakes.size and self.seconds() < self._handshakes_first_until:
+        are_handshakes_first = handshakes.size and self.seconds() < self._handshakes_first_until
+        if are_handshakes_first and not self._keeps_visitors_waiting:
             self._run_handshakes_first()
         elif may_run_tasks and (self._trusted or visitors.addresses or handshakes.addresses):
             self.open_turn()
@@ -417,10 +478,16 @@ class Scheduler:
                 self._note_long_task()
             self._were_visitors_skipped = bool(visitors.addresses) and not self._may_run_tasks()
             if visitors.addresses and not self._were_visitors_skipped:
-                self._run_fairly(visitors, visitors.size)
+                self._tasks_since_handshake += self._run_fairly(visitors, visitors.size)
                 self._note_long_task()
             if handshakes.addresses and self._may_run_tasks():
-                self._run_fairly(handshakes, 1 if self.is_busy else handshakes.size)
+                self._run_handshakes()
+
+    def _run_handshakes(self) -> None:
+        if self._keeps_visitors_waiting and self._tasks_since_handshake < TASKS_PER_HANDSHAKE:
+            return
+        if self._run_fairly(self._handshakes, 1 if self.is_busy else self._handshakes.size):
+            self._tasks_since_handshake = 0
 
     def _note_long_task(self) -> None:
         """Give the handshakes priority if the slice that has just ended contained a long task."""
@@ -441,8 +508,9 @@ class Scheduler:
             taken = self._handshakes.take(lambda _: False)
             assert taken is not None
             account, task, _since = taken
-            with _logger.failuresHandled("unexpected error in a task"):
-                self._run_charged(account, self.seconds(), task)
+            if not _is_abandoned(task):
+                with _logger.failuresHandled("unexpected error in a task"):
+                    self._run_charged(account, self.seconds(), task)
             if self.seconds() > slice_end:
                 break
 
@@ -475,13 +543,21 @@ class Scheduler:
             if self.turn_is_over():
                 break
 
-    def _run_fairly(self, queue: FairQueue, most: int) -> None:
+    def _run_fairly(self, queue: FairQueue, most: int) -> int:
+        """Run up to ``most`` tasks in one slice, and return how many have run."""
         self._commit()
         self.deadline = self.seconds() + self.turn_seconds
-        for _ in range(most):
+        count = 0
+        while count < most:
             if (taken := queue.take(self._must_pause)) is None:
                 break
             account, task, since = taken
+            if _is_abandoned(task):
+                # Charge nothing, or the client's next attempt would wait behind all new addresses.
+                if self.turn_is_over():
+                    break
+                continue
+            count += 1
             if self.is_heavy(account):
                 # Send the pending responses of other sessions first, because this task may be long.
                 self._commit()
@@ -493,6 +569,7 @@ class Scheduler:
                 break
         if queue.paused and not self._is_unpausing:
             self._begin_pause(queue.paused[-1])
+        return count
 
     def _begin_pause(self, account: CpuAccount) -> None:
         self._is_unpausing = True

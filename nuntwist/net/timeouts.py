@@ -224,6 +224,24 @@ def has_unread_input(transport: Any) -> bool:
         return False
 
 
+def abort_if_abandoned(transport: Any) -> bool:
+    """Abort a connection that its client has closed, and return whether it did.
+
+    A client may give up while it waits in the listen backlog. The reactor then reads its request
+    first, and would see the end of the stream only after the request has been served.
+    """
+    below = below_tls(transport)
+    if not hasattr(below, "getHandle") or not below.connected:
+        return False
+    try:
+        is_abandoned = not below.getHandle().recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        is_abandoned = isinstance(error, ConnectionError)
+    if is_abandoned:
+        transport.abortConnection()
+    return is_abandoned
+
+
 def is_quiet(transport: Any) -> bool:
     """Whether a transport can close at once, without losing input, output or a TLS handshake."""
     if getattr(transport, "is_handshaking", False):

@@ -33,7 +33,7 @@ from nuntwist.net.http.heads import HEAD_TOO_LARGE, MAX_HEAD, has_too_many_parts
 from nuntwist.net.http.responses import plain_response
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
-from nuntwist.net.timeouts import has_unread_input, set_socket_options
+from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.websocket_frames import (
     INVALID_PAYLOAD,
@@ -114,8 +114,13 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             self.transport.pauseProducing()
         else:
             self.factory.pipeline.scheduler.admit(
-                self._policy.peer_in(self.transport, data), self._shake_hands
+                self._policy.peer_in(self.transport, data),
+                self._shake_hands,
+                self._awaits_handshake,
             )
+
+    def _awaits_handshake(self) -> bool:
+        return bool(self._pending) and not abort_if_abandoned(self.transport)
 
     def _shake_hands(self) -> None:
         data, self._pending = self._pending, b""

@@ -39,7 +39,7 @@ from nuntwist.net.http import heads
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
 from nuntwist.net.http.responses import SERVER, cors_headers, plain_response
 from nuntwist.net.large_requests import LARGE_BYTES, NO_ROOM
-from nuntwist.net.timeouts import unsent_bytes
+from nuntwist.net.timeouts import abort_if_abandoned, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.sessions.cpu_usage import CpuAccount
@@ -315,7 +315,9 @@ class HttpConnection(HTTPChannel):
             self._is_queued = True
             self.count_input()
             self.site.pipeline.scheduler.admit(
-                self._policy.peer_in(self.transport, data), self._hand_over
+                self._policy.peer_in(self.transport, data),
+                self._hand_over,
+                self._awaits_handshake,
             )
             return
         if not self._has_begun and data.startswith(TLS_RECORD):
@@ -374,6 +376,9 @@ class HttpConnection(HTTPChannel):
         counts twice, because handlers copy tokens and keys out of it."""
         size: int = 2 * self._receivedHeaderSize + HEADER_BYTES * self._receivedHeaderCount
         return size
+
+    def _awaits_handshake(self) -> bool:
+        return not self.is_closing and not abort_if_abandoned(self.transport)
 
     def _hand_over(self) -> None:
         """Hand the connection over to a WebSocket protocol, together with the buffered upgrade

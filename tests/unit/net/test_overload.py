@@ -1,0 +1,129 @@
+"""How a node admits WebSocket clients that arrive faster than it can serve them."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet.address import IPv4Address
+from twisted.internet.protocol import connectionDone
+
+from nuntwist.commit.scheduler import MANY_ADDRESSES
+from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport
+from tests.support.memory_nodes.busy_node import MS, BusyClock, call, page_at, run
+from tests.support.memory_nodes.rules import Site
+
+REQUEST = UPGRADE % b"/v1/ws"
+ACCEPTED = b"HTTP/1.1 101"
+PORTS = pytest.mark.parametrize("port", ["http", "websocket"])
+
+
+def address(number: int) -> str:
+    return f"10.1.{number // 250}.{number % 250}"
+
+
+class Rush:
+    """A node whose handshakes take simulated time."""
+
+    def __init__(self) -> None:
+        self.clock = BusyClock()
+        self.node = Site('[keys."{key}"]\nlist = "anyone"', MemoryNode(clock=self.clock)).node
+        self.scheduler = self.node.node.pipeline.scheduler
+
+    def queue(self, count: int, seconds: float) -> None:
+        """Queue handshakes from different addresses, which together take ``seconds``."""
+        for number in range(count):
+            self.scheduler.admit(address(number), lambda: self.clock.spend(seconds / count))
+
+    def connect(self, host: str, port: str = "http", data: bytes = REQUEST) -> tuple[Any, Any]:
+        """Send a request on a new connection, and return the protocol and the transport."""
+        factory: Any = self.node.site if port == "http" else self.node.site.frames
+        transport: Any = MemoryTransport()
+        transport.peerAddr = IPv4Address("TCP", host, 1)
+        protocol = factory.buildProtocol(transport.peerAddr)
+        protocol.makeConnection(transport)
+        protocol.dataReceived(data)
+        return protocol, transport
+
+
+@PORTS
+def test_an_ordinary_crowd_is_admitted_however_slow_the_machine_is(port: str) -> None:
+    rush = Rush()
+    rush.queue(460, 75.0)
+    _, last = rush.connect("10.0.0.2", port)
+    rush.clock.advance(76.0)
+    assert last.value().startswith(ACCEPTED)
+
+
+@PORTS
+def test_clients_that_have_left_take_no_turns(port: str) -> None:
+    rush = Rush()
+    for _ in range(200):
+        rush.scheduler.submit(None, lambda: rush.clock.spend(10 * MS))
+    for number in range(50):
+        protocol, _ = rush.connect(address(number), port)
+        protocol.connectionLost(connectionDone)
+    _, waiting = rush.connect("10.0.0.2", port)
+    run(rush.clock, 50 * MS, [])
+    assert waiting.value().startswith(ACCEPTED)
+
+
+@PORTS
+def test_a_client_that_gave_up_in_the_listen_backlog_gets_no_handshake(port: str) -> None:
+    rush = Rush()
+    rush.queue(10, 0.1)
+    _, transport = rush.connect("10.0.0.2", port)
+    transport.connected = True
+    transport.getHandle = lambda: Mock(recv=lambda *_: b"")
+    rush.clock.advance(1.0)
+    assert transport.aborted
+    assert not transport.value()
+
+
+@pytest.mark.parametrize("seconds", [10 * MS, 30 * MS])
+def test_admitted_clients_are_served_before_more_are_admitted(seconds: float) -> None:
+    rush = Rush()
+    unfinished: set[int] = set()
+    counts: list[int] = []
+
+    def request(number: int, remaining: int) -> None:
+        if not remaining:
+            unfinished.remove(number)
+            return
+
+        def serve() -> None:
+            # The process has lost its core for this time, so no visitor is charged.
+            rush.clock.spend(seconds)
+            rush.scheduler.charge(None, seconds)
+            request(number, remaining - 1)
+
+        rush.scheduler.submit(rush.scheduler.accounts.of(address(number), number), serve)
+
+    def shake_hands() -> None:
+        rush.clock.spend(MS)
+        number = len(counts)
+        unfinished.add(number)
+        counts.append(len(unfinished))
+        request(number, 3)
+
+    for number in range(400):
+        rush.scheduler.admit(address(number), shake_hands)
+    rush.clock.advance(60.0)
+    assert len(counts) == 400
+    assert not unfinished
+    assert max(counts) < MANY_ADDRESSES + 10
+
+
+def test_back_ends_and_health_checks_skip_the_crowd_but_a_flood_does_not() -> None:
+    rush = Rush()
+    call(page_at(rush.node, "10.0.0.1"), "login", database="d", token="t")
+    rush.queue(1000, 10.0)
+    _, back_end = rush.connect("10.0.0.1")
+    _, health = rush.connect("10.0.0.3", data=b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert back_end.value().startswith(ACCEPTED)
+    assert health.value().startswith(b"HTTP/1.1 200")
+    began = rush.clock.now
+    for _ in range(1000):
+        rush.scheduler.admit("10.0.0.1", lambda: rush.clock.spend(MS))
+    assert rush.clock.now - began < 50 * MS
