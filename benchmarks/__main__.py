@@ -37,6 +37,7 @@ from benchmarks.single_node import (
 )
 from benchmarks.web_pages import (
     attacks,
+    audience,
     crowd,
     delivery,
     files,
@@ -81,6 +82,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Replication lag", {"lag"}, lag.run),
         ("Delay on engines", {"engines"}, engines.run),
         ("Large audiences", {"crowd"}, crowd.run),
+        ("An audience on workers", {"audience"}, audience.run),
         ("Query functions", {"functions"}, query_functions.run),
         ("Paging", {"paging"}, paging.run),
         ("Small range reads", {"ranges"}, range_reads.run),
@@ -105,7 +107,7 @@ def _with_redis(
 
 
 GROUPS = sorted({group for _, groups, _ in sections(set()) for group in groups})
-ON_REQUEST = {"k6", "s3", "small-2048"}
+ON_REQUEST = {"audience", "k6", "s3", "small-2048"}
 """The groups that run only if ``--only`` names them. They measure other programs, or take long."""
 INTRODUCTION = """# Benchmark results
 
@@ -134,7 +136,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="short and small: rough figures")
     parser.add_argument("--rounds", type=int, help="how often each server is measured")
     parser.add_argument("--seconds", type=float, help="duration of each measurement")
-    parser.add_argument("--pages", type=int, help="number of simulated browsers in the group crowd")
+    parser.add_argument("--pages", type=int, help="simulated browsers in crowd and audience")
+    parser.add_argument("--workers", type=int, help="processes of the node in the group audience")
     parser.add_argument(
         "--tls", action="store_true", help="the simulated browsers connect with TLS"
     )
@@ -164,7 +167,12 @@ def say(text: str) -> None:
 
 def settings_of(options: argparse.Namespace) -> Settings:
     base = QUICK if options.quick else Settings()
-    changes = {"rounds": options.rounds, "seconds": options.seconds, "pages": options.pages}
+    changes = {
+        "rounds": options.rounds,
+        "seconds": options.seconds,
+        "pages": options.pages,
+        "workers": options.workers,
+    }
     known = {name: value for name, value in changes.items() if value is not None}
     return Settings(**{**base.facts(), **known, "tls": options.tls})
 

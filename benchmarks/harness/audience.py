@@ -71,12 +71,16 @@ def _epoll() -> object:
 class Page:
     """One simulated browser, which reconnects when it loses its connection.
 
+    :ivar watches: the parameters of each ``watch`` that it sends.
+    :ivar address_number: clients with the same number share a source address.
     :ivar on_changes: if set, it is called with each ``changes`` notification.
     """
 
     def __init__(self, audience: Audience, number: int) -> None:
         self.number = number
         self.user = ""
+        self.watches = audience.watches
+        self.address_number = number // PAGES_OF_AN_ADDRESS
         self.on_changes: Callable[[bytes], None] | None = None
         self._audience = audience
         self._session = random.randbytes(16).hex()
@@ -105,12 +109,12 @@ class Page:
     def open(self) -> None:
         """Begin to connect."""
         self._audience.attempts += 1
-        group = self.number // PAGES_OF_AN_ADDRESS
+        group = self.address_number
         self._socket = own = socket.socket()
         own.setblocking(False)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         own.setsockopt(socket.IPPROTO_IP, _NO_PORT_YET, 1)
-        own.bind((f"127.1.{group // 250}.{group % 250 + 1}", 0))
+        own.bind((f"127.{1 + group // 62_500}.{group // 250 % 250}.{group % 250 + 1}", 0))
         own.connect_ex(self._audience.address)
         self._needs_tls = self._audience.tls is not None
         self._heard = self._audience.now
@@ -295,7 +299,7 @@ class Page:
         self._is_ready = True
         for once in tuple(self._writes):
             self._send_write(once)
-        watches = self._audience.watches
+        watches = self.watches
         has_name = self._audience.has_names
         self._missing = len(watches) + (has_name and (is_first or self._is_present))
         if self._is_present:

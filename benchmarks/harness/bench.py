@@ -34,8 +34,9 @@ class Settings:
     :ivar deliveries: the approximate number of events delivered in one fan-out measurement.
     :ivar idle: the number of idle connections.
     :ivar hostile: the number of hostile connections.
-    :ivar pages: the number of simulated browsers in the ``crowd`` benchmark.
-    :ivar tls: whether these browsers connect with TLS.
+    :ivar pages: the number of simulated browsers in the groups ``crowd`` and ``audience``.
+    :ivar workers: the number of processes of the node in the group ``audience``.
+    :ivar tls: whether the browsers of ``crowd`` connect with TLS.
     :ivar keys: the number of keys in a large database; a multiple of 100,000.
     """
 
@@ -50,6 +51,7 @@ class Settings:
     keys: int = 1_000_000
     hostile: int = 10_000
     pages: int = 15_000
+    workers: int = 2
     tls: bool = False
 
     def facts(self) -> dict[str, object]:

@@ -81,6 +81,8 @@ TARGETS = {
     "functions-reruns": Target(Reach.AT_MOST, 10.0),
     "rules-vote": Target(Reach.TIMES, 2.0),
     "crowd-tls": Target(Reach.TIMES, 1.2),
+    "audience-overload": Target(Reach.TIMES, 1.3),
+    "audience-split": Target(Reach.AT_MOST, 20.0),
     "engines-nats-primary-p99": Target(Reach.AT_MOST, 20.0),
     "engines-nats-reader-p99": Target(Reach.AT_MOST, 20.0),
     "engines-postgresql-primary-p99": Target(Reach.AT_MOST, 20.0),

@@ -266,7 +266,12 @@ class TestK6:
 class TestCommandLine:
     def test_only_selects_groups_and_the_default_is_all_of_them(self) -> None:
         assert command_line.parse(["--only", "set,get"]).only == {"set", "get"}
-        assert command_line.parse([]).only == set(command_line.GROUPS) - {"k6", "s3", "small-2048"}
+        assert command_line.parse([]).only == set(command_line.GROUPS) - {
+            "audience",
+            "k6",
+            "s3",
+            "small-2048",
+        }
 
     def test_every_target_belongs_to_a_group(self) -> None:
         assert {name.split("-")[0] for name in TARGETS} <= set(command_line.GROUPS)
