@@ -65,7 +65,7 @@ class FairThreads:
             result.errback(CommandError(NOT_RUNNING))
 
     def _remove(self, address: str, result: Deferred[Any]) -> None:
-        queue = self._queues.get(address, {})
+        queue = self._queues.get(address, OrderedDict())
         if queue.pop(result, None) is not None:
             self.waiting -= 1
             if not queue:

@@ -209,13 +209,12 @@ def _only_present_keys(original: Any, context: QueryContext, key: bytes) -> None
         original(context, key)
 
 
-def _only_first_reads(original: Any, result: QueryResult, reads: Any, groups: Any) -> None:
-    if not (result.reads and reads):
-        original(result, reads, groups)
+def _only_first_reads(original: Any, result: QueryResult, reads: Any, groups: Any) -> Any:
+    return set() if result.reads and reads else original(result, reads, groups)
 
 
-def _only_key_index(original: Any, result: QueryResult, reads: Any, groups: Any) -> None:
-    original(result, {place: ranges for place, ranges in reads.items() if place[2]}, groups)
+def _only_key_index(original: Any, result: QueryResult, reads: Any, groups: Any) -> Any:
+    return original(result, {place: ranges for place, ranges in reads.items() if place[2]}, groups)
 
 
 PLANTED: dict[str, Any] = {
