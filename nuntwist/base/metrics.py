@@ -95,6 +95,7 @@ class Counters:
 
     # Connections that the node has refused; ``reason`` is the label of the metric.
     refused_connections: int = _event("connections_refused", reason="connection_limit")
+    overload_refused: int = _event("connections_refused", reason="overload")
     proxies_refused: int = _event("connections_refused", reason="proxy")
     pages_refused: int = _event("connections_refused", reason="origin")
     nodes_refused: int = _event("connections_refused", reason="node_certificate")

@@ -42,7 +42,14 @@ from nuntwist.net.timeouts import (
 )
 from nuntwist.net.tls import failed_tls
 
+ADMISSION_SECONDS: Final = 33.0
+"""How long a WebSocket upgrade may wait for an overloaded node. Clients give up soon afterwards, so
+a later handshake would be wasted. An earlier refusal would only cause more attempts."""
+OVERLOADED: Final = (b"503 Service Unavailable", b"the node is overloaded: try again later\n")
 EVENTS: Final = {
+    "overload_refused": (
+        "new clients refused as more arrive than the node can admit (add workers or readers)"
+    ),
     "refused_connections": (
         "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
         " NUN_MAX_CONNECTIONS_PER_ADDRESS, ulimit -n)"
@@ -170,6 +177,7 @@ class ConnectionPolicy:
         self.commands = ConnectionTimeout(
             settings.command, clock, partial(self._late, "late_commands")
         )
+        self.admissions = ConnectionTimeout(ADMISSION_SECONDS, clock, self._turn_away)
         self.downloads = ConnectionTimeout(PAUSED_DOWNLOAD_SECONDS, clock, self.end_download)
         self.large_requests = LargeRequests(self.input_memory, self.commands, clock, self.report)
         self.pings = ConnectionTimeout(settings.ping, clock, lambda websocket: websocket.ping())
@@ -309,7 +317,7 @@ class ConnectionPolicy:
 
     def forget(self, connection: Any) -> None:
         """Cancel the timeouts of a connection from which no more input is expected."""
-        for timeout in (self.handshakes, self.commands, self.pings, self.pongs):
+        for timeout in (self.handshakes, self.admissions, self.commands, self.pings, self.pongs):
             timeout.cancel(connection)
         self.large_requests.forget(connection)
         self.input_memory.set_size(connection, 0)
@@ -318,6 +326,7 @@ class ConnectionPolicy:
         """The node has stopped: cancel all timeouts."""
         for timeout in (self.handshakes, self.commands, self.pings, self.pongs, self.closing):
             timeout.stop()
+        self.admissions.stop()
         self.downloads.stop()
         self.large_requests.stop()
 
@@ -327,6 +336,10 @@ class ConnectionPolicy:
         self._counters.paused_downloads_closed += 1
         connection.abort("the client does not read")
         return True
+
+    def _turn_away(self, connection: Any) -> None:
+        self.report("overload_refused", peer_name(connection.transport))
+        connection.refuse(*OVERLOADED)
 
     def _late_handshake(self, connection: Any) -> None:
         if has_unread_input(connection.transport):

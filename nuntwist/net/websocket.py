@@ -107,6 +107,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def _queue_handshake(self, data: bytes) -> None:
         """Queue the upgrade request with the scheduler. The socket is still read meanwhile, so that
         a client that disconnects is noticed before any time is spent on its handshake."""
+        if self._is_refused:
+            return
         is_queued = bool(self._pending)
         self._pending = self._pending + data
         self._policy.input_memory.set_size(self, len(self._pending))
@@ -118,6 +120,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
                 self._shake_hands,
                 self._awaits_handshake,
             )
+            if self._pending and self.session is None:
+                self._policy.admissions.start(self)
 
     def _awaits_handshake(self) -> bool:
         return bool(self._pending) and not abort_if_abandoned(self.transport)
@@ -125,6 +129,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def _shake_hands(self) -> None:
         data, self._pending = self._pending, b""
         if data:
+            self._policy.admissions.cancel(self)
             self._policy.input_memory.set_size(self, 0)
             self.transport.resumeProducing()
             if frames := self._read_handshake(data):
@@ -140,20 +145,21 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if not self.data and data.startswith(TLS_RECORD):
             peer = f"{peer_name(self.transport)} (WebSocket)"
             self._policy.report("failed_handshakes", peer, TLS_SPOKEN)
-            self._refuse(b"400 Bad Request", NO_TLS + b"\n")
+            self.refuse(b"400 Bad Request", NO_TLS + b"\n")
             return b""
         begun = len(self.data)
         end = (self.data[-3:] + data).find(b"\r\n\r\n")
         size = len(data) if end < 0 else end + 4 - min(begun, 3)
         if begun + size > MAX_HEAD:
-            self._refuse(*HEAD_TOO_LARGE)
+            self.refuse(*HEAD_TOO_LARGE)
             return b""
         self._dataReceived(data[:size])
         return b"" if self.session is None else data[size:]
 
-    def _refuse(self, status: bytes, text: bytes) -> None:
-        """Reject an invalid handshake, and close the connection. Further input is ignored."""
+    def refuse(self, status: bytes, text: bytes) -> None:
+        """Reject a handshake, and close the connection. Further input is ignored."""
         self._is_refused = True
+        self._pending = b""
         self._policy.forget(self)
         self.transport.write(plain_response(status, text))
         self._policy.closing.close(self.transport)
@@ -163,7 +169,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         Autobahn parses it, because Autobahn rejects values that some clients send."""
         head, end, rest = self.data.partition(b"\r\n\r\n")
         if end and has_too_many_parts(head):
-            self._refuse(*HEAD_TOO_LARGE)
+            self.refuse(*HEAD_TOO_LARGE)
             return
         if end:
             self._origin = sent_origin(headers_in(head, *ORIGIN_HEADERS))

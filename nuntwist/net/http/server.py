@@ -319,6 +319,8 @@ class HttpConnection(HTTPChannel):
                 self._hand_over,
                 self._awaits_handshake,
             )
+            if self._input:
+                self._policy.admissions.start(self)
             return
         if not self._has_begun and data.startswith(TLS_RECORD):
             self._policy.report(

@@ -48,12 +48,24 @@ class Rush:
 
 
 @PORTS
-def test_an_ordinary_crowd_is_admitted_however_slow_the_machine_is(port: str) -> None:
+def test_a_crowd_that_fits_before_its_clients_give_up_is_admitted(port: str) -> None:
+    rush = Rush()
+    rush.queue(460, 30.0)
+    _, last = rush.connect("10.0.0.2", port)
+    rush.clock.advance(76.0)
+    assert last.value().startswith(ACCEPTED)
+    assert not rush.node.node.counters.overload_refused
+
+
+@PORTS
+def test_the_excess_is_turned_away_without_a_handshake(port: str) -> None:
     rush = Rush()
     rush.queue(460, 75.0)
     _, last = rush.connect("10.0.0.2", port)
     rush.clock.advance(76.0)
-    assert last.value().startswith(ACCEPTED)
+    assert last.value().startswith(b"HTTP/1.1 503")
+    assert ACCEPTED not in last.value()
+    assert rush.node.node.counters.overload_refused == 1
 
 
 @PORTS
