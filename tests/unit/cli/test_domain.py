@@ -55,7 +55,7 @@ def test_only_accounts_get_a_route_and_units(run: Run, rules: str, has_accounts:
     assert run("domain", "localhost:8443", "app", "--output", "out", "--tls-internal").status == 0
     files = files_of(Path("out"))
     assert "\nlocalhost:8443 {\n\ttls internal\n" in files["Caddyfile"]
-    assert files["Caddyfile"].count("{$NODE_ADDRESS:") == 2
+    assert files["Caddyfile"].count("{$NODE_ADDRESS:") == 1
     assert ("accounts" in files["Caddyfile"]) == has_accounts
     assert any("accounts" in name for name in files) == has_accounts
 
