@@ -43,6 +43,7 @@ from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.shared_log.kinds import open_engine
+from nuntwist.commit.journal import Staleness
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.config import NodeConfig
 from nuntwist.errors import (
@@ -601,7 +602,13 @@ class NodeService(MultiService):
 
     def _balance_ports(self, loads: LoadTable, number: int) -> None:
         self._closing.callback(loads.close)
-        balancer = AcceptBalancer(loads, number, self._policy.connections, self._clock)
+        balancer = AcceptBalancer(
+            loads,
+            number,
+            self._policy.connections,
+            self._clock,
+            is_current=lambda: self.node.journal.staleness is Staleness.CURRENT,
+        )
         self._add(balancer)
         if self._is_worker:
             balancer.report_missed_links(self.node.registry)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import mmap
 import os
 import tempfile
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -109,11 +110,19 @@ class AcceptBalancer(Service):
 
     :param number: the number of this process.
     :param limit: counts its connections.
+    :param is_current: returns False while the process is stale. Its clients leave it then, and the
+        other processes must not mistake it for the least loaded one.
     """
 
     def __init__(
-        self, table: LoadTable, number: int, limit: ConnectionLimit, clock: IClock
+        self,
+        table: LoadTable,
+        number: int,
+        limit: ConnectionLimit,
+        clock: IClock,
+        is_current: Callable[[], bool],
     ) -> None:
+        self._is_current = is_current
         self._table = table
         self._number = number
         self._limit = limit
@@ -178,7 +187,7 @@ class AcceptBalancer(Service):
     def _publish(self) -> None:
         load = ProcessLoad(
             connections=self._limit.count,
-            room=self._limit.room,
+            room=self._limit.room if self._is_current() else 0,
             expires_at=self._clock.seconds() + EXPIRY_SECONDS,
             link_expected_until=self._link_expected_until,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import Any
 
 import pytest
@@ -28,18 +29,24 @@ class Processes:
 
     def __init__(self, count: int, capacity: int = 0) -> None:
         self.clock: Any = Clock()
+        self.stale: set[int] = set()
         descriptor = create_load_file(count)
         self.limits = [
             ConnectionLimit(capacity, 0, lambda *_: None, TrustedProxies(), self.clock.seconds)
             for _ in range(count)
         ]
         self.balancers = [
-            AcceptBalancer(LoadTable(descriptor), number, limit, self.clock)
+            AcceptBalancer(
+                LoadTable(descriptor), number, limit, self.clock, partial(self.is_current, number)
+            )
             for number, limit in enumerate(self.limits)
         ]
         os.close(descriptor)
         self.main = self.balancers[0]
         self.main.startService()
+
+    def is_current(self, number: int) -> bool:
+        return number not in self.stale
 
     def start_workers(self) -> None:
         for balancer in self.balancers[1:]:
@@ -76,6 +83,16 @@ def test_nobody_is_refused_until_all_are_full_and_then_all_accept() -> None:
     assert processes.arrive(303) == [101, 101, 101]
     processes.clock.advance(PUBLISH_SECONDS)
     assert all(balancer.allowance() for balancer in processes.balancers)
+
+
+def test_nobody_stops_accepting_in_favour_of_a_stale_worker() -> None:
+    processes = Processes(2)
+    processes.connect(0, 500)
+    processes.start_workers()
+    assert not processes.main.allowance()
+    processes.stale.add(1)
+    processes.clock.advance(PUBLISH_SECONDS)
+    assert processes.main.allowance()
 
 
 def test_a_new_worker_gets_the_new_clients_until_it_stops() -> None:
