@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedSet
 
 from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.ranges import Ranges
@@ -18,7 +18,7 @@ class IndexOverlay(SortedIndex):
     def __init__(self, stored: SortedIndex) -> None:
         super().__init__()
         self._stored = stored
-        self._hidden = SortedList[bytes]()
+        self._hidden: SortedSet[bytes] = SortedSet()
         self._written: dict[bytes, list[bytes]] = {}
         self.write_count = 0
 
@@ -37,17 +37,16 @@ class IndexOverlay(SortedIndex):
         return self._stored.key_of(item)
 
     def count(self, ranges: Ranges) -> int:
-        return self._stored.count(ranges) - len(self._hidden_in(ranges)) + super().count(ranges)
+        place = self._hidden.bisect_left
+        hidden = sum(place(high) - place(low) for low, high in ranges)
+        return self._stored.count(ranges) - hidden + super().count(ranges)
 
     def scan(self, ranges: Ranges, limit: int, reverse: bool = False) -> list[bytes]:
-        hidden = self._hidden_in(ranges)
-        stored = self._stored.scan(ranges, limit + len(hidden), reverse)
-        items = [item for item in stored if item not in hidden]
+        # The second attempt reads enough to make up for every hidden item.
+        for size in (limit, limit + len(self._hidden)):
+            stored = self._stored.scan(ranges, size, reverse)
+            items = [item for item in stored if item not in self._hidden]
+            if len(items) == len(stored):
+                break
         items += super().scan(ranges, limit, reverse)
         return sorted(items, reverse=reverse)[:limit]
-
-    def _hidden_in(self, ranges: Ranges) -> set[bytes]:
-        hidden: set[bytes] = set()
-        for low, high in ranges:
-            hidden.update(self._hidden.irange(low, high, (True, False)))
-        return hidden
