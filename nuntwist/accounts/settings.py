@@ -16,7 +16,8 @@ DATABASES = {
         "NAME": CONFIG.data / "accounts.sqlite3",
         "OPTIONS": {
             "transaction_mode": "IMMEDIATE",
-            "init_command": "PRAGMA journal_mode=WAL",
+            # A container with a read-only root has no directory for temporary files.
+            "init_command": "PRAGMA journal_mode=WAL; PRAGMA temp_store=MEMORY",
             # On a busy machine, a burst of sign-ins can wait for the lock beyond the default 5 s.
             "timeout": 20,
         },
