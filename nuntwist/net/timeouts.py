@@ -261,11 +261,11 @@ def _is_settled(transport: Any) -> bool:
     """Whether the client has acknowledged all output, and both sides have been silent for
     ``SETTLED_MS``. False if the system cannot tell."""
     below = below_tls(transport)
-    is_linux = sys.platform == "linux"
-    if not (is_linux and hasattr(below, "getHandle") and below.connected):
+    option = getattr(socket, "TCP_INFO", None) if sys.platform == "linux" else None
+    if not (option and hasattr(below, "getHandle") and below.connected):
         return False
     try:
-        info = below.getHandle().getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        info = below.getHandle().getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO.size)
         unacknowledged, sent_ms_ago, received_ms_ago, unsent = _TCP_INFO.unpack(info)
     except (OSError, struct.error):
         return False

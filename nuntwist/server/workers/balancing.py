@@ -63,6 +63,7 @@ _FIELD_BYTES: Final = 8
 
 def create_load_file(processes: int) -> int:
     """Create the nameless file of a :class:`LoadTable`. The caller closes the descriptor."""
+    descriptor: int
     if hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("nuntwist-loads")
     else:
