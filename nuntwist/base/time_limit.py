@@ -70,6 +70,7 @@ _BLOCKING_CLIENT: Final = "nuntwist.client.blocking"
 library, and it tolerates Ctrl-C."""
 _TYPE_CHECKS: Final = (
     "nuntwist.client.values:decode",
+    "nuntwist.client.values.integers:",
     "nuntwist.client.values.models:",
     "nuntwist.app.signatures.argument_limits:",
     "nuntwist.app.signatures.arguments:",
