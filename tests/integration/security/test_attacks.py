@@ -163,7 +163,8 @@ def test_votes_that_change_many_live_queries_cause_no_election(board: Board) -> 
         # these writes wait for all work that the votes have caused. Use every second connection,
         # because each user has two connections but may vote only once.
         for caller in callers[::2]:
-            assert attacks.vote_for_all(caller, 1) == {"ok": 1}
+            # A slow node closes an attacker whose live queries have been behind for 10 s.
+            assert attacks.vote_for_all(caller, 1) in ({"ok": 1}, {"closed": 1})
 
 
 def test_a_recursive_schema_is_refused_and_so_are_its_trees(board: Board) -> None:
