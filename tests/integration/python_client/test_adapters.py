@@ -426,7 +426,8 @@ def test_the_command_line_uses_a_proxy(
     assert "certificate" in capfd.readouterr().err
     monkeypatch.setattr("nuntwist.client.proxy._is_local", lambda _: False)
     assert main([*tls, f"https://127.0.0.1:{port}", *words]) == 0
-    assert len(set(proxy.targets)) == 3
+    # Each successful `dbs` makes a second connection, for the counts of keys.
+    assert len(proxy.targets) == (5 if words == ("dbs",) else 3)
     monkeypatch.setenv("http_proxy", f"127.0.0.1:{proxy.port}")
     assert main([*far, *words]) == 1
     assert "it has responded with status 407." in capfd.readouterr().err

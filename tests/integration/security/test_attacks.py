@@ -52,6 +52,9 @@ class Servers:
             return []
         return [self.nodes.state(place)["epoch"] for place in self.nodes.running]
 
+    def has_logged(self, text: str) -> bool:
+        return any(text in process.log for process in self.processes)
+
     def log_lines(self) -> int:
         return sum(process.log.count("\n") for process in self.processes)
 
@@ -144,7 +147,9 @@ def board(servers: Servers) -> Iterator[Board]:
         yield Board(servers, stack)
 
 
-def test_votes_that_change_many_live_queries_cause_no_election(board: Board) -> None:
+def test_votes_that_change_many_live_queries_cause_no_election(
+    board: Board, servers: Servers
+) -> None:
     voter, watcher = board.connect(HONEST), board.connect(HONEST)
     top = {"pattern": "cards/*", "order_by": "votes", "from": 1, "count": True}
     watcher.result("watch", query=top)
@@ -163,8 +168,13 @@ def test_votes_that_change_many_live_queries_cause_no_election(board: Board) -> 
         # these writes wait for all work that the votes have caused. Use every second connection,
         # because each user has two connections but may vote only once.
         for caller in callers[::2]:
-            # A slow node closes an attacker whose live queries have been behind for 10 s.
-            assert attacks.vote_for_all(caller, 1) in ({"ok": 1}, {"closed": 1})
+            port = caller.socket.getsockname()[1]
+            outcome = attacks.vote_for_all(caller, 1)
+            if outcome != {"ok": 1}:
+                # On a slow machine, the node may close this attacker, but only for this reason.
+                assert outcome == {"closed": 1}
+                reason = f"closed {HOSTILE}:{port}: for 10 s its live queries have changed faster"
+                wait_until(partial(servers.has_logged, reason), "the reason for closing")
 
 
 def test_a_recursive_schema_is_refused_and_so_are_its_trees(board: Board) -> None:
